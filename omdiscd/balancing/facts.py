@@ -106,6 +106,8 @@ class ProcessFactsOfHere:
             run_delay_s=entry.run_delay_s,
             rss_bytes=self._held.get(entry.pid, float(entry.rss_bytes)),
             age_s=age_s(entry, uptime),
+            io_calls=entry.traffic.calls,
+            io_bytes=entry.traffic.size_bytes,
             exempt=exempt,
             vetoes=vetoes,
             locked=rules is not None and rules.lock,

@@ -12,6 +12,8 @@ import os
 from collections.abc import Container
 from dataclasses import dataclass
 
+from omdiscd.balancing.traffic import Traffic, traffic_of
+
 _IDLE_EVERY = 4
 _ASLEEP_EVERY = 16
 _ASLEEP_AFTER = 4  # idle looks in a row
@@ -21,6 +23,7 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _BUSY_SHARE = 0.01
 _NANOSECOND = 1e-9
+_NO_TRAFFIC = Traffic()
 
 
 @dataclass(slots=True)
@@ -42,6 +45,7 @@ class Seen:
     busy: bool
     looked_at: float
     idle_looks: int = 0
+    traffic: Traffic = _NO_TRAFFIC
 
 
 class Sampler:
@@ -96,6 +100,7 @@ class Sampler:
         elapsed_s = now - before.looked_at if before is not None else 1.0
         used_s = cpu_s - known + (delay_s - before.run_delay_s if before is not None else 0.0)
         busy = fields[0] == b"R" or (before is not None and used_s > _BUSY_SHARE * max(elapsed_s, 0.01))
+        traffic = before.traffic if before is not None else _NO_TRAFFIC
         self._seen[pid] = Seen(
             pid=pid,
             start_ticks=start_ticks,
@@ -112,6 +117,7 @@ class Sampler:
             busy=busy,
             looked_at=now,
             idle_looks=0 if busy or before is None else before.idle_looks + 1,
+            traffic=traffic_of(pid, traffic) if busy else traffic,
         )
 
 

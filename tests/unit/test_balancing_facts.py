@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -23,6 +25,7 @@ from omdiscd.balancing.away import MAX_ASKED, AwayWatch
 from omdiscd.balancing.delivery import Delivery
 from omdiscd.balancing.facts import REASONS_FOR_S, REFUSED_FOR_S, ProcessFactsOfHere
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, cpu_used_s, uptime_s
+from omdiscd.balancing.traffic import Traffic, traffic_of
 from omdiscd.core.admin_process import ProcessRules
 
 DEADLINE_S = 60.0
@@ -97,6 +100,23 @@ def test_a_process_that_sleeps_or_has_ended_is_not_seen() -> None:
     assert cpu_used_s(sleeper.pid) == 0.0
 
 
+@pytest.mark.parametrize(
+    ("source", "sink", "ways"), [("/dev/zero", "/dev/null", 0), ("/dev/zero", "out", 1), ("in", "out", 2)]
+)
+def test_what_would_travel_home_is_counted(tmp_path: Path, source: str, sink: str, ways: int) -> None:
+    (tmp_path / "in").write_bytes(bytes(5000))
+    stop = "os.kill(os.getpid(), 19)"
+    code = f"import os; {stop}; [os.write(1, os.read(0, 100)) for _ in range(50)]; {stop}"
+    with (tmp_path / source).open() as stdin, (tmp_path / sink).open("w") as stdout:
+        with subprocess.Popen([sys.executable, "-c", code], stdin=stdin, stdout=stdout) as job:
+            traffic = Traffic()
+            for _ in range(2):
+                os.waitpid(job.pid, os.WUNTRACED)
+                traffic = traffic_of(job.pid, traffic)
+                job.send_signal(signal.SIGCONT)
+    assert (traffic.calls, traffic.size_bytes) == (50 * ways, 5000 * ways)
+
+
 class Migration:
     """Guests and processes away as the tests want them; counts what it is asked."""
 
@@ -136,7 +156,7 @@ class Migration:
         raise NotImplementedError
 
 
-JOB = Seen(50, 1, 1, 50, 40, 0, 1000, "job", 1, 3.0, 1.5, 4096, True, 0.0)
+JOB = Seen(50, 1, 1, 50, 40, 0, 1000, "job", 1, 3.0, 1.5, 4096, True, 0.0, traffic=Traffic(7, 900))
 
 
 @pytest.fixture
@@ -157,6 +177,7 @@ def test_a_job_of_here_is_told_with_what_it_used(bench: SimpleNamespace) -> None
     assert (sample.pid, sample.home, sample.cpu_s, sample.run_delay_s, sample.rss_bytes) == (50, 1, 3.0, 1.5, 4096.0)
     assert (sample.exempt, sample.vetoes, sample.locked, sample.allowed) == ("", (), False, None)
     assert sample.decay == DecayChoice("slow", 975, 2)
+    assert (sample.io_calls, sample.io_bytes) == (7, 900)
 
 
 def test_a_guest_has_its_home_and_no_rules_of_here(bench: SimpleNamespace) -> None:
