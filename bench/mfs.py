@@ -33,6 +33,7 @@ from tests.support.mfs_lab import Lab, make_certificate
 
 CLONE_NEWNET = 0x40000000
 FILES = 2000
+NOBODY = 65534
 SSH_PORT = 2222
 HELLO = '#include <stdio.h>\nint main(void) { puts("hello"); return 0; }\n'
 
@@ -124,14 +125,21 @@ def list_long(root: Path, where: Path) -> float:
     return timed(work)
 
 
-def write_chunks(size: int, chunk: int) -> Callable[[Path, Path], float]:
+def write_chunks(size: int, chunk: int, *, shuffled: bool = False) -> Callable[[Path, Path], float]:
     def run(root: Path, where: Path) -> float:
         data = os.urandom(chunk)
+        offsets = list(range(0, size, chunk))
+        if shuffled:
+            random.Random(1).shuffle(offsets)
 
         def work() -> None:
             fd = os.open(where / "written", os.O_CREAT | os.O_WRONLY)
-            for _ in range(size // chunk):
-                os.write(fd, data)
+            os.seteuid(NOBODY)  # the kernel marks the writes of ordinary users, who are the main case
+            try:
+                for offset in offsets:
+                    os.pwrite(fd, data, offset)
+            finally:
+                os.seteuid(0)
             os.close(fd)
 
         taken = timed(work)
@@ -201,6 +209,7 @@ def rows(size: int) -> list[Row]:
         Row("ls -l, cold", list_long, FILES, "entries/s", True),
         Row("sequential write, 1 MiB", write_chunks(size, 1 << 20), mib, "MiB/s", False),
         Row("sequential write, 4 KiB", write_chunks(size // 8, 4096), mib / 8, "MiB/s", False),
+        Row("random 4 KiB writes", write_chunks(size // 8, 4096, shuffled=True), size // 8 // 4096, "/s", False),
         Row("sequential read, cold", read_big, mib, "MiB/s", True),
         Row("sequential read, again", read_again, mib, "MiB/s", True),
         Row("random 4 KiB reads, cold", read_random, FILES, "/s", True),

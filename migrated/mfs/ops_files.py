@@ -190,6 +190,8 @@ def write(session: Session, header: Header, body: memoryview) -> bytes:
     if wish.write_flags & ANSWERED:
         session.done_ahead += wish.size
         try:
+            if wish.write_flags & WRITE_KILL_SUIDGID:
+                kill_suidgid(session, file.fd)
             if os.pwritev(file.fd, [data], wish.offset, os.RWF_APPEND * bool(wish.flags & os.O_APPEND)) < len(data):
                 file.late_error = errno.ENOSPC
         except OSError as error:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from migrated.mfs import syscalls
 from migrated.mfs.access_lists import NO_LIST
-from migrated.mfs.fuse_constants import WRITE_CACHE, WRITE_KILL_SUIDGID
+from migrated.mfs.fuse_constants import WRITE_CACHE
 from migrated.mfs.fuse_structs import WRITE_IN, WRITE_OUT, WriteIn
 from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
 
@@ -41,7 +41,6 @@ UNDER_WAY_BYTES: Final = 1 << 20
 """Home may be so much behind: what the shim has to say waits for it."""
 SOON_S: Final = 0.0002
 _WAITS_FOR_DISK: Final = os.O_SYNC | os.O_DSYNC | os.O_DIRECT
-_NOT_AHEAD: Final = WRITE_CACHE | WRITE_KILL_SUIDGID
 _SIZE_AT: Final = HEADER_BYTES + 16
 _FLAGS_AT: Final = HEADER_BYTES + 20
 _DATA_AT: Final = HEADER_BYTES + WRITE_IN.size
@@ -146,7 +145,7 @@ class WrittenAhead:
         if now >= until_s or wish.size > left:
             del self._credits[wish.fh]
             return b""
-        if wish.size > SMALL_BYTES or wish.write_flags & _NOT_AHEAD or wish.flags & _WAITS_FOR_DISK:
+        if wish.size > SMALL_BYTES or wish.write_flags & WRITE_CACHE or wish.flags & _WAITS_FOR_DISK:
             return b""
         if self._order.behind_bytes > UNDER_WAY_BYTES:
             return b""

@@ -24,17 +24,22 @@ HANDLE = 7
 
 @pytest.mark.root
 @pytest.mark.fuse
-def test_writes_do_not_wait_for_home(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("uid", "mode"), [(0, 0o4777), (1234, 0o777)], ids=["root", "an ordinary user"])
+def test_writes_do_not_wait_for_home(tmp_path: Path, uid: int, mode: int) -> None:
     def work(lab: Lab) -> None:
         with open(AWAY / "file", "wb", buffering=0) as file:
             file.write(b"first ")
             os.kill(lab.server_pid, signal.SIGSTOP)
+            (HOME / "file").chmod(0o4777)
+            os.seteuid(uid)
             for number in range(200):
                 file.write(b"%d " % number)
+            os.seteuid(0)
             assert (HOME / "file").stat().st_size < 100
             os.kill(lab.server_pid, signal.SIGCONT)
         assert (AWAY / "file").read_text().split() == ["first", *map(str, range(200))]  # it is asked behind the writes
         assert (HOME / "file").read_text().split() == ["first", *map(str, range(200))]
+        assert (HOME / "file").stat().st_mode & 0o7777 == mode
 
     def inside() -> None:
         with mounted(options=ServerOptions(watch=True, ahead=True)) as lab:
