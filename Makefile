@@ -24,6 +24,7 @@ check: setup ## format, lint, types, import rules, fast tests
 
 test: setup ## every test; as root none may be missing (set OPENMOSIX_CI=1 to insist)
 	@sh setup/browser.sh
+	@sh setup/conformance.sh
 	$(BIN)/pytest $(PYTEST_ARGS)
 
 browser: setup ## every page in a real Chromium, photographed into docs/screenshots (root)
@@ -37,6 +38,7 @@ demo: setup ## three virtual nodes, six jobs, about a minute (root)
 	$(BIN)/python -m omlab.demo
 
 conformance: setup ## what holds when a process moves; ARGS=--write renews docs/TRANSPARENCY.md (root, minutes)
+	@sh setup/conformance.sh
 	$(BIN)/python -m tests.conformance $(ARGS)
 
 real: setup ## programs of Debian, moved while they work; ARGS=--write renews docs/TRANSPARENCY.md (root, installs)

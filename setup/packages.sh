@@ -9,8 +9,9 @@ RUNTIME_NEEDS="
 /usr/bin/setpriv=util-linux
 "
 
+# missing_packages NEEDS
 missing_packages() {
-    for need in $RUNTIME_NEEDS; do
+    for need in $1; do
         found=no
         old_ifs=$IFS
         IFS=:
@@ -40,7 +41,7 @@ apt_install() {
 }
 
 set_up_packages() {
-    packages=$(missing_packages)
+    packages=$(missing_packages "$RUNTIME_NEEDS")
     # shellcheck disable=SC2086
     [ -z "$packages" ] || apt_install "the daemon and the virtual cluster" $packages
 }

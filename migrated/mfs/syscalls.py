@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import os
 import struct
+import uuid
 from collections.abc import Iterator
 from typing import Final
 
@@ -73,6 +75,8 @@ _CAPABILITY_VERSION_3: Final = 0x20080522
 _GET_QUOTA: Final = 0x800007 << 8
 _OF_GROUP: Final = 1
 _QUOTA_BYTES: Final = 72
+_BTRFS_FS_INFO: Final = 0x8400941F  # linux/btrfs.h
+_BTRFS_INFO: Final = struct.Struct("=16x16s992x")
 _TIMESPECS: Final = struct.Struct("=qqqq")
 
 
@@ -203,10 +207,20 @@ def may_have_quotas(fd: int) -> bool:
 
     True as well where the kernel cannot tell, before Linux 5.14.
     """
-    if _quota_error(-1, 0, 0) == errno.ENOSYS:
+    if _quota_error(-1, 0, 0) == errno.ENOSYS or _has_quota_groups(fd):
         return True
     errors = _quota_error(fd, 0, os.geteuid()), _quota_error(fd, _OF_GROUP, os.getegid())
     return any(error not in (errno.ENOSYS, errno.ESRCH) for error in errors)
+
+
+def _has_quota_groups(fd: int) -> bool:
+    """Whether it is on a btrfs with quotas, of which quotactl knows nothing; true as well where /sys does not tell."""
+    try:
+        (name,) = _BTRFS_INFO.unpack(fcntl.ioctl(fd, _BTRFS_FS_INFO, bytes(_BTRFS_INFO.size)))
+    except OSError:
+        return False
+    facts = f"/sys/fs/btrfs/{uuid.UUID(bytes=name)}"
+    return os.path.exists(f"{facts}/qgroups") or not os.path.exists(facts)
 
 
 def _quota_error(fd: int, kind: int, number: int) -> int:

@@ -219,11 +219,26 @@ def times() -> None:
 
 @row("a full disk at home is reported", "before=mkdir small && mount -t tmpfs -o size=64k,mode=777 small small")
 def full_disk() -> None:
-    for _turn in turns():
+    _fill(errno.ENOSPC)
+
+
+@row(
+    "a quota at home is reported, on a disk with much room",
+    "before=mkdir small dev && mount -t devtmpfs dev dev && cp -a dev/loop* /dev && umount dev"
+    " && truncate -s 4G disk && mkfs.btrfs -q disk && mount -o loop disk small && chmod 777 small"
+    " && btrfs quota enable small && btrfs qgroup limit 1m small",
+)
+def quota() -> None:
+    _fill(errno.EDQUOT)
+
+
+def _fill(expected: int) -> None:
+    """What it is told to have written is there, as home sees it."""
+    for _turn in turns("test ! -e written || { stat -c %s small/file | diff - written >&2 && rm small/file; }"):
         fd = os.open("small/file", os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)
         written, told = 0, 0
         try:
-            while written < 1 << 20:
+            while written < 4 << 20:
                 written += os.write(fd, b"x" * 4096)
         except OSError as error:
             told = error.errno or 0
@@ -231,9 +246,10 @@ def full_disk() -> None:
             os.close(fd)
         except OSError as error:
             told = told or error.errno or 0
-        equal(told, errno.ENOSPC)
+        equal(told, expected)
         equal(os.stat("small/file").st_size, written)
-        os.unlink("small/file")
+        with open("written", "w") as file:
+            print(written, file=file)
 
 
 @row("the kind of file system that its files are on")
