@@ -23,7 +23,7 @@ from migrated.shim.guest_sockets import JailSockets
 from migrated.shim.outer_socket import OuterSocket
 from migrated.shim.relay_ends import Post
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
-from migrated.shim.socket_ends import room_to_send
+from migrated.shim.socket_ends import refuse_descriptors, room_to_send
 from migrated.shim.socket_messages import Called, CalledByName, Closed, Door, DoorMade, Found
 from migrated.survey.descriptors import read_descriptors
 
@@ -171,6 +171,7 @@ class GuestDoors:
         return sock
 
     def _watch(self, key: Key, sock: socket.socket) -> None:
+        refuse_descriptors(sock)
         if sock.type != socket.SOCK_DGRAM:
             sock.setblocking(False)
             self._loop.add_reader(sock.fileno(), self._called, key, sock)

@@ -15,7 +15,7 @@ from migrated.shim.own_pipes import own_description, read_back
 from migrated.shim.relay_ends import Post, Sink, Source
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import Awaited, file_of_socket
-from migrated.shim.socket_ends import SocketSink, SocketSource, timeouts_of, unread_in
+from migrated.shim.socket_ends import SocketSink, SocketSource, refuse_descriptors, timeouts_of, unread_in
 from migrated.shim.terminal import take_input
 from migrated.survey.descriptors import Descriptor
 from migrated.survey.quiet_stat import quiet_stat
@@ -42,6 +42,7 @@ class GuestRelay:
 
     def connect(self, ours: socket.socket, sockets: JailSockets, post: Post) -> None:
         """Carry what goes through `ours`, the other end of the body's socket.  Nothing is read before `resume`."""
+        refuse_descriptors(ours)
         is_gone = partial(sockets.is_gone, os.fstat(ours.fileno()).st_ino)
         self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True)
         self.sink = SocketSink(self.spec.relay, ours, post, is_gone, sender=(os.getpid(), *self.spec.peer))

@@ -4,7 +4,8 @@ A stream is carried as bytes.  Datagrams and packets keep their boundaries: each
 front, also where several are kept in one string of bytes.  Never changes the flags of a socket, which others may share.
 At home a socket is only shut down when the body has done so; one that the body has closed may be in use by others.
 Descriptors cannot be passed through a relay.  When a process at home does so, the one away is called home, where it
-takes them itself; where that is not possible, or it passes one itself, the connection ends for both sides.
+takes them itself; where that is not possible, the connection ends for both sides.  When it passes one itself, the call
+is refused: see `refuse_descriptors`.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ _TIMEOUTS = (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO)
 _TIMEOUT_BYTES = 16
 _PEEK_OFFSET = 42  # SO_PEEK_OFF, asm-generic/socket.h
 _SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
+_TAKES_DESCRIPTORS = 83  # SO_PASSRIGHTS
 _ROOM_BYTES = 16 << 20
 
 
@@ -226,6 +228,18 @@ def room_to_send(sock: socket.socket) -> None:
     """Let it send whatever another one could."""
     with contextlib.suppress(PermissionError):
         sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _ROOM_BYTES)
+
+
+def refuse_descriptors(sock: socket.socket) -> None:
+    """Who passes descriptors to this socket, or to one that it accepts, gets EPERM and has sent nothing.
+
+    Linux before 6.16 cannot do that: there the connection ends when they are read.
+    """
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, _TAKES_DESCRIPTORS, 0)
+    except OSError as error:
+        if error.errno != errno.ENOPROTOOPT:
+            raise
 
 
 def timeouts_of(sock: socket.socket) -> bytes:

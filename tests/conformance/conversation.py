@@ -6,6 +6,7 @@ The program writes lines, the runner answers some:
                   left: answers "end"
   calm            it waits; no move; answered like step
   during [COMMAND]  it goes on without an answer: the runner moves it meanwhile, then executes COMMAND
+  refused TEXT    a call of it was refused cleanly, for being away
   fail TEXT       a check did not hold
   pass            all held; the end follows
 """
@@ -118,6 +119,8 @@ class Run:
                     time.sleep(_SETTLE_S)
                     self._move()
                 self._execute(rest)
+            elif word == "refused":
+                self.refusals.append(rest)
             elif word == "fail":
                 raise Failed(self._told(rest))
             elif word == "pass":

@@ -248,6 +248,29 @@ def passed_by_peer() -> None:
     with_peer(mover, peer)
 
 
+@row("a descriptor passed to a process at home; the connection goes on", "forks")
+def passed_to_peer() -> None:
+    left, right = socket.socketpair()
+
+    def mover() -> None:
+        right.close()
+        for _ in turns():
+            try:
+                socket.send_fds(left, [b"x"], [0])
+                equal(left.recv(10), b"x1")
+            except PermissionError:
+                say("refused while it is away, sendmsg fails with EPERM and nothing is sent")
+            left.send(b"y")
+            equal(left.recv(10), b"y0")
+
+    def peer() -> None:
+        left.close()
+        while (got := socket.recv_fds(right, 10, 1))[0]:
+            right.send(b"%s%d" % (got[0], len(got[1])))
+
+    with_peer(mover, peer)
+
+
 @row("an epoll set with a socketpair of its own, as asyncio has it")
 def asyncio_loop() -> None:
     import asyncio
