@@ -236,6 +236,7 @@ class MigrationService:
             identity=self._node.identity,
             lease_s=self._terms.lease_s,
             grace_s=self._terms.grace_s,
+            carry_cpu_time=self._terms.carry_cpu_time,
         )
         shim = self._shim_of[pid] = object()
         try:

@@ -61,7 +61,8 @@ class Advisor(Protocol):
 
 class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [migration]: how long a guest of ours may run without a word from here, and is held after that; the
-    TCP ports on which guests are received here, and whether processes of root are among them.
+    TCP ports on which guests are received here, and whether processes of root are among them; whether those of
+    this node are told the CPU time that they have used elsewhere.
     """
 
     lease_s: Seconds = LEASE_S
@@ -69,6 +70,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     first_port: Port = GUEST_PORTS[0]
     last_port: Port = GUEST_PORTS[1]
     accept_root: bool = True
+    carry_cpu_time: bool = True
 
 
 class Migration:
@@ -84,7 +86,7 @@ class Migration:
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
         if form.first_port > form.last_port:
             raise bad_config(node.paths.config_file, "migration: first_port is above last_port")
-        terms, ports = Terms(form.lease_s, form.grace_s), (form.first_port, form.last_port)
+        terms, ports = Terms(form.lease_s, form.grace_s, form.carry_cpu_time), (form.first_port, form.last_port)
         self._accepts_root = form.accept_root
         self.service = MigrationService(_Facts(node), self._veto, terms, ports)
         self.holds = Holds(node.paths.run_dir, self.service.shims)

@@ -17,10 +17,11 @@ RENEW_S = 2.0
 
 @dataclass(frozen=True)
 class Terms:
-    """How long a lease is, and how long a body is held after one: the same on both sides, as home says."""
+    """What home says for both sides: how long a lease is and a body is held after one; whether CPU time goes along."""
 
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
+    carry_cpu_time: bool = True
 
 
 class Standing(StrEnum):

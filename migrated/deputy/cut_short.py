@@ -17,7 +17,7 @@ from typing import Final
 from migrated.criu.interrupted import ENDED_BY_STOPS
 from migrated.deputy.continuation import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, Part, continue_call
 from migrated.deputy.error import ProcessGone
-from migrated.deputy.held import Freezing, release_all, seize_family
+from migrated.deputy.held import Freezing, release_all, seize_all, seize_family
 from migrated.deputy.mappings import read_text, read_threads
 from migrated.deputy.ptrace import SYSCALL_INSTRUCTION, Tracee
 from migrated.deputy.x86 import PAGE_BYTES, Registers
@@ -54,6 +54,30 @@ def go_on(pids: Sequence[int], freezer: Freezing) -> None:
     freezer.thaw()
 
 
+@contextlib.contextmanager
+def held_unnoticed(pid: int) -> Iterator[Tracee]:
+    """Hold a running process, whose calls go on afterwards as if nobody had; yields its main thread, not prepared.
+
+    Raises ProcessGone, OSError, TimeoutError.
+    """
+    tracees = seize_all(pid)
+    try:
+        _mend_threads(pid, [tracee for tracee in tracees if tracee.is_64_bit])
+        yield tracees[0]
+    finally:
+        release_all(tracees)
+
+
+def _mend_threads(pid: int, tracees: Sequence[Tracee]) -> None:
+    for tracee in tracees:
+        with contextlib.suppress(ProcessGone):
+            try:
+                tracee.prepare()
+                _finish(pid, tracee)
+            finally:
+                tracee.put_back()
+
+
 def _mend_calls(pids: Sequence[int], freezer: Freezing) -> None:
     """What a frozen family is in goes on as if nobody had stopped it; it is being frozen again at the end."""
     # Who waits in a vfork cannot be held, and does not run while its child is.
@@ -61,14 +85,8 @@ def _mend_calls(pids: Sequence[int], freezer: Freezing) -> None:
     everyone = [tracee for tracees in family.values() for tracee in tracees]
     try:
         for pid, tracees in family.items():
-            for tracee in tracees:
-                with contextlib.suppress(ProcessGone):
-                    tracee.prepare()
-                    _finish(pid, tracee)
+            _mend_threads(pid, tracees)
     finally:
-        for tracee in everyone:
-            with contextlib.suppress(ProcessGone):
-                tracee.put_back()
         freezer.refreeze()
         release_all(everyone)
 

@@ -64,6 +64,11 @@ def read_mappings(pid: int) -> list[Mapping]:
     return parse_mappings(read_own_text(pid, "maps"))
 
 
+def read_layout(pid: int) -> list[Mapping]:
+    """The same without the fork that takes for a body in a jail: only the last part of a file's name is right."""
+    return parse_mappings(read_text(pid, "maps"))
+
+
 def read_locked(pid: int) -> list[tuple[int, int]]:
     """Start and end of every mapping whose pages are locked in memory."""
     if read_status(pid).get("VmLck", "0 kB").split()[0] == "0":
@@ -123,9 +128,9 @@ def read_status(pid: int) -> dict[str, str]:
     return {name: value.strip() for name, value in lines}
 
 
-def read_stat(pid: int) -> list[str]:
-    """The fields of /proc/PID/stat after the command name: index 0 is the state (field 3 of proc(5))."""
-    return read_text(pid, "stat").rsplit(")", 1)[1].split()
+def read_stat(pid: int, tid: int = 0) -> list[str]:
+    """The fields of /proc/PID/stat, or those of one thread, after the name: 0 is the state (field 3 of proc(5))."""
+    return read_text(pid, f"task/{tid}/stat" if tid else "stat").rsplit(")", 1)[1].split()
 
 
 def argument_range(pid: int) -> tuple[int, int]:

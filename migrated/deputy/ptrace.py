@@ -18,7 +18,7 @@ from collections.abc import Iterator
 
 from migrated.criu.interrupted import ENDED_BY_STOPS
 from migrated.deputy.error import ProcessGone
-from migrated.deputy.mappings import read_mappings, vdso_of
+from migrated.deputy.mappings import read_layout, vdso_of
 from migrated.deputy.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 
 _CONT, _SINGLESTEP, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 9, 12, 13, 17, 24
@@ -32,6 +32,7 @@ _XSTATE_BYTES_MAX = 65536
 _WALL = 0x40000000
 _SIGINFO_BYTES = 128
 _PEEK_SHARED = 1
+_USER_CS = 0x33
 _RSEQ_UNREGISTER = 1
 SYSCALL_INSTRUCTION = b"\x0f\x05"
 # A stopped thread performs an injected call at once; what takes longer is a hung file system.
@@ -150,6 +151,11 @@ class Tracee:
         _ptrace(_GETREGS, self.tid, 0, ctypes.addressof(registers))
         return registers
 
+    @property
+    def is_64_bit(self) -> bool:
+        """Whether the stopped thread runs x86-64 code, as all that is injected is."""
+        return self.registers().cs == _USER_CS
+
     def set_registers(self, registers: Registers) -> None:
         """Set the general registers."""
         _ptrace(_SETREGS, self.tid, 0, ctypes.addressof(registers))
@@ -245,7 +251,7 @@ class Tracee:
         self._site = site or self._find_site()
 
     def _find_site(self) -> int:
-        kernels = vdso_of(read_mappings(self.tid))
+        kernels = vdso_of(read_layout(self.tid))
         if kernels is not None:
             offset = self.read(kernels.start, kernels.end - kernels.start).find(SYSCALL_INSTRUCTION)
             if offset >= 0:

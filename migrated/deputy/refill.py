@@ -144,6 +144,11 @@ class Refill:
             for step in layout_steps(self._present(), self._state.mappings):
                 self._lay(main, step)
 
+    @property
+    def held(self) -> Tracee:
+        """Its main thread, from `begin` on."""
+        return self._tracees[0]
+
     def write_pages(self, address: int, data: bytes) -> None:
         """Put memory of the body in place. Raises RefillFailed for addresses that are not the process's."""
         end = address + len(data)

@@ -18,6 +18,7 @@ from migrated.deputy.error import ProcessGone, RefillFailed
 from migrated.deputy.hollow import Hollow
 from migrated.deputy.layout import sharing_reasons
 from migrated.deputy.mappings import read_stat
+from migrated.deputy.ptrace import Tracee
 from migrated.deputy.refill import Refill
 
 _EXIT_TIMEOUT_S = 10.0
@@ -48,6 +49,11 @@ class FamilyRefill:
         """As Refill.begin, for all."""
         for refill in self._refills.values():
             refill.begin()
+
+    @property
+    def held(self) -> dict[int, Tracee]:
+        """Their main threads by PID, from `begin` on."""
+        return {pid: refill.held for pid, refill in self._refills.items()}
 
     def write_pages(self, pid: int, address: int, data: bytes) -> None:
         """Memory of one of them.  Raises RefillFailed."""

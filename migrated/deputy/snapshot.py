@@ -17,7 +17,16 @@ from migrated.deputy.confinement import read_confinement
 from migrated.deputy.error import CaptureFailed, ProcessGone
 from migrated.deputy.file_data import CHUNK_BYTES, data_in
 from migrated.deputy.held import Freezing, release_all, seize_family
-from migrated.deputy.mappings import Mapping, read_locked, read_mappings, read_stat, read_status, read_timers, vdso_of
+from migrated.deputy.mappings import (
+    Mapping,
+    read_layout,
+    read_locked,
+    read_mappings,
+    read_stat,
+    read_status,
+    read_timers,
+    vdso_of,
+)
 from migrated.deputy.open_files import read_limits, read_open_files
 from migrated.deputy.own_pages import own_pages
 from migrated.deputy.own_view import read_own_links
@@ -49,7 +58,7 @@ class BodySnapshot:
         self.pid = pid
         self._tracees = held if held is not None else _seized([pid], freezer)[pid]
         try:
-            kernels = vdso_of(read_mappings(pid))
+            kernels = vdso_of(read_layout(pid))
             for tracee in self._tracees:
                 tracee.prepare()
                 if kernels is not None:

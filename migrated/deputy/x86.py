@@ -62,6 +62,7 @@ class Registers(ctypes.Structure):
     r8: int
     r9: int
     orig_rax: int
+    cs: int
     eflags: int
     fs_base: int
 
@@ -71,7 +72,7 @@ class Registers(ctypes.Structure):
 
 
 class Call(IntEnum):
-    """System calls that are injected."""
+    """System calls that are injected or looked for."""
 
     OPEN = 2
     CLOSE = 3
@@ -99,6 +100,8 @@ class Call(IntEnum):
     FLOCK = 73
     CHDIR = 80
     UMASK = 95
+    GETRUSAGE = 98
+    TIMES = 100
     RECVMSG = 47
     SETGROUPS = 116
     SETRESUID = 117

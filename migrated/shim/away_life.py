@@ -17,7 +17,6 @@ from pathlib import Path
 from migrated.core.halt import Halt
 from migrated.core.ledger import State
 from migrated.deputy.closing import close_descriptors, give_foreground
-from migrated.jail.kernel import pidfd_getfd
 from migrated.journal import Ending
 from migrated.shim.conversation import BodyEvent, Conversation
 from migrated.shim.home_family import is_from_key, is_ours
@@ -39,6 +38,7 @@ from migrated.shim.messages import (
     TerminalSet,
     TerminalState,
 )
+from migrated.shim.offsets import put_offsets
 from migrated.shim.socket_messages import Closed
 from migrated.shim.terminal import read_size, write_modes
 from migrated.survey.facts import ProcessVanished, read_facts, state_of
@@ -241,6 +241,7 @@ class AwayLife:
         put_offsets(self._shim, event.offsets)
         self._shim.record.ending = Ending(event.how == "exit", event.status)
         self._shim.settle(State.DEAD)
+        self._shim.cpu_time.ends(event.used)
         channel = self._shim.channel
         assert channel is not None
         if not event.orphans:
@@ -353,47 +354,3 @@ class AwayLife:
             with contextlib.suppress(LinkLost):
                 residence.link.post(TerminalSet(foreground=foreground))
         (relay.source.resume if foreground else relay.source.pause)()
-
-
-def rightful_offset(departed: int, home: int, body: int) -> int:
-    """The offset of a file that home and the body may both have moved since the departure.
-
-    The side that moved it is right; where both did, the later place counts, so that nothing is overwritten.
-    """
-    if body == departed:
-        return home
-    return body if home == departed else max(home, body)
-
-
-def put_offsets(shim: HomeState, offsets: dict[str, int]) -> None:
-    """Set the offsets of the original's files, which others at home may share, to where they belong now."""
-    assert shim.survey is not None
-    moved = {
-        entry.fd: (entry.position, offsets[str(entry.fd)])
-        for entry in shim.survey.files
-        if offsets.get(str(entry.fd), entry.position) != entry.position
-    }
-    if not moved:
-        return
-    for number, fd in copies_of(shim.pid, list(moved)).items():
-        try:
-            departed, body = moved[number]
-            os.lseek(fd, rightful_offset(departed, os.lseek(fd, 0, os.SEEK_CUR), body), os.SEEK_SET)
-        finally:
-            os.close(fd)
-
-
-def copies_of(pid: int, numbers: list[int]) -> dict[int, int]:
-    """Our descriptors for the descriptions behind `numbers` of `pid`; those that are gone are left out."""
-    copies: dict[int, int] = {}
-    try:
-        pidfd = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return copies
-    try:
-        for number in numbers:
-            with contextlib.suppress(OSError):
-                copies[number] = pidfd_getfd(pidfd, number)
-    finally:
-        os.close(pidfd)
-    return copies

@@ -333,6 +333,7 @@ def _prepare(shim: HomeState, packet_pipes: list[PacketPipe], undo: dict[int, Un
         refused_calls=refused_calls({pid: pid for pid in (shim.pid, *shim.family.pids)}),
         file_systems=kinds_of_mounts(shim.pid),
         devices=known_devices(shim.survey),
+        used=shim.cpu_time.departs(),
     )
 
 

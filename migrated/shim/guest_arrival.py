@@ -6,15 +6,32 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Coroutine, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from migrated.network.refused_calls import refuse_again
 from migrated.shim.guest_relays import GuestRelays, HostPids
 from migrated.shim.link import Link, LinkLost
-from migrated.shim.messages import AnyMessage, BadMessage, LeaseAsked, Prepare
+from migrated.shim.messages import AnyMessage, BadMessage, Images, LeaseAsked, Prepare
 from migrated.shim.packet_pipes import restore_packets
 
 PULSE_S = 1.0
+PREPARE_TIMEOUT_S = 180.0
+_Order = TypeVar("_Order", Prepare, Images)
+
+
+async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
+    """What home is to send next.  Images, parts of which may come before it, are written into that directory.
+
+    Raises LinkLost, TimeoutError, and what `write_images` raises.
+    """
+    async with asyncio.timeout(PREPARE_TIMEOUT_S):
+        while isinstance(order := await link.receive(), Images):
+            write_images(images, order.images)
+            if order.are_complete:
+                break
+    if not isinstance(order, kind):
+        raise LinkLost("home did not send the process")
+    return order
 
 
 async def show_life(link: Link) -> None:

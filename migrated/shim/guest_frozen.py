@@ -1,14 +1,17 @@
-"""What a restored family must be given by its own calls before it runs: terminal, semaphores to undo, personalities."""
+"""What a restored family must be given before it runs: terminal, semaphores to undo, personalities, CPU time."""
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
+from migrated.criu.seccomp_images import NAME as GUESTS_FILTERS
 from migrated.deputy.held import release_all, seize_family
 from migrated.deputy.semaphores import give_undo
 from migrated.deputy.x86 import Call
 from migrated.jail.attributes import differ_from
 from migrated.jail.jail import Jail
+from migrated.shim.guest_cpu_time import GuestCpuTime
 from migrated.shim.guest_terminal import take_terminal
 from migrated.shim.messages import Prepare
 from migrated.survey.waits import own_number
@@ -16,12 +19,14 @@ from migrated.survey.waits import own_number
 
 def facts_of(prepare: Prepare) -> dict[str, Any]:
     """What the jail is to be like, as home says, and whether the family is to stand still for `furnish_frozen`."""
-    lacks_state = bool(prepare.undo) or differ_from(prepare.jail.get("personality", 0), prepare.attributes)
+    lacks_state = bool(prepare.undo or prepare.used) or differ_from(
+        prepare.jail.get("personality", 0), prepare.attributes
+    )
     # Who walks through directories would find others in this machine's own.
     return prepare.jail | {"lacks_state": lacks_state} | ({} if prepare.devices is None else {"identical": {}})
 
 
-def furnish_frozen(jail: Jail, body: int, slave: int, prepare: Prepare) -> None:
+def furnish_frozen(jail: Jail, body: int, slave: int, prepare: Prepare, cpu_time: GuestCpuTime) -> None:
     """Give it that, and let the family, which is frozen, go.
 
     `body`: its PID on this machine; `slave`: our descriptor for its terminal.  Raises MosixError, OSError,
@@ -42,5 +47,8 @@ def furnish_frozen(jail: Jail, body: int, slave: int, prepare: Prepare) -> None:
                 attributes = prepare.attributes.get(own_number(f"/proc/{tracee.tid}"))
                 tracee.call(Call.PERSONALITY, attributes.personality if attributes is not None else 0)
                 tracee.put_back()
+        # A filter of its own may end a process for the calls that hooking takes.
+        is_restricted = os.path.exists(os.path.join(jail.spec.images_dir, GUESTS_FILTERS))
+        cpu_time.arrives(body, prepare.used, held, may_hook=not is_restricted)
     finally:
         release_all(everyone)

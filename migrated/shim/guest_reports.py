@@ -7,6 +7,7 @@ import signal
 from typing import Any
 
 from migrated.network.guest_network import GuestNetwork
+from migrated.shim.guest_cpu_time import GuestCpuTime
 from migrated.shim.guest_files import Files
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.last_core import is_left_in_place
@@ -17,7 +18,7 @@ _log = logging.getLogger(__name__)
 
 
 async def report(
-    event: dict[str, Any], link: Link, relays: GuestRelays, network: GuestNetwork, files: Files
+    event: dict[str, Any], link: Link, relays: GuestRelays, network: GuestNetwork, files: Files, cpu_time: GuestCpuTime
 ) -> int | None:
     """Tell home of an event of the jail.  Returns how many descendants the body has left behind, None while it lives.
 
@@ -39,8 +40,7 @@ async def report(
                     status=event["status"] if how == "exit" else event["signo"],
                     offsets=event["offsets"],
                     orphans=len(event["others"]),
-                    user_s=event["user_s"],
-                    system_s=event["system_s"],
+                    used=cpu_time.at_end(event["user_s"], event["system_s"]),
                 )
             )
             await link.caught_up()

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import os
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,9 +21,17 @@ from migrated.jail.jail import Jail
 from migrated.known import write_guest
 from migrated.network.guest_network import GuestNetwork
 from migrated.shim.fault_points import fault_point
-from migrated.shim.guest_arrival import beside, finish_channels, show_life, until_hung_up, while_linked, write_images
+from migrated.shim.guest_arrival import (
+    beside,
+    finish_channels,
+    next_order,
+    show_life,
+    until_hung_up,
+    while_linked,
+)
 from migrated.shim.guest_calls import GuestCalls
 from migrated.shim.guest_capture import GuestCapture
+from migrated.shim.guest_cpu_time import GuestCpuTime
 from migrated.shim.guest_departing import Departing, Stays
 from migrated.shim.guest_family import GuestFamily
 from migrated.shim.guest_files import Files
@@ -39,7 +47,7 @@ from migrated.shim.guest_terminal import adopt_terminal
 from migrated.shim.guest_usage import renice, usage_of
 from migrated.shim.home_state import now
 from migrated.shim.jail_events import JailEvents
-from migrated.shim.link import Link, LinkLost
+from migrated.shim.link import Link
 from migrated.shim.messages import (
     AnyMessage,
     AtGate,
@@ -67,10 +75,8 @@ from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
-PREPARE_TIMEOUT_S = 180.0
 PAGES_TIMEOUT_S = 120.0
 GATE_TIMEOUT_S = 30.0
-_Order = TypeVar("_Order", Prepare, Images)
 _FAREWELL_S = 3.0
 
 
@@ -83,6 +89,7 @@ class GuestShim:
         self._spec = spec
         self._identity = identity
         self._directory = directory
+        self._images = directory / "images"
         self._link = link
         self._files = files
         self._memory = memory
@@ -93,6 +100,7 @@ class GuestShim:
         self._keeper: LeaseKeeper | None = None
         self._body = 0
         self._family = GuestFamily()
+        self._cpu_time = GuestCpuTime(spec.pid)
         self._calls = GuestCalls(link.post, self._network)
         self._captured: GuestCapture | None = None
         self._departing: Departing | None = None
@@ -117,31 +125,21 @@ class GuestShim:
 
     async def _arrive(self) -> bool:
         """Restore up to the gate and wait for the word; True when the body runs."""
-        prepare = await self._order(Prepare)
+        prepare = await next_order(self._link, Prepare, self._images)
         await self._at("guest-prepare")
         try:
             self._make_jail(prepare)
             self._calls.file_systems.kinds = prepare.file_systems
             self._memory.begin(PAGES_TIMEOUT_S)
             async with beside(self._furnish(prepare)) as furnished:  # while home dumps
-                write_images(self._directory / "images", (await self._order(Images)).images)
+                await next_order(self._link, Images, self._images)
                 word = await while_linked(self._link, self._restore(prepare, furnished))
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
-            await self._link.send(
-                Failed(why=f"Node {self._spec.node} could not restore process {self._spec.pid}: {error}")
-            )
+            why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {error}"
+            await self._link.send(Failed(why=why))
             await until_hung_up(self._link, _FAREWELL_S)
             return False
         return await self._wait_and_go(prepare, word)
-
-    async def _order(self, kind: type[_Order]) -> _Order:
-        """What home is to send next; parts of images may come before it."""
-        async with asyncio.timeout(PREPARE_TIMEOUT_S):
-            while isinstance(order := await self._link.receive(), Images) and not order.are_complete:
-                write_images(self._directory / "images", order.images)
-        if not isinstance(order, kind):
-            raise LinkLost("home did not send the process")
-        return order
 
     async def _wait_and_go(self, prepare: Prepare, word: asyncio.Task[AnyMessage]) -> bool:
         await self._at("guest-gate")
@@ -165,7 +163,7 @@ class GuestShim:
         self._jail.send("go")
         await self._expect("restored")
         if self._jail.spec.starts_frozen:
-            furnish_frozen(self._jail, self._body, self._relays.slave, prepare)
+            furnish_frozen(self._jail, self._body, self._relays.slave, prepare, self._cpu_time)
         self._relays.handed_over()
         self._network.start()
         await self._at("guest-running")
@@ -176,7 +174,7 @@ class GuestShim:
         await fault_point(self._spec.run_dir, step)
 
     def _make_jail(self, prepare: Prepare) -> None:
-        spec = jail_spec(self._spec, facts_of(prepare), *(str(self._directory / name) for name in ("jail", "images")))
+        spec = jail_spec(self._spec, facts_of(prepare), str(self._directory / "jail"), str(self._images))
         own_terminal = spec.tty_index is not None
         self._relays = GuestRelays.build(prepare.relays, prepare.terminal, self._say, terminal_in_jail=own_terminal)
         slave = self._relays.slave if self._relays.slave >= 0 else None
@@ -198,8 +196,8 @@ class GuestShim:
         assert self._jail.init_pid is not None
         if self._jail.spec.tty_index is not None:
             adopt_terminal(self._jail, self._relays)
-        images, is_at_home = str(self._directory / "images"), self._spec.root == "local"
-        await self._relays.open_sockets(self._jail.init_pid, images, self._say, is_at_home=is_at_home)
+        is_at_home = self._spec.root == "local"
+        await self._relays.open_sockets(self._jail.init_pid, str(self._images), self._say, is_at_home=is_at_home)
         self._jail.send(
             "restore",
             list(self._relays.inherited.values()),
@@ -289,7 +287,7 @@ class GuestShim:
         """Report what happened to the body; True when that was its end, and nobody is left."""
         if event["ev"] in ("told", "refused-op"):
             self._go_on()
-        left = await report(event, self._link, self._relays, self._network, self._files)
+        left = await report(event, self._link, self._relays, self._network, self._files, self._cpu_time)
         if left is not None:
             self._orphaned = left > 0
         return left == 0
@@ -344,6 +342,7 @@ class GuestShim:
             await asyncio.to_thread(write_back, self._jail.family())
             await self._at("guest-captured")
             captured = await self._captured.message(self._relays, self._network)
+            captured.used = self._cpu_time.used(self._body)
             captured.devices = self._calls.devices.known(self._jail)
         except Exception as error:
             await self._go_on_here(error, f"The body of process {self._spec.pid} cannot be captured")
@@ -358,6 +357,7 @@ class GuestShim:
         try:
             await self._calls.settle()
             answer = await self._departing.send(order, self._identity, self._body, self._link)
+            answer.used = self._cpu_time.used(self._body)
             answer.devices = self._calls.devices.known(self._jail)
         except Exception as error:
             await self._go_on_here(error, f"Process {self._spec.pid} could not be sent on")

@@ -29,6 +29,7 @@ from migrated.shim.children import Child
 from migrated.shim.claim import Claim
 from migrated.shim.fault_points import fault_point
 from migrated.shim.guest_spec import jail_facts
+from migrated.shim.home_cpu_time import HomeCpuTime
 from migrated.shim.home_doors import HomeDoors
 from migrated.shim.home_family import HomeFamily
 from migrated.shim.home_fifos import HomeFifos
@@ -58,6 +59,7 @@ class HomeSpec(msgspec.Struct):
     identity: Identity
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
+    carry_cpu_time: bool = True
 
 
 class Destination(msgspec.Struct, frozen=True):
@@ -126,6 +128,7 @@ class HomeState:
     lease: HomeLease = field(init=False)
     fifos: PrivateFifos = field(init=False)
     signals: HomeSignals = field(init=False)
+    cpu_time: HomeCpuTime = field(init=False)
     signals_in_image: list[int] = field(default_factory=list)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
     objects: OwnObjects = field(default_factory=OwnObjects)
@@ -147,6 +150,7 @@ class HomeState:
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.fifos = PrivateFifos(self.work_dir / "images")
         self.signals = HomeSignals(lambda: self.hollows, self.unused)
+        self.cpu_time = HomeCpuTime(self.pid, self.work_dir.parent, is_carried=self.spec.carry_cpu_time)
 
     @property
     def pid(self) -> int:

@@ -112,6 +112,7 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
         while not isinstance(part := await conversation.next_answer(PAGE_TIMEOUT_S), PagesEnd):
             if isinstance(part, Pages):
                 refill.write_pages(part.pid or shim.pid, part.address, part.data)
+        shim.cpu_time.returns(captured.used, refill.held)
         fed = _put_back(shim, refill, captured)
         _set_terminals(shim, refill, captured)
         await shim.at("home-refilled")

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.addresses import Addresses
+from migrated.core.cpu_time import NO_TIME, Times, Used
 from migrated.core.devices import KnownDevices
 from migrated.deputy.semaphores import Undo
 from migrated.jail.attributes import Attributes
@@ -75,7 +76,8 @@ class Images(Message):
 class Prepare(Message):
     """Make a jail for this process, while home dumps it.  `members`: descendants with deputies of their own;
     `attributes`: by thread, what no image holds (see migrated.jail.attributes); `undo`: by process, on semaphores;
-    `file_systems`: kinds by mount point; `devices`: None for a family that does not walk through directories.
+    `file_systems`: kinds by mount point; `devices`: None for a family that does not walk through directories;
+    `used`: CPU time by process, empty when that is not carried.
     """
 
     jail: dict[str, Any]
@@ -92,6 +94,7 @@ class Prepare(Message):
     refused_calls: list[tuple[int, int]] = []
     file_systems: dict[str, str] = {}
     devices: KnownDevices | None = None
+    used: dict[int, Used] = {}
 
 
 class Go(Message):
@@ -215,14 +218,14 @@ class BodyEnded(Message):
     """The body's life is over: `how` is exit, signal or core.  Offsets of its files by descriptor key.
 
     `orphans`: descendants that live on at the guest's node, whose relays and files stay until the last has ended.
+    `used`: CPU time of its whole life, with that of its children.
     """
 
     how: str
     status: int
     offsets: dict[str, int]
     orphans: int = 0
-    user_s: float = 0.0
-    system_s: float = 0.0
+    used: Times = NO_TIME
 
 
 class MemberGone(Message):
@@ -270,7 +273,7 @@ class Captured(Message):
     TCP and UDP sockets that hold no bytes, by link; `timeouts`: of the sockets of relays, see `socket_ends`;
     `system_v`: whether there are System V objects, which belong to none of them; `processors`: how many the node has;
     `datagrams`: those that were not read, as frames; `calls`: how many TCP connections wait for it to accept them;
-    `devices`: as for Prepare; `own_pipes`, `own_sockets`, `own_memory`: what they have for themselves;
+    `devices`, `used`: as for Prepare; `own_pipes`, `own_sockets`, `own_memory`: what they have for themselves;
     `options`: of `sockets`, by link.
     """
 
@@ -291,6 +294,7 @@ class Captured(Message):
     datagrams: list[bytes] = msgspec.field(default_factory=list)
     calls: int = 0
     devices: KnownDevices | None = None
+    used: dict[int, Used] = {}
     own_pipes: list[OwnPipe] = msgspec.field(default_factory=list)
     own_sockets: list[OwnSocket] = msgspec.field(default_factory=list)
     own_memory: list[OwnMemory] = msgspec.field(default_factory=list)
@@ -334,7 +338,7 @@ class SendOn(Message):
 class Dumped(Message):
     """The body is dumped and frozen, and its Images were sent.  `keys`: CRIU's names of the relays there; `offsets`: of
     every open descriptor; `personality`: see personality(2); `datagrams`: as for Captured; `inside`: as in Addresses;
-    `devices`: as for Prepare.
+    `devices`, `used`: as for Prepare.
     """
 
     keys: dict[int, str]
@@ -348,6 +352,7 @@ class Dumped(Message):
     datagrams: list[bytes] = msgspec.field(default_factory=list)
     inside: list[tuple[bytes, int, bytes, int]] = msgspec.field(default_factory=list)
     devices: KnownDevices | None = None
+    used: dict[int, Used] = {}
 
 
 AnyMessage = (

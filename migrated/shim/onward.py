@@ -161,6 +161,7 @@ def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
         refused_calls=dumped.refused_calls,
         file_systems=kinds_of_mounts(shim.pid),
         devices=_known_devices(shim, dumped),
+        used=dumped.used,
     )
 
 

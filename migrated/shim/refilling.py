@@ -14,11 +14,11 @@ from migrated.deputy.snapshot import BodyState
 from migrated.deputy.taken_locks import TakenLock
 from migrated.network.options import Option, set_options
 from migrated.network.refused_calls import call_in_vain
-from migrated.shim.away_life import rightful_offset
 from migrated.shim.home_state import HomeState
 from migrated.shim.inner_pipes import End, kept_pipes, throw_away
 from migrated.shim.messages import Captured
 from migrated.shim.nameless_files import NamelessFiles
+from migrated.shim.offsets import rightful_offset
 from migrated.shim.own_channels import OwnChannels
 from migrated.shim.own_terminals import pair_own_terminals
 from migrated.shim.residence import file_server_of

@@ -8,9 +8,11 @@ import shutil
 import struct
 import subprocess
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
+from migrated.cputime import amend
 from migrated.deputy import blob
 from migrated.deputy.body_state import OpenFile
 from migrated.deputy.channel import parse_signal
@@ -207,25 +209,33 @@ def test_a_forwarded_signal_keeps_its_sender_and_value() -> None:
     assert struct.unpack_from("=iiiiIIQ", found.raw) == (34, 0, -1, 0, 77, 1000, 0x1234)
 
 
-def test_the_committed_code_is_what_the_source_says(tmp_path: Path) -> None:
-    assert len(blob.CODE) < 4000
+def test_the_deputy_has_a_place_for_injected_calls() -> None:
     assert blob.CODE[blob.SITE_OFFSET : blob.SITE_OFFSET + 2] == b"\x0f\x05"
+
+
+@pytest.mark.parametrize(
+    ("code", "entries", "room_bytes"), [(blob, ("run", "park"), 4000), (amend, ("after_call", "get_clock"), 2900)]
+)
+def test_the_committed_code_is_what_the_source_says(
+    tmp_path: Path, code: ModuleType, entries: tuple[str, ...], room_bytes: int
+) -> None:
+    assert len(code.CODE) < room_bytes
     compilers = [shutil.which(name) for name in ("gcc", "ld", "objcopy", "nm")]
     if not all(compilers):
         return
-    room = Path(blob.__file__).parent
+    source = Path(code.__file__)
     for command in (
-        [*blob.COMPILE.split(), str(room / "blob.c"), "-o", "blob.o"],
-        ["ld", "-T", str(room / "blob.ld"), "blob.o", "-o", "blob.elf"],
+        [*blob.COMPILE.split(), str(source.with_suffix(".c")), "-o", "blob.o"],
+        ["ld", "-T", str(source.with_suffix(".ld")), "blob.o", "-o", "blob.elf"],
         ["objcopy", "-O", "binary", "-j", ".text", "blob.elf", "blob.bin"],
     ):
         subprocess.run(command, cwd=tmp_path, check=True, timeout=60, capture_output=True)
     built = (tmp_path / "blob.bin").read_bytes()
-    assert len(built) < 4000
+    assert len(built) < room_bytes
     version = subprocess.run(["gcc", "-dumpfullversion"], capture_output=True, text=True, timeout=60, check=True)
     if version.stdout.strip() != blob.COMPILER_VERSION:
         return
-    assert built == blob.CODE
+    assert built == code.CODE
     names = subprocess.run(["nm", "blob.elf"], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
     symbols = {m[2]: int(m[1], 16) for m in re.finditer(r"^(\w+) \w (\w+)$", names.stdout, re.M)}
-    assert (symbols["run"], symbols["park"]) == (blob.RUN_OFFSET, blob.PARK_OFFSET)
+    assert [symbols[name] for name in entries] == [getattr(code, f"{name.upper()}_OFFSET") for name in entries]

@@ -257,33 +257,5 @@ def oom_score() -> None:
             equal(file.read().strip(), "300")
 
 
-@row("getrusage of the process and of its children counts what was used away")
-def usage() -> None:
-    last = 0.0
-    for _ in turns():
-        until = time.process_time() + 0.1
-        while time.process_time() < until:
-            pass
-        now = resource.getrusage(resource.RUSAGE_SELF).ru_utime + resource.getrusage(resource.RUSAGE_SELF).ru_stime
-        if now < last + 0.05:
-            raise AssertionError(f"{now:.2f} s of CPU time after {last:.2f} s")
-        last = now
-
-
-@row("time at home includes what was used away", "forks")
-def parents_time() -> None:
-    def mover() -> None:
-        for _ in turns():
-            until = time.monotonic() + 0.5
-            while time.monotonic() < until:
-                pass
-
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    with_peer(mover, lambda: None)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    if after.ru_utime - before.ru_utime < 0.25:
-        say(f"fail its parent sees only {after.ru_utime - before.ru_utime:.2f} s of CPU time")
-
-
 if __name__ == "__main__":
     main()

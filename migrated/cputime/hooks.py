@@ -1,0 +1,137 @@
+"""Leading a process's questions for CPU time through amend.c.
+
+The process gets one page of code and room for its account.  In its own copy of the GNU C library the instruction after
+the system calls getrusage, times and wait4 becomes a jump to that page, and so does the library's pointer to the vdso's
+clock_gettime.  One whole instruction is exchanged for another, so a thread may stand anywhere, also in one of these
+calls.  No file is changed.  All of it is ordinary memory: it moves with the process, and ends with its next execve(2).
+"""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import os
+import re
+import struct
+from collections.abc import Callable
+from typing import Final
+
+from migrated.cputime.amend import AFTER_CALL_OFFSET, CODE, GET_CLOCK_OFFSET
+from migrated.deputy.mappings import Mapping, read_layout, vdso_of
+from migrated.deputy.ptrace import SYSCALL_INSTRUCTION, Tracee
+from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
+
+Read = Callable[[int, int], bytes]
+"""So many bytes (second) at an address (first) of a process."""
+
+ACCOUNT_BYTES: Final = 16 * PAGE_BYTES
+_SIZE_BYTES: Final = PAGE_BYTES + ACCOUNT_BYTES
+_MARK: Final = b"\x0f\x0bomCPU1"  # the digit names the layout of the account
+_CHECK: Final = bytes.fromhex("483d00f0ffff")  # cmp rax, -4096: what the library does after a system call
+_CALLS: Final = (Call.GETRUSAGE, Call.TIMES, Call.WAIT4)
+_LIBRARY: Final = re.compile(r"/libc(\.so\.6|-2\.\d+\.so)( \(deleted\))?$")
+_LOADER: Final = re.compile(r"/ld(-linux-x86-64\.so\.2|-2\.\d+\.so)( \(deleted\))?$")
+_SEARCHED_BYTES: Final = 16 << 20
+"""A larger mapping of a statically linked program is not read: the process stands still meanwhile."""
+_SITES_MAX: Final = 32
+_REACH_BYTES: Final = 1 << 30
+"""Half of what a jump can go."""
+_READ_WRITE, _READ_EXECUTE = 3, 5
+_ANONYMOUS_IF_FREE: Final = 0x100022  # MAP_FIXED_NOREPLACE | MAP_ANONYMOUS | MAP_PRIVATE
+
+
+def find_account(mappings: list[Mapping], read: Read) -> int | None:
+    """The address of the account of a process that has been hooked.  Raises OSError."""
+    for one in mappings:
+        is_page_of_code = one.flags == "r-xp" and not one.name and one.end - one.start == PAGE_BYTES
+        if is_page_of_code and read(one.start, len(_MARK)) == _MARK:
+            return one.end
+    return None
+
+
+def hook(tracee: Tracee, mappings: list[Mapping]) -> int | None:
+    """Hook a process; returns the address of its account, None for a program without the GNU C library.
+
+    All of its threads are held; `tracee` is not prepared.  Raises OSError, ProcessGone; it can go on whatever was done.
+    """
+    code = next((one for one in _parts(mappings, _LIBRARY) if one.flags == "r-xp"), None)
+    if code is None or not tracee.is_64_bit or not (sites := _sites(code, tracee.read)):
+        return None
+    page = _place(mappings, code)
+    try:
+        tracee.prepare()
+        tracee.call(Call.MMAP, page, _SIZE_BYTES, _READ_WRITE, _ANONYMOUS_IF_FREE, WORD, 0)
+        tracee.call(Call.MPROTECT, page, PAGE_BYTES, _READ_EXECUTE)
+    finally:
+        tracee.put_back()
+    vdso = vdso_of(mappings)
+    assert vdso is not None  # or it could not have been prepared
+    clock = struct.pack("=Q", vdso.start + _clock_offset())
+    content = _MARK + clock + CODE
+    changes = dict.fromkeys(_pointers(mappings, tracee.read, clock), struct.pack("=Q", page + GET_CLOCK_OFFSET))
+    for site, number in sites:
+        changes[site] = _relative(b"\xe9", site, page + len(content)).ljust(len(_CHECK), b"\xcc")
+        content += _detour(page + len(content), number, page + AFTER_CALL_OFFSET, site + len(_CHECK))
+    tracee.write(page, content)
+    for address, data in changes.items():
+        tracee.write(address, data)
+    return page + PAGE_BYTES
+
+
+def _parts(mappings: list[Mapping], name: re.Pattern[str]) -> list[Mapping]:
+    """The private mappings of this shared object; without one those of the program, which may have it linked in."""
+    files = [one for one in mappings if one.is_file and not one.is_shared and one.end - one.start <= _SEARCHED_BYTES]
+    program = next((one.name for one in files if one.flags == "r-xp"), "")
+    return [one for one in files if name.search(one.name)] or [one for one in files if one.name == program]
+
+
+def _sites(code: Mapping, read: Read) -> list[tuple[int, Call]]:
+    """Where the library checks the result of one of the calls, and of which."""
+    text = read(code.start, code.end - code.start)
+    loads = {struct.pack("=BI", 0xB8, number): number for number in _CALLS}  # mov eax, number
+    found = (match.start() for match in re.finditer(re.escape(SYSCALL_INSTRUCTION + _CHECK), text))
+    first = code.start + len(SYSCALL_INSTRUCTION)
+    return [(first + at, loads[load]) for at in found if (load := text[at - 5 : at]) in loads][:_SITES_MAX]
+
+
+def _pointers(mappings: list[Mapping], read: Read, value: bytes) -> list[int]:
+    """Where the loader has put `value` into what it has made read-only afterwards (RELRO), its last such mapping."""
+    return [
+        one.start + match.start()
+        for one in [part for part in _parts(mappings, _LOADER) if part.flags == "r--p"][-1:]
+        for match in re.finditer(re.escape(value), read(one.start, one.end - one.start))
+        if match.start() % len(value) == 0
+    ]
+
+
+def _place(mappings: list[Mapping], code: Mapping) -> int:
+    """Near the `code` and never in a hole that the program has made: below a program at a fixed address, else above
+    the libraries, from where the kernel gives out addresses downwards.
+    """
+    if code.end < _REACH_BYTES:
+        return mappings[0].start - PAGE_BYTES - _SIZE_BYTES
+    limit = min([code.start + _REACH_BYTES, *(one.start for one in mappings if one.name == "[stack]")])
+    return max([code.end, *(one.end for one in mappings if one.end < limit)]) + PAGE_BYTES
+
+
+def _detour(at: int, number: Call, amend: int, back: int) -> bytes:
+    """Code for the address `at`: calls `amend` clear of the red zone, and does what the jump to it has replaced."""
+    code = bytes.fromhex("488d642480") + struct.pack("=BI", 0xB9, number)  # lea rsp, [rsp-128]; mov ecx, number
+    code += _relative(b"\xe8", at + len(code), amend)
+    code += bytes.fromhex("488da42480000000") + _CHECK  # lea rsp, [rsp+128]
+    return code + _relative(b"\xe9", at + len(code), back)
+
+
+def _relative(operation: bytes, at: int, target: int) -> bytes:
+    """A call (e8) or jump (e9) for the address `at`."""
+    return operation + struct.pack("=i", target - at - 5)
+
+
+@functools.cache
+def _clock_offset() -> int:
+    """Where clock_gettime is in the vdso of this kernel."""
+    own = vdso_of(read_layout(os.getpid()))
+    address = ctypes.cast(ctypes.CDLL("linux-vdso.so.1")["__vdso_clock_gettime"], ctypes.c_void_p).value
+    assert own is not None
+    assert address is not None
+    return address - own.start
