@@ -20,7 +20,6 @@ import msgspec
 
 from migrated.core.lease import Terms, certain_after_s
 from migrated.core.ledger import Recovery, State, recovery
-from migrated.core.reasons import listed
 from migrated.journal import Journal, Record
 from migrated.known import Away, Guest, known_guests, members_told, read_guests
 from migrated.leftovers import forget_guest, guest_names, sweep_away, sweep_guests
@@ -34,7 +33,7 @@ from migrated.shim.guest_spec import GuestSpec
 from migrated.shim.home_state import Destination, HomeSpec
 from migrated.shim_client import Progress, ShimOver, ask_shim
 from migrated.survey.facts import ProcessFacts, ProcessVanished, boot_id, descendants, read_facts
-from migrated.survey.patience import ends_within, survey_patiently
+from migrated.survey.patience import ends_within
 from migrated.survey.survey import survey
 from migrated.terminal_care import TerminalCare
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -148,10 +147,6 @@ class MigrationService:
             return await self._ask_shim(pid, facts, request, progress, to)
         if pid not in self._away:
             await self._gather(pid, progress)
-            found = await survey_patiently(pid)
-            if found.reasons:
-                text = f"Process #{pid} is unmovable: {listed(found.reasons)}."
-                raise MosixError("unmovable", text, 255)
             await self._start_home_shim(pid, facts)
         elif self._away[pid].node == to:
             return {"pid": pid, "origin": to, "target": to, "already": True}

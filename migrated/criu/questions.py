@@ -19,20 +19,21 @@ import contextlib
 import ctypes
 import errno
 import fcntl
+import functools
 import os
 import struct
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import threading
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.open_files import read_limits
-from migrated.jail import kernel
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.readiness import readable
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE = 317, 302, 101
 _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 0x4200, 0x420C, 1 << 21
-_REQUEST_AT, _OPTIONS_AT = 16, 40
+_FIRST_AT, _OPTIONS_AT = 16, 40
 _LISTS = {31: ("shm", 1, 13, 0), 66: ("sem", 2, 18, 28), 71: ("msg", 1, 11, 0)}
 """shmctl, semctl, msgctl: kind of object, which argument is the command, the one that goes through the list (SHM_STAT),
 and where the next one (SHM_INFO) says how many there are."""
@@ -54,27 +55,21 @@ _libc.syscall.restype = ctypes.c_long
 
 @contextlib.contextmanager
 def answered_questions(shown: Mapping[str, Collection[int]] | None) -> Iterator[None]:
-    """Have a process answer the calling thread and what it starts meanwhile, which must end before.
+    """Have a thread answer what the calling thread starts meanwhile, which must end before.
 
     `shown`: the System V objects that there are for CRIU: ids by kind, "shm", "sem" and "msg"; None: all.
     The caller stays under the filter.  Raises OSError.
     """
     reader, writer = os.pipe()
-    caller = os.getpid()
-    server = os.fork()  # a thread would not do: who asks may hold the interpreter's lock
-    if server == 0:
-        try:
-            kernel.close_descriptors_except({0, 1, 2, reader})
-            _serve(caller, reader, shown)
-        finally:
-            os._exit(0)
-    os.close(reader)
+    server = threading.Thread(target=_serve, args=(reader, shown), name="CRIU's questions")
+    server.start()  # before the filter, which it would inherit
     try:
         os.write(writer, struct.pack("i", _listener(_filter(lists=shown is not None))))
         yield
     finally:
         os.close(writer)
-        os.waitpid(server, 0)
+        server.join()
+        os.close(reader)
 
 
 def _listener(instructions: list[tuple[int, int, int, int]]) -> int:
@@ -101,13 +96,16 @@ def restricted_ids(pids: Iterable[int]) -> tuple[int, int] | None:
 
 def _filter(*, lists: bool) -> list[tuple[int, int, int, int]]:
     """Instructions of the filter: operation, jump if it holds, jump if not, value.  `lists`: with System V objects."""
-    calls = [_SYS_PRLIMIT64, *(_LISTS if lists else ())]
-    to_end = len(calls) + 6
+    calls = list(_LISTS) if lists else []
+    to_end = len(calls) + 9
     return [
         (_LOAD, 0, 0, 0),  # the number of the call
         *((_JUMP_IF_EQUAL, to_end - at, 0, call) for at, call in enumerate(calls)),
+        (_JUMP_IF_EQUAL, 0, 2, _SYS_PRLIMIT64),
+        (_LOAD, 0, 0, _FIRST_AT),
+        (_JUMP_IF_EQUAL, 6, 7, 0),  # its own limits: posix_spawn asks for them while it holds the interpreter's lock
         (_JUMP_IF_EQUAL, 0, 5, _SYS_PTRACE),
-        (_LOAD, 0, 0, _REQUEST_AT),
+        (_LOAD, 0, 0, _FIRST_AT),
         (_JUMP_IF_EQUAL, 4, 0, _GET_FILTER),
         (_JUMP_IF_EQUAL, 0, 2, _SET_OPTIONS),
         (_LOAD, 0, 0, _OPTIONS_AT),
@@ -117,11 +115,18 @@ def _filter(*, lists: bool) -> list[tuple[int, int, int, int]]:
     ]
 
 
-def _serve(caller: int, orders: int, shown: Mapping[str, Collection[int]] | None) -> None:
+def _serve(orders: int, shown: Mapping[str, Collection[int]] | None) -> None:
     if not (order := os.read(orders, 4)):
         return  # there is no filter
-    (number,) = struct.unpack("i", order)
-    listener = kernel.copy_descriptor(caller, number)
+    (listener,) = struct.unpack("i", order)
+    try:
+        _answer_all(listener, orders, shown)
+    finally:
+        os.close(listener)  # whoever still asks gets an error instead of waiting for ever
+
+
+def _answer_all(listener: int, orders: int, shown: Mapping[str, Collection[int]] | None) -> None:
+    limits_of = functools.cache(read_limits)  # they are asked for one by one
     while orders not in readable([orders, listener]):
         notice = bytearray(_NOTICE.size)
         with contextlib.suppress(FileNotFoundError):  # who asked has ended
@@ -130,17 +135,17 @@ def _serve(caller: int, orders: int, shown: Mapping[str, Collection[int]] | None
             if call == _SYS_PTRACE:
                 answer = (0, -errno.ENOENT if arguments[0] == _GET_FILTER else 0, 0)
             elif call == _SYS_PRLIMIT64:
-                answer = _tell_limit(asker, arguments)
+                answer = _tell_limit(asker, arguments, limits_of)
             else:
                 answer = _tell_objects(asker, call, arguments, shown or {})
             fcntl.ioctl(listener, _SEND, _ANSWER.pack(identifier, *answer))
 
 
-def _tell_limit(asker: int, arguments: list[int]) -> _Answer:
+def _tell_limit(asker: int, arguments: list[int], limits_of: Callable[[int], Mapping[int, tuple[int, int]]]) -> _Answer:
     pid, limit, new, old = arguments[:4]
-    if pid and old and not new:
+    if old and not new:
         with contextlib.suppress(ProcessGone, KeyError, OSError):  # then the kernel says what is wrong
-            _write(asker, old, struct.pack("QQ", *read_limits(pid)[limit]))
+            _write(asker, old, struct.pack("QQ", *limits_of(pid)[limit]))
             return 0, 0, 0
     return _GO_ON
 

@@ -19,6 +19,8 @@ from migrated.deputy.error import FreezeFailed, ProcessGone
 
 _RMDIR_TIMEOUT_S = 5.0
 _POLL_S = 0.001
+_SLOWEST_POLL_S = 0.016
+"""A process needs the processor to freeze: on a full node every look takes that from it."""
 
 
 class Freezer:
@@ -186,12 +188,14 @@ class Freezer:
         return (self.path / "freezer.state").read_text().strip() == "FROZEN"
 
     def _wait_frozen(self, deadline: float) -> None:
+        pause_s = _POLL_S
         while not self._is_frozen():
             if not os.path.exists(f"/proc/{self.pids[0]}"):
                 raise ProcessGone(self.pids[0])
             if time.monotonic() > deadline:
                 raise FreezeFailed(self.pids[0], "it does not come to a standstill")
-            time.sleep(_POLL_S)
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, _SLOWEST_POLL_S)
 
 
 def hierarchies() -> list[tuple[Path, bool]]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-from pathlib import Path
 
 import msgspec
 
@@ -87,7 +86,8 @@ def parse_mappings(text: str) -> list[Mapping]:
     found = []
     for line in text.splitlines():
         fields = line.split(None, 5)
-        start, end = (int(part, 16) for part in fields[0].split("-"))
+        low, _, high = fields[0].partition("-")
+        start, end = int(low, 16), int(high, 16)
         if start < TASK_TOP:
             name = fields[5].replace("\\012", "\n") if len(fields) > 5 else ""
             name = SHARED_ANONYMOUS if name == _AS_RESTORED else name
@@ -158,6 +158,7 @@ def read_timers(pid: int) -> list[dict[str, str]]:
 def read_text(pid: int, name: str) -> str:
     """A file of /proc/PID. Raises ProcessGone."""
     try:
-        return Path(f"/proc/{pid}/{name}").read_text(errors="surrogateescape")
+        with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
+            return file.read().decode(errors="surrogateescape")
     except (FileNotFoundError, ProcessLookupError) as error:
         raise ProcessGone(pid) from error

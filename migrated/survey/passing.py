@@ -67,8 +67,8 @@ def _is_called(one: UnixSocket) -> bool:
 
 def _has(pids: Iterable[int], asking: socket.socket | None, is_wanted: Callable[[UnixSocket], bool]) -> bool:
     with contextlib.suppress(OSError):
-        links = {f"socket:[{one.inode}]" for one in unix_sockets(asking).values() if is_wanted(one)}
-        return bool(links) and any(links & socket_links(pid).keys() for pid in pids)
+        if links := {link for pid in pids for link in socket_links(pid)}:
+            return any(is_wanted(one) and f"socket:[{one.inode}]" in links for one in unix_sockets(asking).values())
     return False
 
 
