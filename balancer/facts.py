@@ -84,7 +84,7 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
     near_best: float = 0.05  # targets within this share of the best are equally good
     near_best_floor: float = 0.01
     stale_s: float = 30.0  # older entries are not used
-    moves_at_once: int = 4  # away from one node
+    moves_at_once: int = 6  # away from one node
     sending_s: float = 0.5  # no further move begins while memory for more than this is under way
     tries: int = 3  # targets asked for a lease in one decision
     place_tries: int = 6  # the same for a new program

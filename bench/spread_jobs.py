@@ -12,6 +12,7 @@ import json
 import os
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from omlab import cgroups
@@ -104,17 +105,24 @@ class Bench:
         seen: list[_Seen] = []
         moves: dict[int, int] = {}
         hands: list[threading.Thread] = []
+
+        def start(number: int) -> _Run:
+            place = self._place(number, len(jobs))
+            home = place if way == "even" else 1
+            process = self._start(number, home, jobs[number].rounds)
+            if way == "by hand" and place != 1:
+                hands.append(hand := threading.Thread(target=self._move, args=(process.pid, place)))
+                hand.start()
+            return _Run(jobs[number], home, process)
+
         while len(runs) < len(jobs) or any(run.process.returncode is None for run in runs):
             elapsed = time.monotonic() - began
             if elapsed > TIMEOUT_S:
                 raise TimeoutError(f"the jobs took longer than {TIMEOUT_S:g} s")
-            while len(runs) < len(jobs) and jobs[len(runs)].at_s <= elapsed:
-                place = self._place(len(runs), len(jobs))
-                home = place if way == "even" else 1
-                runs.append(_Run(jobs[len(runs)], home, self._start(len(runs), home, jobs[len(runs)].rounds)))
-                if way == "by hand" and place != 1:
-                    hands.append(threading.Thread(target=self._move, args=(runs[-1].process.pid, place)))
-                    hands[-1].start()
+            due = [number for number in range(len(runs), len(jobs)) if jobs[number].at_s <= elapsed]
+            # Together, as from a shell's loop: one by one, each start would queue behind the jobs before it.
+            with ThreadPoolExecutor(len(jobs)) as starting:
+                runs += starting.map(start, due)
             self._look(runs, moves, seen, began)
             time.sleep(LOOK_EVERY_S)
         for hand in hands:

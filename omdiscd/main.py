@@ -31,7 +31,7 @@ from omprotocol.paths import Paths
 
 log = logging.getLogger(__name__)
 
-PRIORITY = -10
+PRIORITY = -19
 """Nice value: a daemon that starves among its users' jobs is taken for dead and balances on old news."""
 DESCRIPTORS_MAX = 65536
 """More than all caps on connections together."""

@@ -7,7 +7,6 @@ apart since they cost more.
 from __future__ import annotations
 
 from collections.abc import Collection
-from pathlib import Path
 
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
@@ -22,6 +21,7 @@ from omprotocol.errors import MosixError
 
 REASONS_FOR_S = 5.0
 REFUSED_FOR_S = 30.0
+ARRIVING_S = 5.0
 MAX_SURVEYS = 16
 """Processes whose reasons are looked for in one tick; the others wait for the next."""
 
@@ -114,8 +114,13 @@ class ProcessFactsOfHere:
             allowed=_allowed(rules, own_node, members),
             decay=_decay(rules),
             may_hold=guest is None,
-            yields=entry.command in OWN,
+            yields=guest is None and self._serves_a_move(entry, uptime),
         )
+
+    def _serves_a_move(self, entry: Seen, uptime: float) -> bool:
+        """Whether it is ours, or was just started by a shim: a tool, or a copy whose lease counts for it as yet."""
+        is_new = age_s(entry, uptime) < ARRIVING_S
+        return entry.command in OWN or (is_new and self._sampler.command_of(entry.parent) in OWN)
 
     def _rules(self, pid: int) -> ProcessRules | None:
         try:
@@ -161,7 +166,8 @@ def _decay(rules: ProcessRules | None) -> DecayChoice:
 
 def _control_group(pid: int) -> str:
     try:
-        lines = Path(f"/proc/{pid}/cgroup").read_text(errors="replace").splitlines()
+        with open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
+            lines = file.read().decode(errors="replace").splitlines()
     except OSError:
         return ""
     return next((line[3:] for line in lines if line.startswith("0::")), "")

@@ -6,6 +6,7 @@ Owns the clock tick and the verbs.  Every decision is the core's.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -37,6 +38,7 @@ from omdiscd.admin.plugin import Administration
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.arrivals import guest_arrived
 from omdiscd.balancing.away import AwayWatch
+from omdiscd.balancing.bursts import Bursts
 from omdiscd.balancing.capacity import Capacity
 from omdiscd.balancing.delivery import Delivery
 from omdiscd.balancing.explaining import Explaining
@@ -56,7 +58,8 @@ from omprotocol.rhythm import next_beat
 
 log = logging.getLogger(__name__)
 TICK_S = 1.0
-NEW_CROWD_S = 3.0
+LOOKS_PER_TICK = 4
+NEW_CROWD_S = 6.0
 """A crowd that has just come up is looked at more often: the sooner it is known to last, the sooner it spreads."""
 PLACE_LEASE_S = 10.0
 """A program moves to its place as soon as it runs."""
@@ -98,19 +101,20 @@ class Balancing:
             self._orders.tasks = tasks
             tasks.create_task(self._away.run(), name="usage of processes away")
             tasks.create_task(self._know_speed(), name="speed")
-            while True:
+            bursts = Bursts()
+            for look in itertools.cycle(range(LOOKS_PER_TICK)):
                 try:
-                    self._tick()
+                    if bursts.has_begun() or look == 0 or self._is_crowd_new():
+                        self._tick()
                 except OSError:  # a process or group vanished in an unforeseen place: the next tick sees what is left
                     log.exception("balancer.tick_failed")
-                await next_beat(self._pause_s())
+                await next_beat(TICK_S / LOOKS_PER_TICK)
 
-    def _pause_s(self) -> float:
+    def _is_crowd_new(self) -> bool:
+        """While no more can leave, another look would only take the processor from those who do."""
         core = self.core
-        is_crowd_new = (
-            core.load() >= core.settings.cpus + 1 and core.steadiness.lasted_s(time.monotonic()) < NEW_CROWD_S
-        )
-        return TICK_S / 4 if is_crowd_new else TICK_S
+        is_crowded = core.load() - core.departures.load() >= core.settings.cpus + 1 and not core.departures.is_full
+        return is_crowded and core.steadiness.lasted_s(time.monotonic()) < NEW_CROWD_S
 
     async def _know_speed(self) -> None:
         """The first start measures, in a thread; until then the machine's BogoMIPS stand in."""
@@ -156,8 +160,7 @@ class Balancing:
         settings = self._settings()
         if settings != self.core.settings:
             self._feed(SettingsChanged(settings))
-        for guest in self._facts.new_guests():
-            self._feed(guest_arrived(guest))
+        self._notice_arrivals()
         total, used = self._capacity.memory()
         processes: Sequence[ProcessSample] = self._facts.sample(now, self._node.number, self.core.members)
         self._delivery.observe(processes, settings.cpus, now)
@@ -165,6 +168,11 @@ class Balancing:
         used += self._facts.held_bytes
         is_short = self._delivery.is_short
         self._feed(Tick(processes=tuple(processes), mem_total=total, mem_used=used, away=away, is_short=is_short))
+
+    def _notice_arrivals(self) -> None:
+        """Who has come is on his way no more: his lease must not keep out the next one."""
+        for guest in self._facts.new_guests():
+            self._feed(guest_arrived(guest))
 
     def _notice_ends(self) -> None:
         """Between two ticks a short job may have ended: it must not speak against a guest."""
@@ -185,6 +193,7 @@ class Balancing:
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The question for a lease is none: {error}.") from None
         ask = msgspec.structs.replace(ask, asker=peer.node)
+        self._notice_arrivals()
         self._notice_ends()
         for command in self.core.handle(LeaseAsked(ask), time.monotonic()):
             if isinstance(command, AnswerLease):

@@ -74,6 +74,10 @@ class Sampler:
             self._look(pid, before, now)
         return [self._seen[pid] for pid in sorted(self._seen) if self._seen[pid].busy or pid in always]
 
+    def command_of(self, pid: int) -> str:
+        """The name of a process as of its last look; empty when it is not known."""
+        return self._seen[pid].command if pid in self._seen else ""
+
     def _look(self, pid: int, before: Seen | None, now: float) -> None:
         try:
             with open(f"/proc/{pid}/stat", "rb") as file:

@@ -121,6 +121,7 @@ def test_a_failed_move_gives_the_lease_back_and_the_process_stays() -> None:
 
 def test_a_burst_leaves_several_at_a_time_and_each_is_counted_once() -> None:
     made = core(members=(2, 3, 4, 5))
+    made.settings = msgspec.structs.replace(made.settings, limits=Limits(sending_s=1.0))  # room for all their memory
     waiting, moving = [command for command in run(made, 20.0, count=12) if isinstance(command, AskLease)], []
     while waiting:
         ask = waiting.pop()

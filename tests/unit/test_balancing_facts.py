@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import os
 import signal
 import subprocess
@@ -22,6 +23,7 @@ from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progre
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing import facts as facts_module
 from omdiscd.balancing.away import MAX_ASKED, AwayWatch
+from omdiscd.balancing.bursts import Bursts
 from omdiscd.balancing.delivery import Delivery
 from omdiscd.balancing.facts import REASONS_FOR_S, REFUSED_FOR_S, ProcessFactsOfHere
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, cpu_used_s, uptime_s
@@ -117,6 +119,15 @@ def test_what_would_travel_home_is_counted(tmp_path: Path, source: str, sink: st
     assert (traffic.calls, traffic.size_bytes) == (50 * ways, 5000 * ways)
 
 
+def test_a_burst_is_new_processes_that_want_to_run(tmp_path: Path) -> None:
+    told = tmp_path / "loadavg"
+    told.write_text("0.1 0.1 0.1 1/90 100\n")
+    bursts = Bursts(str(told))
+    for running, last_pid, is_burst in ((1, 300, False), (9, 300, False), (15, 306, True), (15, 306, False)):
+        told.write_text(f"0.1 0.1 0.1 {running}/90 {last_pid}\n")
+        assert bursts.has_begun() == is_burst
+
+
 class Migration:
     """Guests and processes away as the tests want them; counts what it is asked."""
 
@@ -163,7 +174,8 @@ JOB = Seen(50, 1, 1, 50, 40, 0, 1000, "job", 1, 3.0, 1.5, 4096, True, 0.0, traff
 def bench(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     migration, rules = Migration(), ProcessRules()
     sweep = [JOB]
-    monkeypatch.setattr(facts_module, "Sampler", lambda: SimpleNamespace(sweep=lambda now, always: list(sweep)))
+    sampler = SimpleNamespace(sweep=lambda now, always: list(sweep), command_of={1: "bash", 7: "om-guest"}.get)
+    monkeypatch.setattr(facts_module, "Sampler", lambda: sampler)
     monkeypatch.setattr(facts_module, "_control_group", lambda pid: "/")
     monkeypatch.setattr(facts_module, "children", lambda pid: [])
     chosen = SimpleNamespace(rules=rules)
@@ -178,6 +190,15 @@ def test_a_job_of_here_is_told_with_what_it_used(bench: SimpleNamespace) -> None
     assert (sample.exempt, sample.vetoes, sample.locked, sample.allowed) == ("", (), False, None)
     assert sample.decay == DecayChoice("slow", 975, 2)
     assert (sample.io_calls, sample.io_bytes) == (7, 900)
+
+
+def test_a_copy_is_no_load_before_it_is_a_guest(bench: SimpleNamespace, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(facts_module, "uptime_s", lambda: 1.0)
+    bench.sweep.append(dataclasses.replace(JOB, pid=51, parent=7))
+    assert [sample.yields for sample in bench.facts.sample(0.0, 1, ())] == [False, True]
+    bench.migration.guest_list = [GuestHere(pid=51, home=3, home_pid=9, uid=1000)]
+    bench.facts.new_guests()
+    assert [sample.yields for sample in bench.facts.sample(1.0, 1, ())] == [False, False]
 
 
 def test_a_guest_has_its_home_and_no_rules_of_here(bench: SimpleNamespace) -> None:

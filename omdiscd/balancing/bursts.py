@@ -1,0 +1,35 @@
+"""Noticing between two ticks that many processes have just been started, for the price of one small read.
+
+/proc/loadavg tells how many tasks want to run, on the whole machine, and the PID given out last, in our namespace.  The
+first alone rises with other containers, the second with every script: a burst is both.  Source: proc_loadavg(5).
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+BURST: Final = 3
+"""So many more processes."""
+
+
+class Bursts:
+    """Compares each look with the one before."""
+
+    def __init__(self, path: str = "/proc/loadavg") -> None:
+        self._path = path
+        self._running, self._last_pid = self._read()
+
+    def has_begun(self) -> bool:
+        """Whether there was one since this was asked last.  Raises OSError."""
+        running, last_pid = self._running, self._last_pid
+        self._running, self._last_pid = self._read()
+        return min(self._running - running, abs(self._last_pid - last_pid)) >= BURST
+
+    def _read(self) -> tuple[int, int]:
+        fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            *_, tasks, last_pid = os.read(fd, 128).split()
+        finally:
+            os.close(fd)
+        return int(tasks.partition(b"/")[0]), int(last_pid)
