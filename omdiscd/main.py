@@ -32,7 +32,7 @@ from omprotocol.paths import Paths
 log = logging.getLogger(__name__)
 
 PRIORITY = -19
-"""Nice value: a daemon that starves among its users' jobs is taken for dead and balances on old news."""
+"""Nice value, as the shims': a daemon that starves among them and the jobs is taken for dead, and decides late."""
 DESCRIPTORS_MAX = 65536
 """More than all caps on connections together."""
 

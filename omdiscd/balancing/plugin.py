@@ -47,7 +47,7 @@ from omdiscd.balancing.gossip import LoadGossip
 from omdiscd.balancing.heard import Heard, added_flags, heard_of
 from omdiscd.balancing.orders import Orders
 from omdiscd.balancing.settings import BalancingForm
-from omdiscd.balancing.speed import kept_speed, measure
+from omdiscd.balancing.speed import estimate, kept_speed, measure
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin import AdminSettings
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
@@ -100,7 +100,7 @@ class Balancing:
         async with asyncio.TaskGroup() as tasks:
             self._orders.tasks = tasks
             tasks.create_task(self._away.run(), name="usage of processes away")
-            tasks.create_task(self._know_speed(), name="speed")
+            await self._know_speed(tasks)
             bursts = Bursts()
             for look in itertools.cycle(range(LOOKS_PER_TICK)):
                 try:
@@ -116,11 +116,17 @@ class Balancing:
         is_crowded = core.load() - core.departures.load() >= core.settings.cpus + 1 and not core.departures.is_full
         return is_crowded and core.steadiness.lasted_s(time.monotonic()) < NEW_CROWD_S
 
-    async def _know_speed(self) -> None:
-        """The first start measures, in a thread; until then the machine's BogoMIPS stand in."""
+    async def _know_speed(self, tasks: asyncio.TaskGroup) -> None:
+        """Before others hear of it: by its BogoMIPS a node may look twice as fast as its equals, and draw jobs."""
         state_dir = self._node.paths.state_dir
-        speed = kept_speed(state_dir)
-        self._admin.speed_is(await asyncio.to_thread(measure, state_dir) if speed is None else speed)
+
+        async def measured() -> None:
+            self._admin.speed_is(await asyncio.to_thread(measure, state_dir))
+
+        if (speed := kept_speed(state_dir)) is None:
+            speed = await asyncio.to_thread(estimate)
+            tasks.create_task(measured(), name="speed")
+        self._admin.speed_is(speed)
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
         """Tell the core who is there."""

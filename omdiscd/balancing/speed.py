@@ -27,6 +27,11 @@ def kept_speed(state_dir: Path) -> int | None:
     return speed if MIN_SPEED <= speed <= MAX_SPEED else None
 
 
+def estimate() -> int:
+    """From a single loop, for the time in which it is measured.  Blocks for a twentieth of a second."""
+    return speed_from_rounds(ROUNDS, _loop_s())
+
+
 def measure(state_dir: Path) -> int:
     """Measure and keep.  Blocks for a second, a tenth of it busy; for a thread.  Needs no place to succeed."""
     speed = speed_from_rounds(ROUNDS, min(_loop_s() for _ in range(LOOPS)))
