@@ -8,6 +8,7 @@ Field numbers and flags are those of criu 4.2.1, images/pagemap.proto.
 
 from __future__ import annotations
 
+import os
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
@@ -32,8 +33,8 @@ def take_memory_left(images_dir: str, pid: int, also: Sequence[Run] = ()) -> lis
     path = Path(images_dir, f"pagemap-{pid}.img")
     head, *entries = read_entries(str(path))
     pages = Path(images_dir, f"pages-{numbers_of(head)[_PAGES_ID]}.img")
-    written = memoryview(pages.read_bytes())
-    kept, kept_pages = [head], []
+    kept, offset = [head], 0
+    kept_pages: list[Run] = []
     runs: list[Run] = []
     for entry in entries:
         numbers = numbers_of(entry)
@@ -50,11 +51,13 @@ def take_memory_left(images_dir: str, pid: int, also: Sequence[Run] = ()) -> lis
             else:
                 count = part_length // PAGE_BYTES
                 kept.append(set_varints(entry, {_ADDRESS: part, _PAGES_OLD: count, _PAGES: count}))
-                kept_pages.append(written[part - start : part - start + part_length])
-        written = written[length:]
+                kept_pages.append((offset + part - start, part_length))
+        offset += length
     header = path.read_bytes()[:HEADER_BYTES]
     path.write_bytes(header + b"".join(struct.pack("<I", len(entry)) + entry for entry in kept))
-    pages.write_bytes(b"".join(kept_pages))
+    with pages.open("rb", buffering=0) as written:
+        content = b"".join(os.pread(written.fileno(), length, at) for at, length in kept_pages)
+    pages.write_bytes(content)
     return runs
 
 
