@@ -33,6 +33,7 @@ from . import kernel, root, wire
 from .attributes import Attributes, write_attributes
 from .chain import Chain
 from .launch import Launch, launch
+from .parents_names import show_names
 from .pids import fork_clear_of
 from .pipe_owners import give_pipes
 from .terminal import INDEX_LIMIT, external_key, numbers_in_use, reserve_numbers
@@ -77,6 +78,7 @@ class Shepherd:
                 signal.signal(signo, lambda *_: None)
         signal.set_wakeup_fd(writer)
         if self.chain.legacy is None:
+            show_names(self.spec.parents_names, self.work_dir)
             self._tell_ready()
         sock = self.chain.sock
         while True:

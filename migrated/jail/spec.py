@@ -32,6 +32,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     uid: int = 0
     gid: int = 0
     groups: list[int] = []
+    parents_names: dict[str, bytes] = {}  # see parents_names.py
     hostname: str = ""
     domainname: str = ""
     root: Literal["mfs", "local", "bind"] = "mfs"

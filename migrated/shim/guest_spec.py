@@ -16,6 +16,7 @@ from migrated.cluster_files.identical import fingerprints, identical
 from migrated.cluster_files.mounted import mounted_here
 from migrated.core.hints import Hints
 from migrated.core.lease import GRACE_S, LEASE_S
+from migrated.jail.parents_names import read_names
 from migrated.jail.spec import JailSpec
 from migrated.jail.terminal import INDEX_LIMIT
 from migrated.shim.terminal import pseudo_terminal_index
@@ -32,6 +33,7 @@ _FROM_HOME = (
     "gid",
     "groups",
     "hostname",
+    "parents_names",
     "ctty",
     "foreground",
     "foreground_pgid",
@@ -82,6 +84,7 @@ def jail_facts(found: Survey, run_dir: str, *, ctty: bool, foreground: bool, chi
         "gid": facts.gid,
         "groups": list(facts.groups),
         "hostname": host.nodename,
+        "parents_names": read_names(facts.ppid, facts.uid),
         "ctty": ctty,
         "foreground": foreground and ctty,
         "personality": personality_of(facts.pid),

@@ -7,5 +7,4 @@ from __future__ import annotations
 
 DIFFERENCES = {
     "files/renamed_at_home": "a move on may fail while home has the file under another name; it goes on where it is",
-    "devices/proc_others": "/proc away shows the process's own family only",
 }

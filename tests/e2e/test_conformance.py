@@ -23,6 +23,7 @@ ROWS = [
     ("usage/timed", "away"),
     ("usage/parent", "away, home"),
     ("screens/vi", "away, home"),
+    ("devices/proc_parent", "away, on, home"),
     ("threads/own_state", "away, home"),
     ("memory/mapped", "away, home"),
     ("files/shared_offset", "away, home"),

@@ -4,8 +4,10 @@
 import errno
 import os
 import re
+import subprocess
+from pathlib import Path
 
-from steps import equal, main, row, turns, with_peer
+from steps import equal, eventually, main, row, turns, with_peer
 
 
 @row("/dev/null, zero, full, random and urandom, open and opened anew")
@@ -71,17 +73,35 @@ def proc_status() -> None:
         equal(status["Uid"].split(), [str(os.getuid())] * 4)
 
 
-@row("/proc of another process at home: its parent", "forks")
-def proc_others() -> None:
-    with open(f"/proc/{os.getpid()}/cmdline") as file:
-        parents = file.read()
+def _names(pid: int) -> list[bytes]:
+    return [Path(f"/proc/{pid}/{name}").read_bytes() for name in ("comm", "cmdline")]
+
+
+@row("/proc of its parent at home: name and command line", "forks")
+def proc_parent() -> None:
+    parents = _names(os.getpid())
 
     def mover() -> None:
         for _ in turns():
-            with open(f"/proc/{os.getppid()}/cmdline") as file:
-                equal(file.read(), parents)
+            equal(_names(os.getppid()), parents)
 
     with_peer(mover, lambda: None)
+
+
+@row("/proc of a child that moves with it: names, parent, program, directory")
+def proc_family() -> None:
+    with subprocess.Popen(["/usr/bin/cat"], stdin=subprocess.PIPE, cwd="/tmp") as child:
+        for _ in turns():
+            eventually(lambda: _names(child.pid) == [b"cat\n", b"/usr/bin/cat\0"], "its names")
+            equal(int(Path(f"/proc/{child.pid}/stat").read_text().split()[3]), os.getpid())
+            equal([os.readlink(f"/proc/{child.pid}/{link}") for link in ("exe", "cwd")], ["/usr/bin/cat", "/tmp"])
+
+
+@row("a sandbox that it starts mounts a /proc of its own, if it could at home", "shell")
+def proc_sandbox() -> None:
+    before = subprocess.getstatusoutput(command := "unshare -Urpf --mount-proc readlink /proc/self")
+    for _ in turns():
+        equal(subprocess.getstatusoutput(command), before)
 
 
 @row("/proc/PID is open over a move")
