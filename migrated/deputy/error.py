@@ -39,6 +39,13 @@ class RefillFailed(MosixError):
         super().__init__("refill-failed", f"Process {pid} could not be refilled at home ({why}).", EXIT_FAILED)
 
 
+class ThreadIdTaken(RefillFailed):
+    """Since it was planned somebody has got the number of one of its threads, or a group or session has that."""
+
+    def __init__(self, pid: int, tid: int) -> None:
+        super().__init__(pid, f"thread id {tid} is taken at home")
+
+
 class CaptureFailed(MosixError):
     """The body could not be read; it runs on where it is."""
 

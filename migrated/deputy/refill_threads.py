@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import time
-from collections.abc import Callable
-from pathlib import Path
+from collections.abc import Callable, Iterator
 
-from migrated.deputy.error import ProcessGone, RefillFailed
+from migrated.deputy.error import ProcessGone, ThreadIdTaken
 from migrated.deputy.mappings import read_threads
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import ALL_SIGNALS, Call
@@ -21,7 +21,7 @@ _EXIT_TIMEOUT_S = 10.0
 
 def match_threads(pid: int, tracees: list[Tracee], wanted: set[int], prepare: Callable[[Tracee], None]) -> None:
     """End and create threads of `pid`, all of which are held, until there are those `wanted`; `tracees` changes with
-    them.  `prepare` makes a new one ready for calls.  Raises RefillFailed, ProcessGone, OSError, TimeoutError.
+    them.  `prepare` makes a new one ready for calls.  Raises ThreadIdTaken, ProcessGone, OSError, TimeoutError.
     """
     for tracee in list(tracees):
         if tracee.tid not in wanted:
@@ -35,15 +35,27 @@ def match_threads(pid: int, tracees: list[Tracee], wanted: set[int], prepare: Ca
 def _create(pid: int, tid: int, tracees: list[Tracee], prepare: Callable[[Tracee], None]) -> Tracee:
     deadline = time.monotonic() + _CLONE_TIMEOUT_S
     while time.monotonic() < deadline:
-        Path("/proc/sys/kernel/ns_last_pid").write_text(str(tid - 1))
-        born = tracees[0].clone(_CLONE_THREAD)
+        with _next_id(tid):
+            born = tracees[0].clone(_CLONE_THREAD)
         prepare(born)
         if born.tid == tid:
             return born
         # Somebody else was faster: this number is not the one.
         _end(born)
         _wait_until(pid, len(tracees))
-    raise RefillFailed(pid, f"thread {tid} cannot be made")
+    raise ThreadIdTaken(pid, tid)
+
+
+@contextlib.contextmanager
+def _next_id(tid: int) -> Iterator[None]:
+    """Afterwards the kernel counts on where it was: behind `tid` lie the numbers of others who were born away."""
+    with open("/proc/sys/kernel/ns_last_pid", "r+b", buffering=0) as counter:
+        last = counter.read()
+        os.pwrite(counter.fileno(), b"%d" % (tid - 1), 0)
+        try:
+            yield
+        finally:
+            os.pwrite(counter.fileno(), last, 0)
 
 
 def _wait_until(pid: int, count: int) -> None:

@@ -20,6 +20,7 @@ import msgspec
 
 from migrated.core.ledger import State
 from migrated.criu.error import PASSING_FAILURES
+from migrated.deputy.error import ThreadIdTaken
 from migrated.shim.away_life import AwayLife
 from migrated.shim.conversation import Conversation
 from migrated.shim.departure import depart
@@ -222,7 +223,7 @@ class HomeShim:
         await self._leave_alone()
         try:
             report, self._fed = await come_home(self._shim, conversation, progress)
-        except NotInPlace as reasons:
+        except (NotInPlace, ThreadIdTaken) as reasons:
             self._look_after()
             if self._shim.record.node == here.node:
                 return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))  # all that can be had

@@ -235,7 +235,9 @@ def _born_while_away() -> None:
         pair.tell("facts()")
         before = pair.tell("facts()")
         state, pages = pair.capture()
+        (counter := Path("/proc/sys/kernel/ns_last_pid")).write_text("9000")
         pair.refill(record, state, pages)
+        assert int(counter.read_text()) >= 9000, "home counts on where it was"
         assert pair.tell("facts()") == before
         assert len(os.listdir(f"/proc/{pair.pid}/task")) == 4
         assert pair.tell("join_threads()") == "1"
