@@ -26,8 +26,10 @@ from migrated.buffers import buffer
 from migrated.mfs.access_lists import NO_LIST, PlainFiles
 from migrated.mfs.foretelling import FORETOLD, Foretold
 from migrated.mfs.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES
-from migrated.mfs.written_ahead import CREDIT, DONE, SOON_S, WriteOrder, WrittenAhead
+from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES
+from migrated.mfs.news_order import ECHO, echo_of
+from migrated.mfs.order import Order
+from migrated.mfs.written_ahead import CREDIT, DONE, SOON_S, WrittenAhead
 
 Stream = socket.socket | ssl.SSLSocket
 
@@ -73,7 +75,7 @@ def pump(
     stop_fd: int | None = None,
     *,
     stall_s: float | None = STALL_S,
-    order: WriteOrder | None = None,
+    order: Order | None = None,
 ) -> PumpEnd:
     """Move messages until one side ends; blocks, meant for a process of its own.
 
@@ -89,7 +91,8 @@ def pump(
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.setblocking(False)
         machine = _Pump(fuse_fd, stream, stop_fd, stall_s, order)
-        reason = machine.run()
+        with machine.echoes, machine.echoing:
+            reason = machine.run()
     finally:
         os.close(fuse_fd)
     return PumpEnd(reason, machine.requests, machine.replies, machine.refused)
@@ -102,7 +105,7 @@ class _Ended(Exception):
 
 class _Pump:
     def __init__(
-        self, fuse_fd: int, stream: Stream, stop_fd: int | None, stall_s: float | None, order: WriteOrder | None
+        self, fuse_fd: int, stream: Stream, stop_fd: int | None, stall_s: float | None, order: Order | None
     ) -> None:
         self.fuse_fd = fuse_fd
         self.stream = stream
@@ -118,6 +121,7 @@ class _Pump:
         self.send_wants_read = self.recv_wants_write = False
         self.heard_at = 0.0
         self.slow: queue.SimpleQueue[bytes] | None = None
+        self.echoes, self.echoing = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self.behind = False
         self.plain = PlainFiles()
         self.foretold = Foretold()
@@ -136,6 +140,7 @@ class _Pump:
                 if wanted != fuse_mask:
                     fuse_mask = wanted
                     poller.register(fuse_fd, wanted)
+                    poller.register(self.echoes, wanted)
                 wanted = select.POLLIN
                 if self.recv_wants_write or (self.out_end > self.out_start and not self.send_wants_read):
                     wanted |= select.POLLOUT
@@ -149,6 +154,8 @@ class _Pump:
                         self._read_requests()
                     elif fd == stream_fd:
                         heard = True
+                    elif fd == self.echoes.fileno():
+                        self._read_echo()
                     else:
                         return PumpReason.STOPPED
                 if self.out_end > self.out_start:
@@ -211,6 +218,12 @@ class _Pump:
                     # Nobody else waits: most probably there is no second request, so save the look.
                     self.heard_at = time.monotonic()
                     return
+
+    def _read_echo(self) -> None:
+        if len(self.out) - self.out_end >= HEADER_BYTES:
+            self.out_end += self.echoes.recv_into(self.out[self.out_end :])
+            if self.ahead:
+                self.ahead.sent()
 
     def _answer_ahead(self, ahead: WrittenAhead, unique: int, request: memoryview) -> bool:
         now = time.monotonic()
@@ -290,7 +303,7 @@ class _Pump:
 
     def _notify(self, code: int, message: memoryview) -> None:
         """Home has changed what the kernel still believes: attributes, which take no lock, a name, or pages."""
-        if code == Notify.INVAL_ENTRY:
+        if code in (Notify.INVAL_ENTRY, ECHO):
             self._slowly(message)
         elif code == NO_LIST:
             self.plain.told(message, time.monotonic())
@@ -317,7 +330,7 @@ class _Pump:
     def _slowly(self, message: memoryview) -> None:
         if self.slow is None:
             self.slow = queue.SimpleQueue()
-            threading.Thread(target=_tell_slowly, args=(self.fuse_fd, self.slow), daemon=True).start()
+            threading.Thread(target=_tell_slowly, args=(self.fuse_fd, self.slow, self.echoing), daemon=True).start()
         self.slow.put(bytes(message))
 
     def _reply(self, message: memoryview) -> None:
@@ -340,8 +353,12 @@ class _Pump:
                 self.refused += 1
 
 
-def _tell_slowly(fuse_fd: int, messages: queue.SimpleQueue[bytes]) -> None:
+def _tell_slowly(fuse_fd: int, messages: queue.SimpleQueue[bytes], echoing: socket.socket) -> None:
     """In a thread of its own: the kernel waits for a directory, or a page, that is held until home has answered."""
     while True:
         with contextlib.suppress(OSError):  # an inode, a name or a request that it has forgotten
-            os.write(fuse_fd, messages.get())
+            message = messages.get()
+            if _REPLY.unpack_from(message)[1:] == (ECHO, 0):
+                echoing.send(echo_of(message))
+            else:
+                os.write(fuse_fd, message)

@@ -36,6 +36,7 @@ from migrated.mfs.fuse_wire import (
 from migrated.mfs.grants import Grants
 from migrated.mfs.heartbeat import ALIVE, Heartbeat
 from migrated.mfs.locks import Locks
+from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.retelling import RETELLING, TELLER
 from migrated.mfs.session import AnsweredLater, Operation, ServerOptions, Session
 from migrated.mfs.view import View
@@ -115,6 +116,12 @@ class Connection:
             raise WireError("extensions longer than the message")
         body = message[HEADER_BYTES:end]
         watch, changes = session.watch, header.uid != TELLER and changes_something(opcode, body)
+        if opcode == Opcode.NOTIFY_REPLY:
+            if watch is not None and watch.order is not None:
+                watch.order.echoed(header.unique)
+            return
+        if opcode in (Opcode.GETATTR, Opcode.SETATTR) and watch is not None:
+            watch.told_attributes(header.nodeid)
         if changes:
             if self.before_change is not None:
                 self.before_change()
@@ -232,14 +239,15 @@ def serve(
     grants: Grants | None = None,
     locks: Locks | None = None,
     doors: socket.socket | None = None,
+    news: NewsOrder | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks; needs a process of its own.
 
     The process becomes the user of `view` and enters its root for good, keeps /proc/self/fd as its working directory
     and must have no other thread. `stream` is blocking and stays open. `before_change` is called before each request
     that can change anything at home is carried out. `grants`: what the user may open beyond its rights; `locks`: those
-    of the guest, None leaves them to its kernel; `doors`: see migrated.mfs.doors. Raises OSError or MosixError when the
-    view cannot be entered.
+    of the guest, None leaves them to its kernel; `doors`, `news`: see doors and news_order. Raises OSError or
+    MosixError when the view cannot be entered.
     """
     options = options or ServerOptions()
     _raise_fd_limit()
@@ -254,6 +262,8 @@ def serve(
         session.nodes.grants = grants
     if doors is not None:
         session.doors = Doors(doors, session.nodes)
+    if news is not None and session.watch is not None:
+        session.watch.keep(news)
     try:
         with Heartbeat(stream, options.heartbeat_s) as heartbeat:
             return _loop(stream, Connection(session, before_change), heartbeat)
@@ -314,6 +324,8 @@ def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection
     poller.register(stream, select.POLLIN)
     if watch is not None:
         poller.register(watch.fd, select.POLLIN)
+        if watch.order is not None:
+            poller.register(watch.order.asked, select.POLLIN)
     if locks is not None and locks.desk is not None:
         poller.register(locks.desk, select.POLLIN)
     if doors is not None:
@@ -326,7 +338,9 @@ def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection
         waits_s = [] if locks is None or not locks.waiting else [sign_s, locks.wait_s()]
         timeout_s = min((one for one in waits_s if one is not None), default=None)
         ready = [fd for fd, _ in poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)]
-        if watch is not None and watch.fd in ready:
+        if watch is not None and watch.order is not None and watch.order.asked in ready:
+            watch.answer(watch.order)
+        elif watch is not None and watch.fd in ready:
             watch.look()
         if doors is not None and doors.channel.fileno() in ready:
             doors.look()

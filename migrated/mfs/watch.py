@@ -11,11 +11,13 @@ import os
 import struct
 import time
 from collections import deque
+from collections.abc import Iterator
 from typing import Final
 
 from migrated.mfs import syscalls
 from migrated.mfs.fuse_constants import Notify
 from migrated.mfs.fuse_wire import notification
+from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.nodes import Node
 
 MAX_DIRECTORIES: Final = 8192
@@ -54,14 +56,31 @@ class Watch:
         self._written: set[int] = set()
         self._changed: set[int] = set()
         self._news = bytearray()
+        self.order: NewsOrder | None = None
         self._renamed: deque[tuple[int, bytes]] = deque(maxlen=_RENAMED_MAX)
 
     def close(self) -> None:
         """Give the descriptor back."""
         os.close(self.fd)
 
+    def keep(self, order: NewsOrder) -> None:
+        """Keep the home shim's messages behind the news from now on."""
+        self.order = order
+        order.watches(self.fd)
+
+    def answer(self, order: NewsOrder) -> None:
+        """The home shim has asked."""
+        question = order.question()
+        self.look()
+        self._news += order.answer(question)
+
+    def told_attributes(self, node_id: int) -> None:
+        """The kernel, which forgets size and times of a file when it writes to it, has been told them again."""
+        self._written.discard(node_id)
+
     def told(self, node: Node) -> None:
         """The kernel has been told of `node` just now."""
+        self.told_attributes(node.id)
         parent = node.parent
         if parent is None:
             return
@@ -76,7 +95,7 @@ class Watch:
             self._foretold_until = time.monotonic() + held_s + self._believed_s
 
     def writes(self, node_id: int) -> None:
-        """The guest writes to the file: for `believed_s` it is no news that it changes."""
+        """The guest writes to the file: it is no news that it changes, until `told_attributes`."""
         self._written.add(node_id)
         self._doubt(node_id)
 
@@ -93,7 +112,7 @@ class Watch:
                 self._news += _ask_for_attributes(directory)
                 if node_id is not None:
                     self._news += _ask_for_name(directory, name) + _ask_for_attributes(node_id)
-            elif node_id is not None and node_id not in self._written:
+            elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 self._news += _ask_for_attributes(node_id)
 
     def look_away(self) -> None:
@@ -150,12 +169,15 @@ class Watch:
             if now > self._foretold_until:
                 self._foretold.clear()
 
-    def _events(self) -> list[tuple[int, int, bytes]]:
-        return [
-            (self._directories[number], mask, name)
-            for number, mask, name in syscalls.inotify_events(self.fd)
-            if number in self._directories and name
-        ]
+    def _events(self) -> Iterator[tuple[int, int, bytes]]:
+        known = len(self._news)
+        if self.order is not None:
+            self.order.takes_events()
+        for number, mask, name in syscalls.inotify_events(self.fd):
+            if number in self._directories and name:
+                yield self._directories[number], mask, name
+        if self.order is not None:
+            self.order.has_taken(is_news=len(self._news) > known)
 
 
 def _ask_for_name(directory: int, name: bytes) -> bytes:

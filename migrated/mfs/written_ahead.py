@@ -3,14 +3,12 @@
 A program that writes 4 KiB at a time would wait for a round trip each time.  So home says, when a file is opened and
 with the answer to a write, how much more of it there is room for, and for a moment such writes are answered at once and
 sent on.  Nobody can tell: what the program does next reaches home behind its writes, by this connection, which is in
-order, or by the shim, which waits until they are done (`WriteOrder`).  Should one fail against all expectation, the
+order, or by the shim, which waits until they are done (`Order`).  Should one fail against all expectation, the
 file's next write, fsync or close tells of it, as with every disk that is written behind.
 """
 
 from __future__ import annotations
 
-import contextlib
-import mmap
 import os
 import struct
 from typing import TYPE_CHECKING, Final
@@ -20,6 +18,7 @@ from migrated.mfs.access_lists import NO_LIST
 from migrated.mfs.fuse_constants import WRITE_CACHE
 from migrated.mfs.fuse_structs import WRITE_IN, WRITE_OUT, WriteIn
 from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
+from migrated.mfs.order import Order
 
 if TYPE_CHECKING:
     from migrated.mfs.session import OpenFile
@@ -71,46 +70,10 @@ def done(size: int) -> bytes:
     return notification(DONE, _DONE.pack(size))
 
 
-class WriteOrder:
-    """How far home has caught up, for the shim of the guest, which makes this before it forks the pump.
-
-    `changed`: a descriptor that is readable when home may have got further, and at its end when there is no pump.
-    """
-
-    def __init__(self) -> None:
-        self._bytes = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("Q")
-        self.changed, self.tell = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-
-    @property
-    def answered_bytes(self) -> int:
-        """Written ahead so far."""
-        return self._bytes[0]
-
-    @property
-    def done_bytes(self) -> int:
-        """What home has carried out of that."""
-        return self._bytes[1]
-
-    @property
-    def behind_bytes(self) -> int:
-        """What home has yet to carry out."""
-        return self._bytes[0] - self._bytes[1]
-
-    def answers(self, size: int) -> None:
-        """Before the answer is given, since the program may go on at once."""
-        self._bytes[0] += size
-
-    def is_done(self, size: int) -> None:
-        """Home has carried out so much since the beginning."""
-        self._bytes[1] = size
-        with contextlib.suppress(BlockingIOError, BrokenPipeError):  # enough is said, or nobody listens any more
-            os.write(self.tell, b"d")
-
-
 class WrittenAhead:
     """The pump's side.  `now`: monotonic seconds."""
 
-    def __init__(self, order: WriteOrder) -> None:
+    def __init__(self, order: Order) -> None:
         self._order = order
         self._credits: dict[int, tuple[int, float]] = {}
         self._answered_s = 0.0
@@ -121,7 +84,7 @@ class WrittenAhead:
     @property
     def is_behind(self) -> bool:
         """Home has not carried out everything yet."""
-        return self._order.behind_bytes > 0
+        return self._order.behind > 0
 
     def told(self, message: memoryview, now: float) -> None:
         """Take in a credit."""
@@ -147,12 +110,12 @@ class WrittenAhead:
             return b""
         if wish.size > SMALL_BYTES or wish.write_flags & WRITE_CACHE or wish.flags & _WAITS_FOR_DISK:
             return b""
-        if self._order.behind_bytes > UNDER_WAY_BYTES:
+        if self._order.behind > UNDER_WAY_BYTES:
             return b""
         self._credits[wish.fh] = left - wish.size, until_s
         self.more_soon = now - self._answered_s < SOON_S
         self._answered_s = now
-        self._order.answers(wish.size)
+        self._order.begins(wish.size)
         return reply(unique, WRITE_OUT.pack(wish.size))
 
     def append(self, out: memoryview, start: int, end: int) -> int:

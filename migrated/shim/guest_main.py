@@ -22,8 +22,8 @@ import msgspec
 
 from migrated.criu.page_server import start_page_server
 from migrated.known import write_guest
+from migrated.mfs.order import Order
 from migrated.mfs.pump import PumpReason, pump
-from migrated.mfs.written_ahead import WriteOrder
 from migrated.shim.children import Child, fork_child
 from migrated.shim.guest_files import Files
 from migrated.shim.guest_memory import ImagedMemory, Memory, StreamedMemory
@@ -70,11 +70,11 @@ def main() -> int:
         )
     carrier: Child | None = None
     tell_mounted = -1
-    order: WriteOrder | None = None
+    order: Order | None = None
     if fuse_fd is not None:
         files, fuse = listeners["files"], fuse_fd
         mounted, tell_mounted = os.pipe()
-        order = writes = WriteOrder()
+        order = writes = Order()
         keep = {files.fileno(), fuse, mounted, writes.tell}
         carrier = fork_child("files", keep, lambda: _carry_files(spec, identity, hello, files, fuse, mounted, writes))
         os.close(mounted)
@@ -108,7 +108,7 @@ async def _serve(
     directory: Path,
     files: Files,
     memory: Memory,
-    order: WriteOrder | None,
+    order: Order | None,
 ) -> None:
     link = await _accept_home(spec, identity, hello, listener, order)
     if link is None:
@@ -119,7 +119,7 @@ async def _serve(
 
 
 async def _accept_home(
-    spec: GuestSpec, identity: Identity, hello: Hello, listener: socket.socket, order: WriteOrder | None
+    spec: GuestSpec, identity: Identity, hello: Hello, listener: socket.socket, order: Order | None
 ) -> Link | None:
     """The control connection of the home shim, or None when it does not come in time."""
     arrived: asyncio.Queue[Link] = asyncio.Queue(1)
@@ -166,7 +166,7 @@ def _carry_files(
     listener: socket.socket,
     fuse_fd: int,
     mounted: int,
-    order: WriteOrder,
+    order: Order,
 ) -> int:
     stream = answer(listener, identity, spec.home, hello, CONNECT_TIMEOUT_S)
     listener.close()

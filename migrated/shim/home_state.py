@@ -23,6 +23,7 @@ from migrated.deputy.hollow import Hollow
 from migrated.deputy.pending import PendingFilter
 from migrated.jail.pids import unused_here
 from migrated.journal import Journal, Record
+from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.session import Credentials
 from migrated.network.home_network import HomeNetwork
 from migrated.shim.children import Child
@@ -97,6 +98,7 @@ class Residence:
     migration_id: str
     token: str
     link: Link
+    news: NewsOrder
     file_server: Child | None
     locks: HomeLocks | None
     pages_port: int

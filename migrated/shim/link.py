@@ -10,10 +10,10 @@ import asyncio
 import contextlib
 import ssl
 
-from migrated.mfs.written_ahead import WriteOrder
-from migrated.shim.behind_writes import BehindWrites
+from migrated.mfs.order import Order
+from migrated.shim.behind_files import BehindFiles
 from migrated.shim.message_frames import frame_length, pack, unpack
-from migrated.shim.messages import AnyMessage, BadMessage, Hello, LeaseAsked
+from migrated.shim.messages import AnyMessage, BadMessage, Hello, LeaseAsked, LeaseGranted
 from migrated.shim.streams import tune
 from omprotocol.certificates import Identity, client_context, node_name, peer_node
 from omprotocol.errors import MosixError, PeerRefused, PeerUnreachable
@@ -35,15 +35,13 @@ class LinkLost(MosixError):
 class Link:
     """One authenticated connection.  Not safe for two concurrent readers; sending from several tasks is.
 
-    `order`: that of the guest's writes, behind which all but the lease is sent.
+    `order`: that of the files, behind which all but the lease is sent.
     """
 
-    def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, order: WriteOrder | None = None
-    ) -> None:
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, order: Order | None = None) -> None:
         self._reader = reader
         self._writer = writer
-        self._behind = BehindWrites(order, writer.write) if order is not None else None
+        self._behind = BehindFiles(order, writer.write) if order is not None else None
         self.bytes_sent = 0
         self.bytes_received = 0
 
@@ -82,7 +80,7 @@ class Link:
         if self._writer.is_closing():
             return
         frame = pack(message)
-        if self._behind is not None and not isinstance(message, LeaseAsked):
+        if self._behind is not None and not isinstance(message, LeaseAsked | LeaseGranted):
             self._behind.post(frame)
         else:
             self._writer.write(frame)
@@ -129,17 +127,15 @@ class Link:
             self.close()
 
 
-async def connect(
-    address: str, port: int, identity: Identity, node: int, hello: Hello, timeout_s: float = CONNECT_TIMEOUT_S
-) -> Link:
+async def connect(address: str, port: int, identity: Identity, node: int, hello: Hello, order: Order | None) -> Link:
     """Connect to the shim of `node` and introduce ourselves.  Raises PeerUnreachable, PeerRefused."""
     try:
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(
                 address, port, ssl=client_context(identity), server_hostname=node_name(node)
             )
             tune(writer.get_extra_info("socket"))
-            link = Link(reader, writer)
+            link = Link(reader, writer, order)
             await link.send(hello)
             return link
     except ssl.SSLError as error:

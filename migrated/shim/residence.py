@@ -19,6 +19,7 @@ from migrated.cluster_files.identical import fingerprints
 from migrated.known import read_guests
 from migrated.mfs.foretelling import NAMES_OF_A_JAIL
 from migrated.mfs.grants import Grants, uses_of
+from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.server import serve
 from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
@@ -73,24 +74,33 @@ async def open_residence(
         timeout_s=OFFER_TIMEOUT_S,
     )
     ports = _ports(answer)
-    link = await connect(destination.address, ports["control"], shim.identity, destination.node, hello)
+    news = NewsOrder(ServerOptions().attr_timeout_s)
+    try:
+        link = await connect(destination.address, ports["control"], shim.identity, destination.node, hello, news)
+    except BaseException:
+        os.close(news.tell)
+        news.close()
+        raise
     server: Child | None = None
     locks: HomeLocks | None = None
     doors: HomeDoors | None = None
     if root == "mfs":
         locks = HomeLocks(lambda: shim.hollows, shim.claim.effect)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        keep = {shim.claim.fd, locks.server_end.fileno(), theirs.fileno()}
-        job = partial(_serve_files, shim, destination, ports["files"], hello, locks, theirs)
+        keep = {shim.claim.fd, locks.server_end.fileno(), theirs.fileno(), news.asked, news.tell}
+        job = partial(_serve_files, shim, destination, ports["files"], hello, locks, theirs, news)
         server = fork_child("files", keep, job)
+        news.server_pid = server.pid
         locks.server_end.close()
         theirs.close()
         doors = HomeDoors(ours, link.post)
+    os.close(news.tell)
     return Residence(
         destination=destination,
         migration_id=hello.migration_id,
         token=hello.token,
         link=link,
+        news=news,
         file_server=server,
         locks=locks,
         pages_port=ports["pages"],
@@ -128,6 +138,7 @@ def close_residence(residence: Residence) -> None:
     if residence.doors is not None:
         residence.doors.close()
     residence.link.close()
+    residence.news.close()
 
 
 def read_images(directory: Path) -> dict[str, bytes]:
@@ -144,7 +155,13 @@ def clear_directory(directory: Path) -> None:
 
 
 def _serve_files(
-    shim: HomeState, destination: Destination, port: int, hello: Hello, locks: HomeLocks, doors: socket.socket
+    shim: HomeState,
+    destination: Destination,
+    port: int,
+    hello: Hello,
+    locks: HomeLocks,
+    doors: socket.socket,
+    news: NewsOrder,
 ) -> int:
     assert shim.survey is not None
     facts = shim.survey.facts
@@ -160,7 +177,7 @@ def _serve_files(
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
     effect = shim.claim.effect
     # All of the tree, also for a process with another root: its copy gets that from its images.
-    serve(stream, View(credentials=whose), options, effect, grants, locks.for_server(), doors)
+    serve(stream, View(credentials=whose), options, effect, grants, locks.for_server(), doors, news)
     return 0
 
 

@@ -29,6 +29,7 @@ ORDER = (
     "filesystem",
     "devices",
     "pipes",
+    "order",
     "queues",
     "transfers",
     "terminals",

@@ -28,6 +28,8 @@ ROWS = [
     ("memory/mapped", "away, home"),
     ("files/shared_offset", "away, home"),
     ("files/mapping_written", "away, on, home"),
+    ("order/told_of_writes", "away"),
+    ("order/told_of_changes", "away"),
     ("pipes/in_flight", "away, home"),
     ("pipes/last_data", "away, home"),
     ("terminals/own_window", "away, on, home"),

@@ -13,10 +13,11 @@ import pytest
 from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import WRITE_IN
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, notification, request
+from migrated.mfs.order import Order
 from migrated.mfs.server import Connection
 from migrated.mfs.session import ServerOptions, Session
-from migrated.mfs.written_ahead import ANSWERED, CREDIT, SMALL_BYTES, WriteOrder, WrittenAhead, done
-from migrated.shim.behind_writes import BehindWrites
+from migrated.mfs.written_ahead import ANSWERED, CREDIT, SMALL_BYTES, WrittenAhead, done
+from migrated.shim.behind_files import BehindFiles
 from tests.support.mfs_lab import AWAY, HOME, Lab, in_child, in_lab, mounted
 
 HANDLE = 7
@@ -53,14 +54,14 @@ def write(offset: int, data: bytes, flags: int = 0, unique: int = 2) -> memoryvi
     return memoryview(bytearray(request(Opcode.WRITE, unique, 1, body)))
 
 
-def with_credit(order: WriteOrder, size: int = 1 << 20) -> WrittenAhead:
+def with_credit(order: Order, size: int = 1 << 20) -> WrittenAhead:
     ahead = WrittenAhead(order)
     ahead.told(memoryview(notification(CREDIT, struct.pack("=QQ", HANDLE, size))), now=0.0)
     return ahead
 
 
 def test_what_home_must_answer() -> None:
-    order = WriteOrder()
+    order = Order()
     assert not WrittenAhead(order).answer(2, write(0, b"data"), 0.0), "no credit"
     assert with_credit(order).answer(2, write(0, b"data"), 0.1)
     assert not with_credit(order).answer(2, write(0, b"data"), 9.0), "an old one"
@@ -69,20 +70,20 @@ def test_what_home_must_answer() -> None:
     assert not with_credit(order).answer(2, write(0, b"data", os.O_SYNC), 0.1), "it wants to wait for the disk"
     ahead = with_credit(order, 8 << 20)
     while ahead.answer(2, write(0, bytes(SMALL_BYTES)), 0.1):
-        assert order.answered_bytes < 4 << 20, "home is never too far behind"
-    ahead.done(memoryview(done(order.answered_bytes)))
+        assert order.begun < 4 << 20, "home is never too far behind"
+    ahead.done(memoryview(done(order.begun)))
     assert ahead.answer(2, write(0, b"data"), 0.1)
 
 
 def test_credits_of_old_files_are_forgotten() -> None:
-    ahead = WrittenAhead(WriteOrder())
+    ahead = WrittenAhead(Order())
     for handle in range(1000):
         ahead.told(memoryview(notification(CREDIT, struct.pack("=QQ", handle, 1 << 20))), now=handle / 10)
     assert len(ahead._credits) < 10
 
 
 def test_writes_that_follow_each_other_become_one() -> None:
-    ahead = with_credit(WriteOrder())
+    ahead = with_credit(Order())
     out = memoryview(bytearray(4096))
     end = 0
 
@@ -131,13 +132,13 @@ def test_a_failure_is_told_later(tmp_path: Path) -> None:
 
 
 async def test_what_the_guest_says_waits_for_what_it_wrote() -> None:
-    order = WriteOrder()
+    order = Order()
     said: list[bytes] = []
-    behind = BehindWrites(order, said.append)
+    behind = BehindFiles(order, said.append)
     behind.post(b"before")
-    order.answers(10)
+    order.begins(10)
     behind.post(b"behind 10")
-    order.answers(10)
+    order.begins(10)
     behind.post(b"behind 20")
     assert said == [b"before"]
     order.is_done(10)
@@ -146,13 +147,24 @@ async def test_what_the_guest_says_waits_for_what_it_wrote() -> None:
     caught_up = asyncio.create_task(behind.passed())
     order.is_done(20)
     await asyncio.wait_for(caught_up, 10)
-    order.answers(10)  # and says nothing
+    order.begins(10)  # and says nothing
     caught_up = asyncio.create_task(behind.passed())
     assert not (await asyncio.wait([caught_up], timeout=0.02))[0]
     os.close(order.tell)  # the pump is gone
     await asyncio.wait_for(caught_up, 10)
     behind.post(b"after")
     assert said == [b"before", b"behind 10", b"behind 20", b"after"]
+
+
+async def test_a_silent_file_server_holds_nothing_up_for_long() -> None:
+    order = Order(patience_s=0.01)
+    said: list[bytes] = []
+    behind = BehindFiles(order, said.append)
+    for word in (b"first", b"second"):
+        order.begins(1)
+        behind.post(word)
+    assert not said
+    await asyncio.wait_for(_until(lambda: said == [b"first", b"second"]), 10)
 
 
 async def _until(holds: Callable[[], bool]) -> None:

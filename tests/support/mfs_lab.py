@@ -25,9 +25,9 @@ from cryptography.x509.oid import NameOID
 from migrated.mfs import syscalls
 from migrated.mfs.locks import Locks
 from migrated.mfs.mount import detach, mount_fuse, open_device
+from migrated.mfs.order import Order
 from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
-from migrated.mfs.written_ahead import WriteOrder
 from tests.support.mfs_processes import fork_pump, fork_server
 
 HOME = Path("/mnt/home")
@@ -77,7 +77,7 @@ class Lab:
             subtype="mosix",
             max_read=(options or ServerOptions()).max_write,
         )
-        self.order = WriteOrder() if options is not None and options.ahead else None
+        self.order = Order() if options is not None and options.ahead else None
         self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order)
         os.close(fuse_fd)
         at_guest.close()

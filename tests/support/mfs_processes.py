@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.mfs.locks import Locks
+from migrated.mfs.order import Order
 from migrated.mfs.pump import STALL_S, PumpReason, Stream, pump
 from migrated.mfs.server import serve
 from migrated.mfs.session import ServerOptions
 from migrated.mfs.view import View
-from migrated.mfs.written_ahead import WriteOrder
 
 _STATUS: Final = {
     PumpReason.UNMOUNTED: 0,
@@ -55,7 +55,7 @@ def fork_pump(
     stop_fd: int | None = None,
     *,
     stall_s: float | None = STALL_S,
-    order: WriteOrder | None = None,
+    order: Order | None = None,
 ) -> int:
     """pump() in a child process; its pid. Its exit status tells the reason, see pump_reason().
 

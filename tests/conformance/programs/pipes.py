@@ -49,28 +49,6 @@ def stream() -> None:
     with_peer(mover, peer)
 
 
-@row("who hears by a pipe of many small writes to a file finds them there", "forks")
-def told_of_writes() -> None:
-    (told_out, told_in), (heard_out, heard_in) = os.pipe(), os.pipe()
-
-    def mover() -> None:
-        os.close(told_out), os.close(heard_in)
-        fd, size = os.open("log", os.O_WRONLY | os.O_CREAT, 0o644), 0
-        while step():
-            for number in range(200):
-                for _ in range(number % 20):
-                    size += os.write(fd, bytes(500))
-                os.write(told_in, b"%12d" % size)
-                equal(os.read(heard_out, 12), b"%12d" % size, "the size at home")
-
-    def peer() -> None:
-        os.close(told_in), os.close(heard_out)
-        while os.read(told_out, 12):
-            os.write(heard_in, b"%12d" % os.stat("log").st_size)
-
-    with_peer(mover, peer)
-
-
 @row("moved in the middle of a stream, at a random place", "forks")
 def in_flight() -> None:
     reader, writer = os.pipe()

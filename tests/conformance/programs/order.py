@@ -1,0 +1,59 @@
+"""Files and pipes travel by different connections: what was done before something was said is seen by who hears it."""
+
+import os
+from pathlib import Path
+
+from steps import equal, main, row, step, turns, with_peer
+
+
+@row("who hears by a pipe of many small writes to a file finds them there", "forks")
+def told_of_writes() -> None:
+    (told_out, told_in), (heard_out, heard_in) = os.pipe(), os.pipe()
+
+    def mover() -> None:
+        os.close(told_out), os.close(heard_in)
+        fd, size = os.open("log", os.O_WRONLY | os.O_CREAT, 0o644), 0
+        while step():
+            for number in range(200):
+                for _ in range(number % 20):
+                    size += os.write(fd, bytes(500))
+                os.write(told_in, b"%12d" % size)
+                equal(os.read(heard_out, 12), b"%12d" % size, "the size at home")
+
+    def peer() -> None:
+        os.close(told_in), os.close(heard_out)
+        while os.read(told_out, 12):
+            os.write(heard_in, b"%12d" % os.stat("log").st_size)
+
+    with_peer(mover, peer)
+
+
+@row("who hears by a pipe that home has appended to a file, or replaced one, finds it so", "forks")
+def told_of_changes() -> None:
+    (asked_out, asked_in), (told_out, told_in) = os.pipe(), os.pipe()
+    log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+
+    def mover() -> None:
+        os.close(asked_out), os.close(told_in)
+        for turn in turns():
+            for number in range(300):
+                os.write(log, bytes(number // 150))
+                size = os.fstat(log).st_size
+                os.write(asked_in, word := b"%6d%6d" % (turn, number))
+                os.read(told_out, 1)
+                equal(os.fstat(log).st_size, size + len(word), f"the size in round {number}")
+                equal(Path("last").read_bytes(), word)
+
+    def peer() -> None:
+        os.close(asked_in), os.close(told_out)
+        while word := os.read(asked_out, 12):
+            Path("next").write_bytes(word)
+            os.replace("next", "last")
+            os.write(log, word)
+            os.write(told_in, b".")
+
+    with_peer(mover, peer)
+
+
+if __name__ == "__main__":
+    main()
