@@ -1,6 +1,6 @@
 """The memory of a process on its way to its host: out of the frozen original, into the copy at its gate.
 
-Each byte is read once from /proc/PID/mem, sealed, sent, opened and written once: no pipe, no file, no second copy.
+Each byte is read once, sealed, sent, opened and written once: no pipe, no file, no second copy.
 It goes over STREAMS connections of plain TCP at once, each with every so-manyth record.  A connection begins with its
 number (1 byte); its key comes from the secret of the offer, which travelled by TLS.
 A record is its length (4 bytes) and, under AES-256-GCM with the record's number as nonce, the bytes of some runs, the
@@ -15,7 +15,6 @@ from __future__ import annotations
 import contextlib
 import hmac
 import itertools
-import os
 import socket
 import struct
 import threading
@@ -27,6 +26,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from migrated.buffers import buffer
 from migrated.criu.pagemap import Run
+from migrated.shim.process_memory import RUNS_LIMIT, ProcessMemory
 
 STREAMS = 2
 """One keeps one core of the host busy, and a fast network half idle."""
@@ -37,10 +37,9 @@ _HELD_RECORDS = 128
 _FIRST_RECORD_TIMEOUT_S = 10.0
 STALL_S = 60
 """How long home may send nothing."""
-_RUNS_LIMIT = 1024
 _LENGTH, _COUNT, _RUN = struct.Struct("!I"), struct.Struct("!I"), struct.Struct("!QQ")
 _TAG_BYTES = 16
-_PLAIN_LIMIT_BYTES = RECORD_BYTES + _RUNS_LIMIT * _RUN.size + _COUNT.size
+_PLAIN_LIMIT_BYTES = RECORD_BYTES + RUNS_LIMIT * _RUN.size + _COUNT.size
 _ROOM_BYTES = RECORD_BYTES + (32 << 10)
 """For one record, sealed or not, in whole pages."""
 
@@ -65,12 +64,10 @@ def send_memory(stream: socket.socket, keys: Sequence[bytes], number: int, pid: 
     plain, sealed = buffer(_ROOM_BYTES), buffer(_ROOM_BYTES)
     nonces = itertools.count()
     sent = 1
-    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+    with ProcessMemory(pid) as memory:
         for batch in itertools.chain(itertools.islice(batches(runs), number, None, STREAMS), [[]]):
-            at = 0
-            for address, length in batch:
-                _read(memory.fileno(), address, plain[at : at + length])
-                at += length
+            at = sum(length for _, length in batch)
+            memory.read(batch, plain[:at])
             for run in batch:
                 _RUN.pack_into(plain, at, *run)
                 at += _RUN.size
@@ -137,11 +134,11 @@ class MemoryReceiver:
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", STALL_S, 0))
             while not records.over and not self._target.done() and (room := next(rooms, None)):
                 held.append(records.take(room))
-            with open(f"/proc/{self._target.result()}/mem", "r+b", buffering=0) as memory:
+            with ProcessMemory(self._target.result()) as memory:
                 for record in held:
-                    _write_record(memory.fileno(), record)
+                    _write_record(memory, record)
                 while not records.over:
-                    _write_record(memory.fileno(), records.take(first))
+                    _write_record(memory, records.take(first))
         return True
 
 
@@ -190,16 +187,13 @@ def _fill(stream: socket.socket, room: memoryview) -> None:
         room = room[count:]
 
 
-def _write_record(memory: int, plain: memoryview) -> None:
+def _write_record(memory: ProcessMemory, plain: memoryview) -> None:
     end = len(plain) - _COUNT.size
     table = end - _COUNT.unpack_from(plain, end)[0] * _RUN.size
-    at = 0
-    for entry in range(table, end, _RUN.size):
-        address, length = _RUN.unpack_from(plain, entry) if table >= 0 else (0, len(plain))
-        if at + length > table:
-            raise MemoryCut("a record of its memory is cut short")
-        _write(memory, address, plain[at : at + length])
-        at += length
+    runs: list[Run] = list(_RUN.iter_unpack(plain[table:end])) if table >= 0 else []
+    if sum(length for _, length in runs) != table:
+        raise MemoryCut("a record of its memory is cut short")
+    memory.write(runs, plain[:table])
 
 
 def batches(runs: Iterable[Run]) -> Iterator[list[Run]]:
@@ -211,7 +205,7 @@ def batches(runs: Iterable[Run]) -> Iterator[list[Run]]:
             part = min(length, room)
             batch.append((address, part))
             address, length, room = address + part, length - part, room - part
-            if not room or len(batch) == _RUNS_LIMIT:
+            if not room or len(batch) == RUNS_LIMIT:
                 yield batch
                 batch, room = [], RECORD_BYTES
     if batch:
@@ -220,19 +214,3 @@ def batches(runs: Iterable[Run]) -> Iterator[list[Run]]:
 
 def _nonce(numbers: Iterator[int]) -> bytes:
     return next(numbers).to_bytes(12, "big")
-
-
-def _read(memory: int, address: int, room: memoryview) -> None:
-    while room:
-        count = os.preadv(memory, [room], address)
-        if not count:
-            raise MemoryCut("the process is gone")
-        room, address = room[count:], address + count
-
-
-def _write(memory: int, address: int, data: memoryview) -> None:
-    while data:
-        count = os.pwritev(memory, [data], address)
-        if not count:
-            raise MemoryCut("the copy is gone")
-        data, address = data[count:], address + count
