@@ -13,6 +13,7 @@ import socket
 
 import msgspec
 
+from migrated.cputime import hooks
 from migrated.criu import libcriu
 from migrated.criu.kdat import ensure_kdat
 from migrated.criu.place import find_criu
@@ -37,6 +38,8 @@ def warm_up() -> None:
         place = find_criu()
         libcriu.load(place.library)
         ensure_kdat(place)
+        hooks.own_library()
+        hooks.clock_offset()
     for kind in (HomeSpec, GuestSpec, Destination, Record, JailSpec, Hollow):
         msgspec.json.Decoder(kind)
     for _ in range(_TIMES):

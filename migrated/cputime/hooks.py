@@ -28,7 +28,10 @@ ACCOUNT_BYTES: Final = 16 * PAGE_BYTES
 _SIZE_BYTES: Final = PAGE_BYTES + ACCOUNT_BYTES
 _MARK: Final = b"\x0f\x0bomCPU1"  # the digit names the layout of the account
 _CHECK: Final = bytes.fromhex("483d00f0ffff")  # cmp rax, -4096: what the library does after a system call
-_CALLS: Final = (Call.GETRUSAGE, Call.TIMES, Call.WAIT4)
+_PATTERNS: Final = {
+    call: struct.pack("=BI", 0xB8, call) + SYSCALL_INSTRUCTION + _CHECK  # mov eax, call
+    for call in (Call.GETRUSAGE, Call.TIMES, Call.WAIT4)
+}
 _LIBRARY: Final = re.compile(r"/libc(\.so\.6|-2\.\d+\.so)( \(deleted\))?$")
 _LOADER: Final = re.compile(r"/ld(-linux-x86-64\.so\.2|-2\.\d+\.so)( \(deleted\))?$")
 _SEARCHED_BYTES: Final = 16 << 20
@@ -54,7 +57,7 @@ def hook(tracee: Tracee, mappings: list[Mapping]) -> int | None:
 
     All of its threads are held; `tracee` is not prepared.  Raises OSError, ProcessGone; it can go on whatever was done.
     """
-    code = next((one for one in _parts(mappings, _LIBRARY) if one.flags == "r-xp"), None)
+    code = _code(mappings)
     if code is None or not tracee.is_64_bit or not (sites := _sites(code, tracee.read)):
         return None
     page = _place(mappings, code)
@@ -66,7 +69,7 @@ def hook(tracee: Tracee, mappings: list[Mapping]) -> int | None:
         tracee.put_back()
     vdso = vdso_of(mappings)
     assert vdso is not None  # or it could not have been prepared
-    clock = struct.pack("=Q", vdso.start + _clock_offset())
+    clock = struct.pack("=Q", vdso.start + clock_offset())
     content = _MARK + clock + CODE
     changes = dict.fromkeys(_pointers(mappings, tracee.read, clock), struct.pack("=Q", page + GET_CLOCK_OFFSET))
     for site, number in sites:
@@ -85,13 +88,31 @@ def _parts(mappings: list[Mapping], name: re.Pattern[str]) -> list[Mapping]:
     return [one for one in files if name.search(one.name)] or [one for one in files if one.name == program]
 
 
+def _code(mappings: list[Mapping]) -> Mapping | None:
+    return next((one for one in _parts(mappings, _LIBRARY) if one.flags == "r-xp"), None)
+
+
 def _sites(code: Mapping, read: Read) -> list[tuple[int, Call]]:
-    """Where the library checks the result of one of the calls, and of which."""
+    """Where the library checks the result of one of the calls, and of which.  Mostly it is the same as ours."""
+    size, found = own_library()
+    is_ours = code.end - code.start == size and all(
+        read(code.start + at, len(_PATTERNS[number])) == _PATTERNS[number] for at, number in found
+    )
+    found = found if is_ours else _search(code, read)
+    return [(code.start + at + len(_PATTERNS[number]) - len(_CHECK), number) for at, number in found]
+
+
+def _search(code: Mapping, read: Read) -> list[tuple[int, Call]]:
     text = read(code.start, code.end - code.start)
-    loads = {struct.pack("=BI", 0xB8, number): number for number in _CALLS}  # mov eax, number
-    found = (match.start() for match in re.finditer(re.escape(SYSCALL_INSTRUCTION + _CHECK), text))
-    first = code.start + len(SYSCALL_INSTRUCTION)
-    return [(first + at, loads[load]) for at in found if (load := text[at - 5 : at]) in loads][:_SITES_MAX]
+    found = [(match.start(), call) for call, one in _PATTERNS.items() for match in re.finditer(re.escape(one), text)]
+    return found[:_SITES_MAX]
+
+
+@functools.cache
+def own_library() -> tuple[int, list[tuple[int, Call]]]:
+    """The size of the code of this process's C library, and the offsets of the calls in it.  Takes some ms, once."""
+    code = _code(read_layout(os.getpid()))
+    return (0, []) if code is None else (code.end - code.start, _search(code, ctypes.string_at))
 
 
 def _pointers(mappings: list[Mapping], read: Read, value: bytes) -> list[int]:
@@ -128,8 +149,8 @@ def _relative(operation: bytes, at: int, target: int) -> bytes:
 
 
 @functools.cache
-def _clock_offset() -> int:
-    """Where clock_gettime is in the vdso of this kernel."""
+def clock_offset() -> int:
+    """Where clock_gettime is in the vdso of this kernel.  Raises OSError without one."""
     own = vdso_of(read_layout(os.getpid()))
     address = ctypes.cast(ctypes.CDLL("linux-vdso.so.1")["__vdso_clock_gettime"], ctypes.c_void_p).value
     assert own is not None
