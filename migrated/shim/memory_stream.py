@@ -32,8 +32,9 @@ STREAMS = 2
 """One keeps one core of the host busy, and a fast network half idle."""
 RECORD_BYTES = 512 << 10
 """Memory in one record: what is read, sealed and sent in one go stays in the processor's cache."""
-_HELD_RECORDS = 128
-"""What may arrive while the copy is still being made, 64 MB."""
+_HELD_RECORDS = 4
+"""Of each stream, while the copy is still being made.  With the sockets' buffers that keeps a gigabit cable busy; more
+costs more than it gains, since every page that waits is allocated twice."""
 _FIRST_RECORD_TIMEOUT_S = 10.0
 STALL_S = 60
 """How long home may send nothing."""
