@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import struct
 from typing import Final
 
@@ -24,13 +25,12 @@ _MESSAGE: Final = struct.Struct("=16xQId")
 _BODY: Final = struct.Struct("=QId")
 _HAS_NO_LIST, _HAS_NO_CAPABILITY = 0, 1
 _REMEMBERED_MAX: Final = 1 << 16
-_NAMES: Final = {0o040000: (b"access", b"default"), 0o100000: (b"access",)}
+_KINDS: Final = (stat.S_IFDIR, stat.S_IFREG)
 
 
 def no_list(node: Node, believed_s: float) -> bytes:
     """The message that `node` has no access list; empty when it has, or may have, one."""
-    names = _NAMES.get(node.kind)
-    if names is None:
+    if node.kind not in _KINDS:
         return b""
     if node.fd >= 0:
         path = b"%d" % node.fd
@@ -38,7 +38,7 @@ def no_list(node: Node, believed_s: float) -> bytes:
         path = b"%d/%s" % (node.parent.fd, node.name)
     else:
         return b""
-    if any(_has(path, ACCESS_LISTS + name, node.fd >= 0) for name in names):
+    if _has(path, ACCESS_LISTS, node.fd >= 0):
         return b""
     return notification(NO_LIST, _BODY.pack(node.id, _HAS_NO_LIST, believed_s))
 
@@ -50,12 +50,13 @@ def no_capability(node: Node, fd: int, believed_s: float) -> bytes:
     return notification(NO_LIST, _BODY.pack(node.id, _HAS_NO_CAPABILITY, believed_s))
 
 
-def _has(path: bytes | int, attribute: bytes, is_link: bool) -> bool:
+def _has(path: bytes | int, beginning: bytes, is_link: bool) -> bool:
+    """Whether it may have an attribute whose name begins so."""
     try:
-        os.getxattr(path, attribute, follow_symlinks=is_link)
+        names = os.listxattr(path, follow_symlinks=is_link)
     except OSError as error:
-        return error.errno not in (errno.ENODATA, errno.EOPNOTSUPP)
-    return True
+        return error.errno != errno.EOPNOTSUPP
+    return bool(names) and any(os.fsencode(name).startswith(beginning) for name in names)
 
 
 class PlainFiles:

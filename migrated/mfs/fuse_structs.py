@@ -35,7 +35,7 @@ class Layout(Generic[T]):
             fields = self._struct.unpack_from(data, offset)
         except struct.error as error:
             raise WireError(f"{self._type.__name__}: {error}") from None
-        return self._type._make(fields)  # type: ignore[attr-defined,no-any-return]
+        return tuple.__new__(self._type, fields)
 
 
 class Header(NamedTuple):

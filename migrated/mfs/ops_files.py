@@ -40,6 +40,7 @@ from migrated.mfs.fuse_structs import (
     WRITE_OUT,
     Header,
     WireError,
+    WriteIn,
 )
 from migrated.mfs.fuse_wire import notification
 from migrated.mfs.nodes import Node
@@ -181,22 +182,38 @@ def read_into(session: Session, body: memoryview, room: memoryview) -> int:
     return os.preadv(session.file(wish.fh).fd, [room[: wish.size]], wish.offset)
 
 
-def write(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = WRITE_IN.unpack(body)
+def _data_of(wish: WriteIn, body: memoryview) -> memoryview:
     data = body[WRITE_IN.size : WRITE_IN.size + wish.size]
     if len(data) != wish.size:
         raise WireError("a write shorter than announced")
-    file = session.file(wish.fh)
-    if wish.write_flags & ANSWERED:
-        session.done_ahead += wish.size
-        try:
-            if wish.write_flags & WRITE_KILL_SUIDGID:
-                kill_suidgid(session, file.fd)
-            if os.pwritev(file.fd, [data], wish.offset, os.RWF_APPEND * bool(wish.flags & os.O_APPEND)) < len(data):
-                file.late_error = errno.ENOSPC
-        except OSError as error:
-            file.late_error = error.errno or errno.EIO
-        raise AnsweredLater
+    return data
+
+
+def write_answered(session: Session, body: memoryview) -> bool:
+    """Carry out a WRITE if it is one that the guest's end has answered; whether it is.  Never raises."""
+    try:
+        wish = WRITE_IN.unpack(body)
+        if not wish.write_flags & ANSWERED or session.asker is not None:
+            return False
+        data, file = _data_of(wish, body), session.file(wish.fh)
+    except (WireError, OSError):
+        return False  # `write` says what is wrong
+    session.done_ahead += wish.size
+    try:
+        if wish.write_flags & WRITE_KILL_SUIDGID:
+            kill_suidgid(session, file.fd)
+        if os.pwritev(file.fd, [data], wish.offset, os.RWF_APPEND if wish.flags & os.O_APPEND else 0) < len(data):
+            file.late_error = errno.ENOSPC
+    except OSError as error:
+        file.late_error = error.errno or errno.EIO
+    except OverflowError:
+        file.late_error = errno.EFBIG
+    return True
+
+
+def write(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = WRITE_IN.unpack(body)
+    data, file = _data_of(wish, body), session.file(wish.fh)
     file.tell_late_error()
     how = 0
     if not wish.write_flags & WRITE_CACHE:

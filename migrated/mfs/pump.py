@@ -29,7 +29,7 @@ from migrated.mfs.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES
 from migrated.mfs.news_order import ECHO, echo_of
 from migrated.mfs.order import Order
-from migrated.mfs.written_ahead import CREDIT, DONE, SOON_S, WrittenAhead
+from migrated.mfs.written_ahead import CREDIT, DONE, JOINED_BYTES, SOON_S, WrittenAhead
 
 Stream = socket.socket | ssl.SSLSocket
 
@@ -44,6 +44,8 @@ _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
 _WANT_READ: Final = (BlockingIOError, ssl.SSLWantReadError)
 _ROUNDS: Final = 16
+_LAZY_MS, _LAZY_BYTES = 2, 4096
+"""That the kernel has forgotten an inode waits so long for the next request, rather than wake home by itself."""
 _ATTRIBUTE_NAME_AT: Final = 48
 _ATTRIBUTE_NAME_BYTES: Final = 32
 _ABOUT_INODE: Final = struct.Struct("=16xQqq")
@@ -117,7 +119,7 @@ class _Pump:
         self.out_start = self.out_end = self.out_retry = 0
         self.inbox = buffer(BATCH_BYTES)
         self.in_end = 0
-        self.due = 0
+        self.due = self.lazy_bytes = 0
         self.send_wants_read = self.recv_wants_write = False
         self.heard_at = 0.0
         self.slow: queue.SimpleQueue[bytes] | None = None
@@ -142,7 +144,9 @@ class _Pump:
                     poller.register(fuse_fd, wanted)
                     poller.register(self.echoes, wanted)
                 wanted = select.POLLIN
-                if self.recv_wants_write or (self.out_end > self.out_start and not self.send_wants_read):
+                if self.recv_wants_write or (
+                    self.out_end - self.out_start > self.lazy_bytes and not self.send_wants_read
+                ):
                     wanted |= select.POLLOUT
                 if wanted != stream_mask:
                     stream_mask = wanted
@@ -158,7 +162,7 @@ class _Pump:
                         self._read_echo()
                     else:
                         return PumpReason.STOPPED
-                if self.out_end > self.out_start:
+                if self.out_end - self.out_start > (self.lazy_bytes if events else 0):
                     self._send()
                 if heard:
                     more = self._receive()
@@ -168,6 +172,8 @@ class _Pump:
             return end.reason
 
     def _wait_ms(self) -> int | None:
+        if self.lazy_bytes:
+            return _LAZY_MS
         if self.stall_s is None or not self._is_owed():
             return None
         return max(1, int((self.heard_at + self.stall_s - time.monotonic()) * 1000) + 1)
@@ -198,20 +204,23 @@ class _Pump:
             if self.foretold and (answer := self.foretold.answer(opcode, unique, node_id, request, time.monotonic())):
                 self._write(answer)
                 continue
+            if opcode == Opcode.WRITE and self.ahead and self._answer_ahead(self.ahead, unique, request):
+                has_room = self.out_end - self.out_start < JOINED_BYTES  # else home can begin with that
+                if has_room and self.ahead.more_soon and select.select([self.fuse_fd], [], [], SOON_S)[0]:
+                    continue
+                return
             if opcode == Opcode.GETXATTR:
                 name = bytes(request[_ATTRIBUTE_NAME_AT : _ATTRIBUTE_NAME_AT + _ATTRIBUTE_NAME_BYTES])
                 if answer := self.plain.answer(unique, node_id, name, time.monotonic()):
                     self._write(answer)
                     continue
-            if opcode == Opcode.WRITE and self.ahead and self._answer_ahead(self.ahead, unique, request):
-                if self.ahead.more_soon and select.select([self.fuse_fd], [], [], SOON_S)[0]:
-                    continue
-                return
             if opcode == Opcode.SETXATTR:
                 self.plain.forget(node_id)
             self.out_end += count
             if self.ahead:
                 self.ahead.sent()
+            if opcode == Opcode.FORGET and self.lazy_bytes < _LAZY_BYTES:
+                self.lazy_bytes += count
             if opcode not in UNANSWERED:
                 self.due += 1
                 if self.due == 1:
@@ -236,7 +245,7 @@ class _Pump:
         return bool(answer)
 
     def _send(self) -> None:
-        self.send_wants_read = False
+        self.send_wants_read, self.lazy_bytes = False, 0
         if self.ahead:
             self.ahead.sent()
         try:

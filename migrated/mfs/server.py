@@ -61,6 +61,8 @@ FLAGS: Final = (
 _SLACK_BYTES: Final = 64 << 10
 """Room for the head of a request or reply around its data, and for the longest xattr."""
 _REQUESTS_AHEAD: Final = 4
+_WRITE, _ECHOED = Opcode.WRITE, Opcode.NOTIFY_REPLY  # a member of an enum is slow to come by
+_TELL_ATTRIBUTES: Final = frozenset({Opcode.GETATTR, Opcode.SETATTR})
 
 _OPERATIONS: Final[dict[int, Operation]] = {
     **ops_names.OPERATIONS,
@@ -110,31 +112,31 @@ class Connection:
         header = HEADER.unpack(message)
         opcode = header.opcode
         session = self.session
-        session.nodes.trim(len(session.files) + len(session.directories))
         end = len(message) - 8 * header.extlen
         if end < HEADER_BYTES:
             raise WireError("extensions longer than the message")
         body = message[HEADER_BYTES:end]
-        watch, changes = session.watch, header.uid != TELLER and changes_something(opcode, body)
-        if opcode == Opcode.NOTIFY_REPLY:
+        watch = session.watch
+        if opcode == _ECHOED:
             if watch is not None and watch.order is not None:
                 watch.order.echoed(header.unique)
             return
-        if opcode in (Opcode.GETATTR, Opcode.SETATTR) and watch is not None:
+        changes = opcode == _WRITE or (header.uid != TELLER and changes_something(opcode, body))
+        if changes and self.before_change is not None:
+            self.before_change()
+        if opcode != _WRITE or not ops_files.write_answered(session, body):
+            session.nodes.trim(len(session.files) + len(session.directories))
+            self._carry_out(header, body)
+            if session.asides:
+                self._add_asides(session.asides)
+        if watch is None:
+            return
+        if opcode == _WRITE:
+            watch.writes(header.nodeid)
+        elif changes:
+            watch.look(header.nodeid, bytes(body))
+        if opcode in _TELL_ATTRIBUTES:
             watch.told_attributes(header.nodeid)
-        if changes:
-            if self.before_change is not None:
-                self.before_change()
-            if watch is not None and opcode != Opcode.WRITE:
-                watch.look()
-        self._carry_out(header, body)
-        if session.asides:
-            self._add_asides(session.asides)
-        if changes and watch is not None:
-            if opcode == Opcode.WRITE:
-                watch.writes(header.nodeid)
-            else:
-                watch.look_away()
 
     def _add_asides(self, asides: bytearray) -> None:
         end = self._used + len(asides)
@@ -275,9 +277,10 @@ def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbe
     lock = heartbeat.stream_lock
     window = buffer(_REQUESTS_AHEAD * connection.max_message)
     filled = 0
+    poller = _poller(stream, connection.session)
     try:
         while True:
-            _await_request(stream, connection)
+            _await_request(stream, connection, poller)
             count = stream.recv_into(window[filled:])
             if count == 0:
                 return ServeEnd.GUEST_GONE
@@ -313,13 +316,8 @@ def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbe
         return ServeEnd.GUEST_GONE
 
 
-def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection) -> None:
-    """Wait until the guest asks, and tell it meanwhile what home has changed, and what it waits for."""
-    watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
-    if late := connection.late():
-        stream.sendall(late)
-    if (watch is None and locks is None) or (isinstance(stream, ssl.SSLSocket) and stream.pending()):
-        return
+def _poller(stream: socket.socket | ssl.SSLSocket, session: Session) -> select.poll:
+    watch, locks, doors = session.watch, session.locks, session.doors
     poller = select.poll()
     poller.register(stream, select.POLLIN)
     if watch is not None:
@@ -330,14 +328,26 @@ def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection
         poller.register(locks.desk, select.POLLIN)
     if doors is not None:
         poller.register(doors.channel, select.POLLIN)
+    return poller
+
+
+def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection, poller: select.poll) -> None:
+    """Wait until the guest asks, and tell it meanwhile what home has changed, and what it waits for."""
+    watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
+    if late := connection.late():
+        stream.sendall(late)
+    if (watch is None and locks is None) or (isinstance(stream, ssl.SSLSocket) and stream.pending()):
+        return
     sign_s = connection.session.options.heartbeat_s
     told_at = time.monotonic()
     while True:
         if watch is not None and doors is not None:
             doors.tell_renamed(watch.take_renamed())
         waits_s = [] if locks is None or not locks.waiting else [sign_s, locks.wait_s()]
-        timeout_s = min((one for one in waits_s if one is not None), default=None)
+        timeout_s = min((one for one in waits_s if one is not None), default=None) if waits_s else None
         ready = [fd for fd, _ in poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)]
+        if ready == [stream.fileno()] and not waits_s:
+            return
         if watch is not None and watch.order is not None and watch.order.asked in ready:
             watch.answer(watch.order)
         elif watch is not None and watch.fd in ready:

@@ -194,6 +194,8 @@ def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
             number, mask, _, length = _EVENT.unpack_from(data, at)
             at += _EVENT.size + length
             yield number, mask, data[at - length : at].rstrip(b"\0")
+        if len(data) < _EVENTS_BYTES // 2:
+            return  # there was room for more
 
 
 def open_by_handle(kind: int, handle: bytes) -> int:

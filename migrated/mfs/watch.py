@@ -99,11 +99,16 @@ class Watch:
         self._written.add(node_id)
         self._doubt(node_id)
 
-    def look(self) -> None:
-        """Take in what has happened at home."""
+    def look(self, changed: int = 0, request: bytes = b"") -> None:
+        """Take in what has happened at home, but for what the guest has just done itself: to the node `changed`, and
+        to the names in its `request`.
+        """
         self._turn()
         for directory, mask, name in self._events():
             node_id = self._node_of(directory, name)
+            if node_id == changed or name + b"\0" in request:
+                self._doubt(node_id)  # or was it home?
+                continue
             if mask & _RENAMED == _RENAMED:
                 self._renamed.append((directory, name))
             if mask & MODIFY:
@@ -114,11 +119,6 @@ class Watch:
                     self._news += _ask_for_name(directory, name) + _ask_for_attributes(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 self._news += _ask_for_attributes(node_id)
-
-    def look_away(self) -> None:
-        """Forget what has happened since the last look(): it was the guest."""
-        for directory, _, name in self._events():
-            self._doubt(self._node_of(directory, name))  # or was it home?
 
     def gained(self, node_id: int) -> bytes:
         """The guest has got a lock on the file: the messages that must come before it hears of that, after which it

@@ -127,7 +127,8 @@ class WrittenAhead:
         if self._last is not None:
             at, last = self._last
             size = last.size + wish.size
-            if last._replace(offset=last.offset + last.size, size=wish.size) == wish and size <= JOINED_BYTES:
+            follows = wish.offset == last.offset + last.size and size <= JOINED_BYTES
+            if follows and last._replace(offset=wish.offset, size=wish.size) == wish:
                 self._last = at, last._replace(size=size)
                 _SIZE.pack_into(out, at, _DATA_AT + size)
                 _SIZE.pack_into(out, at + _SIZE_AT, size)
