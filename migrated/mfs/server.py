@@ -62,7 +62,6 @@ _SLACK_BYTES: Final = 64 << 10
 """Room for the head of a request or reply around its data, and for the longest xattr."""
 _REQUESTS_AHEAD: Final = 4
 _WRITE, _ECHOED = Opcode.WRITE, Opcode.NOTIFY_REPLY  # a member of an enum is slow to come by
-_TELL_ATTRIBUTES: Final = frozenset({Opcode.GETATTR, Opcode.SETATTR})
 
 _OPERATIONS: Final[dict[int, Operation]] = {
     **ops_names.OPERATIONS,
@@ -135,8 +134,8 @@ class Connection:
             watch.writes(header.nodeid)
         elif changes:
             watch.look(header.nodeid, bytes(body))
-        if opcode in _TELL_ATTRIBUTES:
-            watch.told_attributes(header.nodeid)
+            if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
+                watch.told(node)
 
     def _add_asides(self, asides: bytearray) -> None:
         end = self._used + len(asides)

@@ -74,13 +74,9 @@ class Watch:
         self.look()
         self._news += order.answer(question)
 
-    def told_attributes(self, node_id: int) -> None:
-        """The kernel, which forgets size and times of a file when it writes to it, has been told them again."""
-        self._written.discard(node_id)
-
     def told(self, node: Node) -> None:
         """The kernel has been told of `node` just now."""
-        self.told_attributes(node.id)
+        self._written.discard(node.id)
         parent = node.parent
         if parent is None:
             return
@@ -95,7 +91,7 @@ class Watch:
             self._foretold_until = time.monotonic() + held_s + self._believed_s
 
     def writes(self, node_id: int) -> None:
-        """The guest writes to the file: it is no news that it changes, until `told_attributes`."""
+        """The guest writes to the file, whose size and times its kernel forgets then: no news until it is `told`."""
         self._written.add(node_id)
         self._doubt(node_id)
 

@@ -1,6 +1,7 @@
 """Files and pipes travel by different connections: what was done before something was said is seen by who hears it."""
 
 import os
+import time
 from pathlib import Path
 
 from steps import equal, main, row, step, turns, with_peer
@@ -31,12 +32,14 @@ def told_of_writes() -> None:
 @row("who hears by a pipe that home has appended to a file, or replaced one, finds it so", "forks")
 def told_of_changes() -> None:
     (asked_out, asked_in), (told_out, told_in) = os.pipe(), os.pipe()
-    log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
 
     def mover() -> None:
         os.close(asked_out), os.close(told_in)
         for turn in turns():
+            log = os.open(f"log{turn}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             for number in range(300):
+                if turn == 1 and number in (10, 20, 30):
+                    time.sleep(1.1)  # longer than anybody remembers by which name the file was opened
                 os.write(log, bytes(number // 150))
                 size = os.fstat(log).st_size
                 os.write(asked_in, word := b"%6d%6d" % (turn, number))
@@ -49,7 +52,8 @@ def told_of_changes() -> None:
         while word := os.read(asked_out, 12):
             Path("next").write_bytes(word)
             os.replace("next", "last")
-            os.write(log, word)
+            with open(f"log{int(word[:6])}", "ab") as log:
+                log.write(word)
             os.write(told_in, b".")
 
     with_peer(mover, peer)
