@@ -23,6 +23,8 @@ SHIM_NAMES = {name: f"om-{name}" for name in ("home", "guest", "hold", "mfs-clie
 START_TIMEOUT_S = 20.0
 REFUSED = "refused"
 """First word of a shim that will not work, before the reason."""
+LOOK_AGAIN = signal.SIGURG
+"""Tells a shim that a file of the daemon has changed; harmless for who does not listen yet."""
 _PASSED_ON = (
     "OPENMOSIX_CRIU_DIR",
     "OPENMOSIX_SHIM_LOG",
@@ -110,9 +112,13 @@ class Shims:
 
     def terminate(self, pid: int) -> None:
         """Ask a shim that is being watched to end."""
+        self.tell(pid, signal.SIGTERM)
+
+    def tell(self, pid: int, signo: int) -> None:
+        """Send a signal to a shim that is being watched; to others nothing happens."""
         if pid in self._running:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._running[pid], signal.SIGTERM)
+                signal.pidfd_send_signal(self._running[pid], signo)
 
     def close(self) -> None:
         """Stop watching; the shims go on."""

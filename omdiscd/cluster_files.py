@@ -20,7 +20,7 @@ import msgspec
 from migrated.cluster_files.client_main import ClientSpec
 from migrated.cluster_files.identical import IdenticalSpec, fingerprints
 from migrated.cluster_files.server_main import ServerSpec
-from migrated.processes import Shims
+from migrated.processes import LOOK_AGAIN, Shims
 from migrated.survey.facts import ProcessVanished, read_facts
 from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.service import AdminService
@@ -163,6 +163,7 @@ class ClusterFiles:
         if nodes != self._shown:
             _write(self._directory / "nodes.json", msgspec.json.encode(nodes))
             self._shown = nodes
+            self._shims.tell(self._running.get(CLIENT, 0), LOOK_AGAIN)
 
     async def _keep(self, name: str, specification: Any) -> None:
         """See to it that the process `name` runs with this specification."""
@@ -173,6 +174,7 @@ class ClusterFiles:
         if record is not None and record.specification == told.decode():
             self._running[name] = record.pid
             self._shims.watch(record.pid, lambda: self._ended(name))
+            self._shims.tell(record.pid, LOOK_AGAIN)
             return
         self._end(name)
         try:

@@ -11,6 +11,8 @@ import math
 import os
 
 BEAT_S = 0.2
+_EARLY_S = 0.002
+"""The clock of uvloop counts milliseconds: who is woken a hair before a beat must not be woken for it again."""
 PHASE_S = os.getpid() % 100 / 100
 
 
@@ -22,4 +24,4 @@ def next_beat_s(now_s: float, every_s: float = BEAT_S) -> float:
 async def next_beat(every_s: float = BEAT_S) -> None:
     """Wait for it."""
     now_s = asyncio.get_running_loop().time()
-    await asyncio.sleep(next_beat_s(now_s, every_s) - now_s)
+    await asyncio.sleep(next_beat_s(now_s + _EARLY_S, every_s) - now_s)

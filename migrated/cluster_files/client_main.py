@@ -11,9 +11,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
 
 import msgspec
 import uvloop
@@ -22,13 +20,12 @@ from migrated.cluster_files.mounted import detach_ours, say_mounted
 from migrated.cluster_files.router import Router
 from migrated.mfs import syscalls
 from migrated.mfs.mount import mount_fuse, open_device
+from migrated.processes import LOOK_AGAIN
 from migrated.shim.logs import log_to_syslog
 from omprotocol.certificates import Identity, client_context
 from omprotocol.cluster_key import load
 
 log = logging.getLogger(__name__)
-
-_LOOK_S: Final = 1.0
 
 
 class ClientSpec(msgspec.Struct):
@@ -81,15 +78,12 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
 
 
 async def _look_for_nodes(router: Router, path: Path) -> None:
-    known: Mapping[int, str] = {}
-    seen = 0
+    changed = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(LOOK_AGAIN, changed.set)
     while True:
+        changed.clear()
         try:
-            changed = path.stat().st_mtime_ns
-            if changed != seen:
-                known = msgspec.json.decode(path.read_bytes(), type=dict[int, str])
-                seen = changed
+            router.know(msgspec.json.decode(path.read_bytes(), type=dict[int, str]))
         except (OSError, msgspec.DecodeError) as error:
             log.warning("mfs.nodes_unknown", extra={"path": str(path), "why": str(error)})
-        router.know(known)
-        await asyncio.sleep(_LOOK_S)
+        await changed.wait()

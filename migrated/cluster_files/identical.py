@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import functools
 import hashlib
 import logging
 import os
@@ -161,5 +162,6 @@ def _run_at(nice: int) -> None:
         os.setpriority(os.PRIO_PROCESS, 0, nice)
 
 
+@functools.cache
 def _file(run_dir: Path) -> Path:
     return run_dir / "mfs" / "identical.json"

@@ -40,7 +40,9 @@ def measured_speed(proc: Path = Path("/proc")) -> int:
 def memory_bytes(proc: Path = Path("/proc")) -> tuple[int, int, int]:
     """Logically free (with what can be freed), really free, and total memory."""
     values: dict[str, int] = {}
-    for line in (proc / "meminfo").read_text().splitlines()[:5]:
+    with open(f"{proc}/meminfo", "rb", buffering=0) as file:
+        lines = file.read(512).decode().splitlines()
+    for line in lines[:3]:
         name, _, rest = line.partition(":")
         values[name] = int(rest.split()[0]) * 1024
     free = values.get("MemFree", 0)

@@ -14,10 +14,10 @@ BURST: Final = 3
 
 
 class Bursts:
-    """Compares each look with the one before."""
+    """Compares each look with the one before.  `fd`: /proc/loadavg, which stays the caller's."""
 
-    def __init__(self, path: str = "/proc/loadavg") -> None:
-        self._path = path
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
         self._running, self._last_pid = self._read()
 
     def has_begun(self) -> bool:
@@ -27,9 +27,5 @@ class Bursts:
         return min(self._running - running, abs(self._last_pid - last_pid)) >= BURST
 
     def _read(self) -> tuple[int, int]:
-        fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            *_, tasks, last_pid = os.read(fd, 128).split()
-        finally:
-            os.close(fd)
+        *_, tasks, last_pid = os.pread(self._fd, 128, 0).split()
         return int(tasks.partition(b"/")[0]), int(last_pid)

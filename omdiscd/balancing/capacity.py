@@ -28,9 +28,9 @@ class MemoryLimit(NamedTuple):
     def used_bytes(self) -> float:
         """Without pages of files, which the kernel drops when it needs room."""
         name, prefix = ("memory.usage_in_bytes", "total_") if self.version == 1 else ("memory.current", "")
-        counted = dict(line.split() for line in _read(self.directory / "memory.stat").splitlines())
+        counted = dict(line.split() for line in _read(self.directory, "memory.stat").splitlines())
         cache = sum(float(counted.get(f"{prefix}{kind}_file", 0)) for kind in ("active", "inactive"))
-        return max(0.0, float(_read(self.directory / name) or 0) - cache)
+        return max(0.0, float(_read(self.directory, name) or 0) - cache)
 
 
 class Capacity:
@@ -75,11 +75,11 @@ def memory_limits() -> list[MemoryLimit]:
     """Those of our control groups and their parents, as far as visible."""
     found = []
     for directory in _groups("memory"):
-        limit = _read(directory / "memory.limit_in_bytes")
+        limit = _read(directory, "memory.limit_in_bytes")
         if limit and int(limit) < _UNLIMITED_BYTES:
             found.append(MemoryLimit(float(limit), directory, 1))
     for directory in _groups(""):
-        limit = _read(directory / "memory.max")
+        limit = _read(directory, "memory.max")
         if limit and limit != "max":
             found.append(MemoryLimit(float(limit), directory, 2))
     return found
@@ -88,11 +88,11 @@ def memory_limits() -> list[MemoryLimit]:
 def _quotas() -> list[float]:
     found = []
     for directory in _groups("cpu"):
-        quota, period = _read(directory / "cpu.cfs_quota_us"), _read(directory / "cpu.cfs_period_us")
+        quota, period = _read(directory, "cpu.cfs_quota_us"), _read(directory, "cpu.cfs_period_us")
         if quota and period and int(quota) > 0:
             found.append(int(quota) / int(period))
     for directory in _groups(""):
-        words = _read(directory / "cpu.max").split()
+        words = _read(directory, "cpu.max").split()
         if len(words) == 2 and words[0] != "max":
             found.append(int(words[0]) / int(words[1]))
     return found
@@ -100,10 +100,15 @@ def _quotas() -> list[float]:
 
 def _groups(controller: str) -> list[Path]:
     """Our control group in the hierarchy of `controller` ("" is version 2) and its parents, as far as visible."""
+    return _groups_in(_read("/proc/self", "cgroup"), controller)
+
+
+@functools.lru_cache(maxsize=8)
+def _groups_in(memberships: str, controller: str) -> list[Path]:
     mount = _mount_of(controller)
     if mount is None:
         return []
-    for line in Path("/proc/self/cgroup").read_text().splitlines():
+    for line in memberships.splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers == controller or (controller and controller in controllers.split(",")):
             below = Path(path.lstrip("/"))
@@ -121,8 +126,9 @@ def _mount_of(controller: str) -> Path | None:
     return None
 
 
-def _read(path: Path) -> str:
+def _read(directory: Path | str, name: str) -> str:
     try:
-        return path.read_text().strip()
+        with open(f"{directory}/{name}", "rb", buffering=0) as file:
+            return os.fsdecode(file.read()).strip()
     except OSError:
         return ""

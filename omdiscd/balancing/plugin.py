@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import os
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -101,14 +102,20 @@ class Balancing:
             self._orders.tasks = tasks
             tasks.create_task(self._away.run(), name="usage of processes away")
             await self._know_speed(tasks)
-            bursts = Bursts()
-            for look in itertools.cycle(range(LOOKS_PER_TICK)):
-                try:
-                    if bursts.has_begun() or look == 0 or self._is_crowd_new():
-                        self._tick()
-                except OSError:  # a process or group vanished in an unforeseen place: the next tick sees what is left
-                    log.exception("balancer.tick_failed")
-                await next_beat(TICK_S / LOOKS_PER_TICK)
+            load_average = os.open("/proc/loadavg", os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                await self._tick_forever(Bursts(load_average))
+            finally:
+                os.close(load_average)
+
+    async def _tick_forever(self, bursts: Bursts) -> None:
+        for look in itertools.cycle(range(LOOKS_PER_TICK)):
+            try:
+                if bursts.has_begun() or look == 0 or self._is_crowd_new():
+                    self._tick()
+            except OSError:  # a process or group vanished in an unforeseen place: the next tick sees what is left
+                log.exception("balancer.tick_failed")
+            await next_beat(TICK_S / LOOKS_PER_TICK)
 
     def _is_crowd_new(self) -> bool:
         """While no more can leave, another look would only take the processor from those who do."""

@@ -62,6 +62,7 @@ class Sampler:
         """
         self._turn += 1
         pids = {int(name) for name in os.listdir("/proc") if name.isdigit()}
+        pids.discard(os.getpid())  # who looks is always found running
         self._kernel &= pids
         for pid in self._seen.keys() - pids:
             del self._seen[pid]

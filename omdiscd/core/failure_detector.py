@@ -51,9 +51,9 @@ class FailureDetector:
             self.awareness.bad_sign(now, min(3, int(late)))
             self._excuse(late, now)
         self.awareness.tick(now)
-        silent_s = self._timings.silent_s
+        silent_s, alive = self._timings.silent_s, MemberState.ALIVE
         for member in list(self._roster):
-            if member.state is MemberState.ALIVE:
+            if member.state is alive:
                 if now - member.heard_at > silent_s:
                     self._watch(member, now)
             elif member.state is MemberState.SUSPECT:

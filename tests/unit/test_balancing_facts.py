@@ -122,10 +122,11 @@ def test_what_would_travel_home_is_counted(tmp_path: Path, source: str, sink: st
 def test_a_burst_is_new_processes_that_want_to_run(tmp_path: Path) -> None:
     told = tmp_path / "loadavg"
     told.write_text("0.1 0.1 0.1 1/90 100\n")
-    bursts = Bursts(str(told))
-    for running, last_pid, is_burst in ((1, 300, False), (9, 300, False), (15, 306, True), (15, 306, False)):
-        told.write_text(f"0.1 0.1 0.1 {running}/90 {last_pid}\n")
-        assert bursts.has_begun() == is_burst
+    with told.open() as file:
+        bursts = Bursts(file.fileno())
+        for running, last_pid, is_burst in ((1, 300, False), (9, 300, False), (15, 306, True), (15, 306, False)):
+            told.write_text(f"0.1 0.1 0.1 {running}/90 {last_pid}\n")
+            assert bursts.has_begun() == is_burst
 
 
 class Migration:
