@@ -58,31 +58,43 @@ class Branch:
         else:
             self._writer.write(message)
 
-    def is_stalled(self) -> bool:
-        """Whether the node owes an answer and has been silent for too long."""
-        return bool(self._due) and time.monotonic() - self._heard_at > STALL_S
-
     async def run(self, address: str, port: int, context: ssl.SSLContext) -> None:
-        """Connect and carry answers until the node is gone.  Network errors end it, they are not raised."""
+        """Connect and carry answers until the node is gone or stalled.  Network errors are not raised."""
         try:
-            async with asyncio.timeout(CONNECT_S):
-                reader, writer = await asyncio.open_connection(
-                    address, port, ssl=context, server_hostname=node_name(self.node), limit=4 * _READ_BYTES
-                )
-            try:
-                tune(writer.get_extra_info("socket"))
-                writer.write(GREETING.pack(GREETING_WORD, first_id(self.number)) + b"".join(self._unsent))
-                self._unsent.clear()
-                self._writer = writer
-                await self._carry_answers(reader)
-            finally:
-                writer.transport.abort()
+            async with asyncio.timeout(None) as limit:
+                self._watch(limit)
+                await self._converse(address, port, context)
         except (OSError, TimeoutError, ssl.SSLError) as error:
             # Who serves no files (mosctl nomfs) does not listen.
             self._why = errno.EACCES if isinstance(error, ConnectionRefusedError) else errno.EHOSTDOWN
             log.info("mfs.node_lost", extra={"node": self.node, "why": str(error) or "no answer in time"})
         finally:
             self._lose()
+
+    def _watch(self, limit: asyncio.Timeout) -> None:
+        """Have `limit` run out once the node owes an answer and has been silent for too long."""
+        if self.lost:
+            return
+        loop = asyncio.get_running_loop()
+        silent_s = time.monotonic() - self._heard_at if self._due else 0.0
+        if silent_s >= STALL_S:
+            limit.reschedule(loop.time())
+        else:
+            loop.call_later(STALL_S - silent_s, self._watch, limit)
+
+    async def _converse(self, address: str, port: int, context: ssl.SSLContext) -> None:
+        async with asyncio.timeout(CONNECT_S):
+            reader, writer = await asyncio.open_connection(
+                address, port, ssl=context, server_hostname=node_name(self.node), limit=4 * _READ_BYTES
+            )
+        try:
+            tune(writer.get_extra_info("socket"))
+            writer.write(GREETING.pack(GREETING_WORD, first_id(self.number)) + b"".join(self._unsent))
+            self._unsent.clear()
+            self._writer = writer
+            await self._carry_answers(reader)
+        finally:
+            writer.transport.abort()
 
     async def _carry_answers(self, reader: asyncio.StreamReader) -> None:
         pending = bytearray()

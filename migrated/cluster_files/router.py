@@ -60,10 +60,10 @@ class Router:
                     task.cancel()
 
     def know(self, addresses: Mapping[int, str]) -> None:
-        """Take these as the nodes that are up; whoever waits for another, or for one that is stalled, gets an error."""
+        """Take these as the nodes that are up; whoever waits for another gets an error."""
         self._addresses = addresses
         for node, branch in list(self._of_node.items()):
-            if node not in addresses or branch.is_stalled():
+            if node not in addresses:
                 self._connections[branch.number].cancel()
 
     def _take(self, data: bytes) -> None:
