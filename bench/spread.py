@@ -5,7 +5,7 @@
 equal: 12 loops on one of 4 equal nodes.  speeds: 8 loops on the first of 3 nodes with shares 1:1:2.  stream: short and
 long jobs that come one after the other.  memory: a job that grows to more than its node has.  Each is run several ways:
 started in turn where they belong (for equal jobs that is the ideal, on this very machine), without balancing (`mosctl
-stay`), moved in turn by hand, and automatically.  Every result is checked.  --write renews the table in
+stay`), automatically, and with --ways moved in turn by hand.  Every result is checked.  --write renews the table in
 docs/BALANCING.md.  Needs root.
 """
 
@@ -33,7 +33,11 @@ LABELS = {
     "automatic": "automatic",
 }
 SHARES = {"equal": [1, 1, 1, 1], "speeds": [1, 1, 2], "stream": [1, 1, 1, 1]}
-WAYS = {"equal": list(LABELS), "speeds": list(LABELS), "stream": ["even", "none", "automatic"]}
+WAYS = {
+    "equal": ["even", "automatic", "automatic", "automatic"],
+    "speeds": ["even", "automatic"],
+    "stream": ["even", "none", "automatic"],
+}
 STREAM_JOBS, STREAM_LOAD, LONG_SHARE, SHORT_OF_LONG = 24, 0.7, 0.25, 16
 LIMIT_BYTES, GROWN_BYTES, STEP_BYTES = 300 << 20, 450 << 20, 10 << 20
 GROWING = f"""\
