@@ -333,7 +333,7 @@ def busy_with_itself() -> None:
                 end.sendall(data)
 
     def accept() -> None:
-        while not over.is_set():
+        while any(caller.is_alive() for caller in callers):  # one may still call after `over`
             with contextlib.suppress(TimeoutError):
                 end, _ = server.accept()
                 end.settimeout(20)
@@ -348,7 +348,8 @@ def busy_with_itself() -> None:
             except (OSError, AssertionError) as error:
                 errors.append(repr(error))
 
-    threads = [threading.Thread(target=one) for one in (accept, call, call)]
+    callers = [threading.Thread(target=call) for _ in range(2)]
+    threads = [*callers, threading.Thread(target=accept)]
     for thread in threads:
         thread.start()
     try:
