@@ -153,8 +153,7 @@ def ages(effort: Effort, progress: Progress) -> Iterator[Check]:
     """Age of entries at n = 2048, whole vectors."""
     for push_pull, bound in ((False, 8.2), (True, 4.6)):
         plan = GossipPlan(window=4096, oldest=0, push_pull=push_pull)
-        part = msgspec.structs.replace(effort, seeds=min(effort.seeds, 3))
-        found = _ages(2048, plan, 30 if not push_pull else 22, part)
+        found = _ages(2048, plan, 30 if not push_pull else 22, effort)
         kind = "push-pull" if push_pull else "push"
         progress(f"{kind}: mean oldest {mean([a.mean_oldest for a in found]):.2f} periods")
         yield Check(f"mean age in periods, n=2048, {kind}", interval([a.mean for a in found]), bound)

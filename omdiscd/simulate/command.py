@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 from balancer.simulate.figures import interval, percentile
 from balancer.simulate.main import main as simulator
@@ -14,16 +15,14 @@ NODES = 1000
 
 def deaths(effort: Effort, progress: Progress) -> Iterator[Check]:
     """n = 1000: how soon 99 % of the nodes know of a death, and whether nodes that stood still are called dead."""
-    seeds = range(effort.first_seed, effort.first_seed + min(effort.seeds, 2))
+    seeds = range(effort.first_seed, effort.first_seed + effort.seeds)
     late = []
-    for seed in seeds:
-        found = simulate_deaths(NODES, seed, stopped_share=0.0)
+    for seed, found in zip(seeds, effort.each(partial(simulate_deaths, NODES, stopped_share=0.0), seeds), strict=True):
         late.append(percentile([*found.known_after_s, *[float("inf")] * found.unknown], 0.99))
         progress(f"seed {seed}: median {percentile(found.known_after_s, 0.5):.2f} s, 99 % {late[-1]:.2f} s")
     yield Check(f"seconds until 99 % know of a death, n={NODES}", interval(late), 8.0)
     false = []
-    for seed in seeds:
-        found = simulate_deaths(NODES, seed, stopped_share=0.1)
+    for seed, found in zip(seeds, effort.each(partial(simulate_deaths, NODES, stopped_share=0.1), seeds), strict=True):
         false.append(float(found.false_deaths))
         known = len(found.known_after_s) / (len(found.known_after_s) + found.unknown)
         half = percentile(found.known_after_s, 0.5)
