@@ -2,6 +2,7 @@
 
 Owns: opcodes, notification codes and flag bits, each under the kernel's own name without its prefix.
 Pure: no I/O, so that both the file server of MFS and the hpc tree can use it.
+What every request is compared with is a plain number: a member of an enum takes ten times as long to come by.
 """
 
 from __future__ import annotations
@@ -21,60 +22,60 @@ MIN_READ_BUFFER: Final = 8192
 """The kernel refuses to hand a request to a read() with a smaller buffer."""
 
 
-class Opcode(enum.IntEnum):
+class Opcode:
     """Operation of a request."""
 
-    LOOKUP = 1
-    FORGET = 2
-    GETATTR = 3
-    SETATTR = 4
-    READLINK = 5
-    SYMLINK = 6
-    MKNOD = 8
-    MKDIR = 9
-    UNLINK = 10
-    RMDIR = 11
-    RENAME = 12
-    LINK = 13
-    OPEN = 14
-    READ = 15
-    WRITE = 16
-    STATFS = 17
-    RELEASE = 18
-    FSYNC = 20
-    SETXATTR = 21
-    GETXATTR = 22
-    LISTXATTR = 23
-    REMOVEXATTR = 24
-    FLUSH = 25
-    INIT = 26
-    OPENDIR = 27
-    READDIR = 28
-    RELEASEDIR = 29
-    FSYNCDIR = 30
-    GETLK = 31
-    SETLK = 32
-    SETLKW = 33
-    ACCESS = 34
-    CREATE = 35
-    INTERRUPT = 36
-    BMAP = 37
-    DESTROY = 38
-    IOCTL = 39
-    POLL = 40
-    NOTIFY_REPLY = 41
-    BATCH_FORGET = 42
-    FALLOCATE = 43
-    READDIRPLUS = 44
-    RENAME2 = 45
-    LSEEK = 46
-    COPY_FILE_RANGE = 47
-    SETUPMAPPING = 48
-    REMOVEMAPPING = 49
-    SYNCFS = 50
-    TMPFILE = 51
-    STATX = 52
-    COPY_FILE_RANGE_64 = 53
+    LOOKUP: Final = 1
+    FORGET: Final = 2
+    GETATTR: Final = 3
+    SETATTR: Final = 4
+    READLINK: Final = 5
+    SYMLINK: Final = 6
+    MKNOD: Final = 8
+    MKDIR: Final = 9
+    UNLINK: Final = 10
+    RMDIR: Final = 11
+    RENAME: Final = 12
+    LINK: Final = 13
+    OPEN: Final = 14
+    READ: Final = 15
+    WRITE: Final = 16
+    STATFS: Final = 17
+    RELEASE: Final = 18
+    FSYNC: Final = 20
+    SETXATTR: Final = 21
+    GETXATTR: Final = 22
+    LISTXATTR: Final = 23
+    REMOVEXATTR: Final = 24
+    FLUSH: Final = 25
+    INIT: Final = 26
+    OPENDIR: Final = 27
+    READDIR: Final = 28
+    RELEASEDIR: Final = 29
+    FSYNCDIR: Final = 30
+    GETLK: Final = 31
+    SETLK: Final = 32
+    SETLKW: Final = 33
+    ACCESS: Final = 34
+    CREATE: Final = 35
+    INTERRUPT: Final = 36
+    BMAP: Final = 37
+    DESTROY: Final = 38
+    IOCTL: Final = 39
+    POLL: Final = 40
+    NOTIFY_REPLY: Final = 41
+    BATCH_FORGET: Final = 42
+    FALLOCATE: Final = 43
+    READDIRPLUS: Final = 44
+    RENAME2: Final = 45
+    LSEEK: Final = 46
+    COPY_FILE_RANGE: Final = 47
+    SETUPMAPPING: Final = 48
+    REMOVEMAPPING: Final = 49
+    SYNCFS: Final = 50
+    TMPFILE: Final = 51
+    STATX: Final = 52
+    COPY_FILE_RANGE_64: Final = 53
 
 
 UNANSWERED: Final = frozenset({Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.INTERRUPT})
@@ -88,17 +89,17 @@ MAKES_OR_REMOVES_NAMES: Final = frozenset(
 """Requests that change the directory which they name."""
 
 
-class Notify(enum.IntEnum):
+class Notify:
     """Code of an unsolicited message to the kernel (a reply with unique 0)."""
 
-    POLL = 1
-    INVAL_INODE = 2
-    INVAL_ENTRY = 3
-    STORE = 4
-    RETRIEVE = 5
-    DELETE = 6
-    RESEND = 7
-    INC_EPOCH = 8
+    POLL: Final = 1
+    INVAL_INODE: Final = 2
+    INVAL_ENTRY: Final = 3
+    STORE: Final = 4
+    RETRIEVE: Final = 5
+    DELETE: Final = 6
+    RESEND: Final = 7
+    INC_EPOCH: Final = 8
 
 
 class InitFlag(enum.IntFlag):
@@ -148,34 +149,34 @@ class InitFlag(enum.IntFlag):
     REQUEST_TIMEOUT = 1 << 42
 
 
-class OpenReply(enum.IntFlag):
+class OpenReply:
     """FOPEN_* flags of an open reply."""
 
-    DIRECT_IO = 1
-    KEEP_CACHE = 2
-    NONSEEKABLE = 4
-    CACHE_DIR = 8
-    STREAM = 16
-    NOFLUSH = 32
-    PARALLEL_DIRECT_WRITES = 64
-    PASSTHROUGH = 128
+    DIRECT_IO: Final = 1
+    KEEP_CACHE: Final = 2
+    NONSEEKABLE: Final = 4
+    CACHE_DIR: Final = 8
+    STREAM: Final = 16
+    NOFLUSH: Final = 32
+    PARALLEL_DIRECT_WRITES: Final = 64
+    PASSTHROUGH: Final = 128
 
 
-class SetattrValid(enum.IntFlag):
+class SetattrValid:
     """FATTR_* bits: which fields of a SETATTR request count."""
 
-    MODE = 1 << 0
-    UID = 1 << 1
-    GID = 1 << 2
-    SIZE = 1 << 3
-    ATIME = 1 << 4
-    MTIME = 1 << 5
-    FH = 1 << 6
-    ATIME_NOW = 1 << 7
-    MTIME_NOW = 1 << 8
-    LOCKOWNER = 1 << 9
-    CTIME = 1 << 10
-    KILL_SUIDGID = 1 << 11
+    MODE: Final = 1 << 0
+    UID: Final = 1 << 1
+    GID: Final = 1 << 2
+    SIZE: Final = 1 << 3
+    ATIME: Final = 1 << 4
+    MTIME: Final = 1 << 5
+    FH: Final = 1 << 6
+    ATIME_NOW: Final = 1 << 7
+    MTIME_NOW: Final = 1 << 8
+    LOCKOWNER: Final = 1 << 9
+    CTIME: Final = 1 << 10
+    KILL_SUIDGID: Final = 1 << 11
 
 
 GETATTR_FH: Final = 1

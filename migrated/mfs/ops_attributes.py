@@ -24,8 +24,8 @@ from migrated.mfs.fuse_structs import (
 from migrated.mfs.fuse_wire import name_at
 from migrated.mfs.session import Operation, Session
 
-_TIMES: Final = (SetattrValid.ATIME | SetattrValid.MTIME | SetattrValid.ATIME_NOW | SetattrValid.MTIME_NOW).value
-_OWNER: Final = (SetattrValid.UID | SetattrValid.GID).value
+_TIMES: Final = SetattrValid.ATIME | SetattrValid.MTIME | SetattrValid.ATIME_NOW | SetattrValid.MTIME_NOW
+_OWNER: Final = SetattrValid.UID | SetattrValid.GID
 _KEEP: Final = (0, syscalls.UTIME_OMIT)
 _NOW: Final = (0, syscalls.UTIME_NOW)
 _SIGN: Final = 1 << 63

@@ -91,7 +91,7 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
         session.ahead += session.credits.of(handle, file, time.monotonic())
     node.handles += 1
     node.used_fd = fd
-    how = OpenReply.KEEP_CACHE if session.options.keep_cache else OpenReply(0)
+    how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
         how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor
     return OPEN_OUT.pack(handle, how, 0)

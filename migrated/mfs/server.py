@@ -61,7 +61,6 @@ FLAGS: Final = (
 _SLACK_BYTES: Final = 64 << 10
 """Room for the head of a request or reply around its data, and for the longest xattr."""
 _REQUESTS_AHEAD: Final = 4
-_WRITE, _ECHOED = Opcode.WRITE, Opcode.NOTIFY_REPLY  # a member of an enum is slow to come by
 
 _OPERATIONS: Final[dict[int, Operation]] = {
     **ops_names.OPERATIONS,
@@ -116,21 +115,21 @@ class Connection:
             raise WireError("extensions longer than the message")
         body = message[HEADER_BYTES:end]
         watch = session.watch
-        if opcode == _ECHOED:
+        if opcode == Opcode.NOTIFY_REPLY:
             if watch is not None and watch.order is not None:
                 watch.order.echoed(header.unique)
             return
-        changes = opcode == _WRITE or (header.uid != TELLER and changes_something(opcode, body))
+        changes = opcode == Opcode.WRITE or (header.uid != TELLER and changes_something(opcode, body))
         if changes and self.before_change is not None:
             self.before_change()
-        if opcode != _WRITE or not ops_files.write_answered(session, body):
+        if opcode != Opcode.WRITE or not ops_files.write_answered(session, body):
             session.nodes.trim(len(session.files) + len(session.directories))
             self._carry_out(header, body)
             if session.asides:
                 self._add_asides(session.asides)
         if watch is None:
             return
-        if opcode == _WRITE:
+        if opcode == Opcode.WRITE:
             watch.writes(header.nodeid)
         elif changes:
             watch.look(header.nodeid, bytes(body))

@@ -75,7 +75,7 @@ def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -
         session = Session(root_fd, ServerOptions(watch=True, posix_acl=False), flush=False)
         connection = Connection(session)
 
-        def told(opcode: Opcode, node: int, body: bytes) -> bytes:
+        def told(opcode: int, node: int, body: bytes) -> bytes:
             connection.answer(memoryview(request(opcode, 1, node, body)))
             return bytes(connection.take())
 

@@ -132,7 +132,7 @@ def test_home_shows_life_while_it_owes_a_lock(tmp_path: Path) -> None:
             length, error, unique = REPLY_HEADER.unpack(stream.read(REPLY_HEADER.size))
             return unique, error, stream.read(length - REPLY_HEADER.size)
 
-        def ask(opcode: Opcode, unique: int, node: int, body: bytes) -> bytes:
+        def ask(opcode: int, unique: int, node: int, body: bytes) -> bytes:
             stream.write(request(opcode, unique, node, body))
             stream.flush()
             return hear()[2] if opcode not in (Opcode.SETLKW, Opcode.INTERRUPT) else b""

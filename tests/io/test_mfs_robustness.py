@@ -106,7 +106,7 @@ def test_killing_the_pump_frees_who_waits_for_a_hung_home(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("opcode", "reason"), [(Opcode.LOOKUP, PumpReason.STALLED), (Opcode.FORGET, PumpReason.HOME_GONE)]
 )
-def test_only_an_answer_that_is_due_can_be_late(opcode: Opcode, reason: PumpReason) -> None:
+def test_only_an_answer_that_is_due_can_be_late(opcode: int, reason: PumpReason) -> None:
     kernel, fuse_fd = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     home, guest = socket.socketpair()
     message = request(opcode, 5, 1, b"name\0\0\0\0")

@@ -114,7 +114,7 @@ def test_a_failure_is_told_later(tmp_path: Path) -> None:
         os.chdir("/proc/self/fd")
         connection = Connection(session)
 
-        def ask(opcode: Opcode, node: int, body: bytes) -> tuple[int, bytes]:
+        def ask(opcode: int, node: int, body: bytes) -> tuple[int, bytes]:
             connection.answer(memoryview(request(opcode, 2, node, body)))
             answer = bytes(connection.take())
             return (struct.unpack_from("=i", answer, 4)[0], answer[REPLY_HEADER_BYTES:]) if answer else (0, b"")

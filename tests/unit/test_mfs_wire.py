@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from migrated.mfs import fuse_structs, fuse_wire
-from migrated.mfs.fuse_constants import InitFlag, Opcode
+from migrated.mfs.fuse_constants import InitFlag
 from migrated.mfs.fuse_init import (
     INIT_IN,
     INIT_OUT,
@@ -81,8 +81,8 @@ def test_structures_round_trip_and_refuse_short_data(name: str) -> None:
 
 
 @quick
-@given(st.sampled_from(Opcode), st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1), st.binary(max_size=99))
-def test_requests_round_trip(opcode: Opcode, unique: int, nodeid: int, body: bytes) -> None:
+@given(st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1), st.binary(max_size=99))
+def test_requests_round_trip(opcode: int, unique: int, nodeid: int, body: bytes) -> None:
     message = fuse_wire.request(opcode, unique, nodeid, body, uid=1, gid=2, pid=3)
     header = fuse_structs.HEADER.unpack(message)
     assert header == (len(message), opcode, unique, nodeid, 1, 2, 3, 0)
