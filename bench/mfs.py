@@ -116,6 +116,11 @@ def unlink(root: Path, where: Path) -> float:
 
 
 def list_long(root: Path, where: Path) -> float:
+    """ls asks for the label and the access list of each file, too, which sshfs does not have."""
+    return timed(lambda: subprocess.run(["ls", "-lR", where / "tree"], check=True, stdout=subprocess.DEVNULL))
+
+
+def list_and_stat(root: Path, where: Path) -> float:
     def work() -> None:
         for number in range(20):
             with os.scandir(where / "tree" / f"d{number}") as entries:
@@ -206,7 +211,8 @@ def rows(size: int) -> list[Row]:
         Row("open, read, close, again", open_read_close, FILES, "/s", False),
         Row("create and write 100 B", create, 1000, "/s", False),
         Row("unlink", unlink, 1000, "/s", False),
-        Row("ls -l, cold", list_long, FILES, "entries/s", True),
+        Row("list and stat, cold", list_and_stat, FILES, "entries/s", True),
+        Row("ls -lR, cold", list_long, FILES, "entries/s", True),
         Row("sequential write, 1 MiB", write_chunks(size, 1 << 20), mib, "MiB/s", False),
         Row("sequential write, 4 KiB", write_chunks(size // 8, 4096), mib / 8, "MiB/s", False),
         Row("random 4 KiB writes", write_chunks(size // 8, 4096, shuffled=True), size // 8 // 4096, "/s", False),

@@ -1,9 +1,9 @@
-"""Files without an access list and without capabilities, which are nearly all of them.
+"""Files without an access list, capabilities or any other extended attribute, which are nearly all of them.
 
 A kernel asks for the list of every directory it steps through and every file it opens, each time that it has looked
 them up; for the root directory's it asks at every step.  For capabilities it asks before a program is executed, and
-before a file is first written.  So home says with a name that there is no list, and when a file is opened for one of
-these that it has no capabilities.  The guest's end answers its kernel itself for as long as that may believe the rest.
+before a file is first written.  `ls -l`, `cp -a` and `tar` ask for labels and for all there is.  So home says with a
+name what the file lacks, and the guest's end answers its kernel itself for as long as that may believe the rest.
 """
 
 from __future__ import annotations
@@ -14,76 +14,85 @@ import stat
 import struct
 from typing import Final
 
-from migrated.mfs.fuse_wire import error_reply, notification
+from migrated.mfs.fuse_constants import Opcode
+from migrated.mfs.fuse_structs import GETXATTR_IN, GETXATTR_OUT
+from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, reply
 from migrated.mfs.nodes import Node
 
 NO_LIST: Final = 1 << 16
 """Code of the message, which is not for the kernel."""
 ACCESS_LISTS: Final = b"system.posix_acl_"
-_CAPABILITY: Final = b"security.capability"
-_MESSAGE: Final = struct.Struct("=16xQId")
-_BODY: Final = struct.Struct("=QId")
-_HAS_NO_LIST, _HAS_NO_CAPABILITY = 0, 1
+LACKS_LIST, LACKS_CAPABILITY, LACKS_ALL = 1, 2, 4
+_BARE: Final = LACKS_LIST | LACKS_CAPABILITY | LACKS_ALL
+_BEGINNINGS: Final = {ACCESS_LISTS: LACKS_LIST, b"security.capability": LACKS_CAPABILITY}
+_LABELS: Final = b"security."
+"""Of other names, a file system may know some that it does not list, or refuse the question."""
+_MESSAGE: Final = struct.Struct("=Ii8xQId")
+_NAME_AT: Final = HEADER_BYTES + GETXATTR_IN.size
 _REMEMBERED_MAX: Final = 1 << 16
 _KINDS: Final = (stat.S_IFDIR, stat.S_IFREG)
 
 
-def no_list(node: Node, believed_s: float) -> bytes:
-    """The message that `node` has no access list; empty when it has, or may have, one."""
+def lacking(node: Node, believed_s: float) -> bytes:
+    """The message of what `node` lacks; empty when that is not known."""
     if node.kind not in _KINDS:
         return b""
-    if node.fd >= 0:
-        path = b"%d" % node.fd
-    elif node.parent is not None and node.parent.fd >= 0:
-        path = b"%d/%s" % (node.parent.fd, node.name)
-    else:
-        return b""
-    if _has(path, ACCESS_LISTS, node.fd >= 0):
-        return b""
-    return notification(NO_LIST, _BODY.pack(node.id, _HAS_NO_LIST, believed_s))
-
-
-def no_capability(node: Node, fd: int, believed_s: float) -> bytes:
-    """The message that `node`, a file open as `fd`, has no capabilities; empty when it has, or may have, some."""
-    if _has(fd, _CAPABILITY, True):
-        return b""
-    return notification(NO_LIST, _BODY.pack(node.id, _HAS_NO_CAPABILITY, believed_s))
-
-
-def _has(path: bytes | int, beginning: bytes, is_link: bool) -> bool:
-    """Whether it may have an attribute whose name begins so."""
     try:
-        names = os.listxattr(path, follow_symlinks=is_link)
+        if node.used_fd >= 0:
+            names = os.listxattr(node.used_fd)
+        elif node.fd >= 0:
+            names = os.listxattr(b"%d" % node.fd)
+        elif node.parent is not None and node.parent.fd >= 0:
+            names = os.listxattr(b"%d/%s" % (node.parent.fd, node.name), follow_symlinks=False)
+        else:
+            return b""
     except OSError as error:
-        return error.errno != errno.EOPNOTSUPP
-    return bool(names) and any(os.fsencode(name).startswith(beginning) for name in names)
+        return lacks(node.id, LACKS_LIST | LACKS_CAPABILITY, believed_s) if error.errno == errno.EOPNOTSUPP else b""
+    what = _BARE
+    for name in names:
+        what &= ~(LACKS_ALL | _kind_of(os.fsencode(name)))
+    return lacks(node.id, what, believed_s)
+
+
+def lacks(node_id: int, what: int, believed_s: float) -> bytes:
+    """The message that a file lacks `what` (LACKS_*), in place of what was said of it before."""
+    return _MESSAGE.pack(_MESSAGE.size, NO_LIST, node_id, what, believed_s)
+
+
+def _kind_of(name: bytes) -> int:
+    """What a file must lack so as not to have this attribute; 0 when only home can tell."""
+    for beginning, kind in _BEGINNINGS.items():
+        if name.startswith(beginning):
+            return kind
+    return LACKS_ALL if name.startswith(_LABELS) else 0
 
 
 class PlainFiles:
     """What the guest's end has been told.  `now`: monotonic seconds."""
 
     def __init__(self) -> None:
-        self._until: dict[tuple[int, int], float] = {}
+        self._known: dict[int, tuple[int, float]] = {}
 
     def told(self, message: memoryview, now: float) -> None:
         """Take in a message of home's."""
         if len(message) == _MESSAGE.size:
-            node_id, what, believed_s = _MESSAGE.unpack(message)
-            if len(self._until) >= _REMEMBERED_MAX:
-                self._until.clear()
-            self._until[node_id, what] = now + believed_s
+            _, _, node_id, what, believed_s = _MESSAGE.unpack(message)
+            if len(self._known) >= _REMEMBERED_MAX:
+                self._known.clear()
+            self._known[node_id] = what, now + believed_s
 
     def forget(self, node_id: int) -> None:
-        """It may have got one."""
-        self._until.pop((node_id, _HAS_NO_LIST), None)
-        self._until.pop((node_id, _HAS_NO_CAPABILITY), None)
+        """It may have got an attribute."""
+        self._known.pop(node_id, None)
 
-    def answer(self, unique: int, node_id: int, name: bytes, now: float) -> bytes:
-        """The reply to who asks for the attribute `name` of a file; empty when home must be asked."""
-        if name.startswith(ACCESS_LISTS):
-            slot = node_id, _HAS_NO_LIST
-        elif name.startswith(_CAPABILITY):
-            slot = node_id, _HAS_NO_CAPABILITY
-        else:
+    def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
+        """The reply to a GETXATTR or a LISTXATTR; empty when home must be asked."""
+        what, until_s = self._known.get(node_id, (0, now))
+        if now >= until_s:
             return b""
-        return error_reply(unique, errno.ENODATA) if self._until.get(slot, 0.0) > now else b""
+        if opcode == Opcode.GETXATTR:
+            return error_reply(unique, errno.ENODATA) if what & _kind_of(bytes(request[_NAME_AT:])) else b""
+        if not what & LACKS_ALL:
+            return b""
+        asks_for_size = not GETXATTR_IN.unpack(request, HEADER_BYTES).value
+        return reply(unique, GETXATTR_OUT.pack(0) if asks_for_size else b"")

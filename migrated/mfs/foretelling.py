@@ -5,8 +5,8 @@ mostly that is why the process leaves.  Home knows these names.  So it sends wha
 first answer, and the guest's end gives each answer to its kernel once.  They end when home says that something has
 changed, at the first request that changes anything here, and after ten seconds.
 
-A kernel that has made or removed a name asks for the attributes of the directory before it does anything else there.
-They come with the answer, too.
+Linux 6, when it has made or removed a name, asks for the attributes of the directory before it does anything else
+there.  They come with the answer, too, as long as the kernel is seen to ask.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ HELD_S: Final = 10.0
 _PATHS_MAX: Final = 256
 TOUCHED_S: Final = 0.25
 """The same for a directory that was just changed, which home may be unable to watch."""
+DIRECTORIES_TOLD: Final = 32
+"""After so many, the kernel has to show again that it wants them."""
 _HEAD: Final = struct.Struct("=Qid")
 _NODE_ID: Final = struct.Struct("=Q")
 _ITSELF: Final = b""
@@ -88,6 +90,7 @@ def tell_directory(session: Session, node_id: int) -> None:
     """Tell the guest's end, before the answer, what the directory is like in which it has changed a name."""
     node = session.nodes.known(node_id)
     if node is not None and node.fd >= 0:
+        session.directories_to_tell -= 1
         session.ahead += _message(node_id, _ITSELF, 0, session.attr_out(os.stat(node.fd)), TOUCHED_S)
 
 

@@ -21,13 +21,14 @@ class WireError(ValueError):
 class Layout(Generic[T]):
     """One structure of the protocol: pack() and unpack() between bytes and a named tuple."""
 
-    __slots__ = ("_struct", "_type", "pack", "size")
+    __slots__ = ("_struct", "_type", "pack", "pack_into", "size")
 
     def __init__(self, form: str, kind: type[T]) -> None:
         self._struct = struct.Struct(form)
         self._type = kind
         self.size = self._struct.size
         self.pack = self._struct.pack
+        self.pack_into = self._struct.pack_into
 
     def unpack(self, data: Buffer, offset: int = 0) -> T:
         """Fields found at `offset`; raises WireError when the data is too short."""

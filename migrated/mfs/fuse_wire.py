@@ -16,10 +16,16 @@ from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import (
     ATTR,
     BATCH_FORGET_IN,
+    CREATE_IN,
     DIRENT_HEAD,
     ENTRY_HEAD,
     FORGET_ONE,
     HEADER,
+    LINK_IN,
+    MKDIR_IN,
+    MKNOD_IN,
+    RENAME2_IN,
+    RENAME_IN,
     REPLY_HEADER,
     Buffer,
     ForgetOne,
@@ -44,6 +50,18 @@ _LOOKING: Final = frozenset(
     }
 )  # fmt: skip
 """Requests that leave everything at home as it is; an OPEN does unless it truncates."""
+_NAMES: Final = {
+    Opcode.UNLINK: (0, 1),
+    Opcode.RMDIR: (0, 1),
+    Opcode.SYMLINK: (0, 1),
+    Opcode.CREATE: (CREATE_IN.size, 1),
+    Opcode.MKNOD: (MKNOD_IN.size, 1),
+    Opcode.MKDIR: (MKDIR_IN.size, 1),
+    Opcode.LINK: (LINK_IN.size, 1),
+    Opcode.RENAME: (RENAME_IN.size, 2),
+    Opcode.RENAME2: (RENAME2_IN.size, 2),
+}
+"""Where in the body they begin, and how many there are."""
 _NO_ENTRY: Final = bytes(ENTRY_BYTES)
 
 
@@ -79,6 +97,12 @@ def changes_something(opcode: int, body: memoryview) -> bool:
     if opcode == Opcode.OPEN:
         return bool(int.from_bytes(body[:4], "little") & O_TRUNC)
     return opcode not in _LOOKING
+
+
+def changed_names(opcode: int, body: memoryview) -> list[bytes]:
+    """The names that a request makes or removes."""
+    offset, count = _NAMES.get(opcode, (0, 0))
+    return bytes(body[offset:]).split(b"\0")[:count]
 
 
 def name_at(body: Buffer, offset: int = 0) -> tuple[bytes, int]:

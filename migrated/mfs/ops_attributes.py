@@ -8,7 +8,8 @@ import stat
 from typing import Final
 
 from migrated.mfs import syscalls
-from migrated.mfs.access_lists import ACCESS_LISTS
+from migrated.mfs.access_lists import ACCESS_LISTS, lacks
+from migrated.mfs.foretelling import DIRECTORIES_TOLD
 from migrated.mfs.fuse_constants import GETATTR_FH, Opcode, SetattrValid
 from migrated.mfs.fuse_structs import (
     GETATTR_IN,
@@ -36,6 +37,8 @@ def getattr_(session: Session, header: Header, body: memoryview) -> bytes:
     wish = GETATTR_IN.unpack(body)
     if (node := session.nodes.known(header.nodeid)) is not None:
         session.tells_of(node)
+        if node.kind == stat.S_IFDIR:
+            session.directories_to_tell = DIRECTORIES_TOLD
     if wish.flags & GETATTR_FH:
         file = session.files.get(wish.fh)
         if file is not None:
@@ -128,6 +131,7 @@ def setxattr(session: Session, header: Header, body: memoryview) -> bytes:
     if len(value) != wish.size:
         raise WireError("an attribute shorter than announced")
     os.setxattr(session.nodes.path(header.nodeid), name, value, wish.flags)
+    session.ahead += lacks(header.nodeid, 0, 0.0)
     return b""
 
 

@@ -13,7 +13,6 @@ import time
 from typing import Final
 
 from migrated.mfs import syscalls
-from migrated.mfs.access_lists import no_capability
 from migrated.mfs.fuse_constants import (
     FMODE_EXEC,
     FSYNC_FDATASYNC,
@@ -81,8 +80,6 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
         os.close(fd)
         raise
     session.files[handle] = file = OpenFile(fd, node)
-    if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
-        session.asides += no_capability(node, fd, session.options.attr_timeout_s)
     if session.locks is not None:
         session.locks.opened(file)
     if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles and session.watch is not None:
@@ -115,12 +112,11 @@ def _send_along(session: Session, fd: int, node: Node) -> None:
 def open_(session: Session, header: Header, body: memoryview) -> bytes:
     wish = OPEN_IN.unpack(body)
     flags = _home_flags(session, wish.flags)
-    executed = wish.flags & FMODE_EXEC
     node = session.nodes.known(header.nodeid)
     if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
         quickly = session.nodes.open_file(header.nodeid, flags)
         if quickly is not None:
-            return _opened(session, quickly, node, flags | executed)
+            return _opened(session, quickly, node, flags)
     node = session.nodes.get(header.nodeid)
     if node.kind != REGULAR:
         raise OSError(errno.ENXIO, "only regular files are opened at home")
@@ -130,13 +126,13 @@ def open_(session: Session, header: Header, body: memoryview) -> bytes:
     except PermissionError as error:
         granted = session.nodes.grants.open_file(node.key, flags)
         if granted is not None:
-            return _opened(session, granted, node, flags | executed)
+            return _opened(session, granted, node, flags)
         if error.errno != errno.EPERM or not wish.flags & os.O_APPEND:
             raise
         fd = session.open_retrying(path, flags | os.O_APPEND)
     if wish.open_flags & OPEN_KILL_SUIDGID and wish.flags & os.O_TRUNC:
         kill_suidgid(session, fd)
-    return _opened(session, fd, node, flags | executed)
+    return _opened(session, fd, node, flags)
 
 
 def create(session: Session, header: Header, body: memoryview) -> bytes:
@@ -168,7 +164,8 @@ def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -
         os.close(fd)
         raise
     try:
-        return session.entry(node, status) + _opened(session, fd, node, flags)
+        opened = _opened(session, fd, node, flags)
+        return session.entry(node, status) + opened
     except OSError:
         session.nodes.forget(node.id, 1)
         raise

@@ -3,7 +3,7 @@
 Owns: the descriptor it is given. It closes it in every case when it ends, which turns every request that waits into
 an error, so that no process of the guest hangs when home is gone. It looks at nothing but lengths, the kind of a
 request (is an answer due?) and unsolicited messages, of which it passes on two kinds.  It answers for files without
-an access list, as home has told it (see access_lists).
+extended attributes, as home has told it (see access_lists).
 """
 
 from __future__ import annotations
@@ -46,8 +46,7 @@ _WANT_READ: Final = (BlockingIOError, ssl.SSLWantReadError)
 _ROUNDS: Final = 16
 _LAZY_MS, _LAZY_BYTES = 2, 4096
 """That the kernel has forgotten an inode waits so long for the next request, rather than wake home by itself."""
-_ATTRIBUTE_NAME_AT: Final = 48
-_ATTRIBUTE_NAME_BYTES: Final = 32
+_ATTRIBUTES: Final = (Opcode.GETXATTR, Opcode.LISTXATTR)
 _ABOUT_INODE: Final = struct.Struct("=16xQqq")
 
 
@@ -209,13 +208,11 @@ class _Pump:
                 if has_room and self.ahead.more_soon and select.select([self.fuse_fd], [], [], SOON_S)[0]:
                     continue
                 return
-            if opcode == Opcode.GETXATTR:
-                name = bytes(request[_ATTRIBUTE_NAME_AT : _ATTRIBUTE_NAME_AT + _ATTRIBUTE_NAME_BYTES])
-                if answer := self.plain.answer(unique, node_id, name, time.monotonic()):
-                    self._write(answer)
-                    continue
-            if opcode == Opcode.SETXATTR:
-                self.plain.forget(node_id)
+            if opcode in _ATTRIBUTES and (
+                answer := self.plain.answer(opcode, unique, node_id, request, time.monotonic())
+            ):
+                self._write(answer)
+                continue
             self.out_end += count
             if self.ahead:
                 self.ahead.sent()
@@ -236,7 +233,7 @@ class _Pump:
 
     def _answer_ahead(self, ahead: WrittenAhead, unique: int, request: memoryview) -> bool:
         now = time.monotonic()
-        if not self._is_owed():
+        if not (ahead.is_behind or self.due):
             self.heard_at = now
         answer = ahead.answer(unique, request, now)
         if answer:

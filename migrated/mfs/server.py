@@ -24,10 +24,11 @@ from migrated.mfs.doors import Doors
 from migrated.mfs.foretelling import foretell, tell_directory
 from migrated.mfs.fuse_constants import MAKES_OR_REMOVES_NAMES, UNANSWERED, InitFlag, Opcode
 from migrated.mfs.fuse_init import InitChoice, agree, parse_init
-from migrated.mfs.fuse_structs import HEADER, REPLY_HEADER, Header, WireError
+from migrated.mfs.fuse_structs import FORGET_IN, HEADER, REPLY_HEADER, Header, WireError
 from migrated.mfs.fuse_wire import (
     HEADER_BYTES,
     REPLY_HEADER_BYTES,
+    changed_names,
     changes_something,
     error_reply,
     message_length,
@@ -119,6 +120,9 @@ class Connection:
             if watch is not None and watch.order is not None:
                 watch.order.echoed(header.unique)
             return
+        if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
+            ops_names.forget(session, header, body)
+            return
         changes = opcode == Opcode.WRITE or (header.uid != TELLER and changes_something(opcode, body))
         if changes and self.before_change is not None:
             self.before_change()
@@ -132,7 +136,7 @@ class Connection:
         if opcode == Opcode.WRITE:
             watch.writes(header.nodeid)
         elif changes:
-            watch.look(header.nodeid, bytes(body))
+            watch.look(header.nodeid, changed_names(opcode, body))
             if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
                 watch.told(node)
 
@@ -181,7 +185,7 @@ class Connection:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED:
                 return
-            if opcode in MAKES_OR_REMOVES_NAMES and session.watch is not None:
+            if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES and session.watch is not None:
                 tell_directory(session, header.nodeid)
             if session.ahead:
                 self._add_asides(session.ahead)
@@ -205,7 +209,7 @@ class Connection:
 
     def _reply(self, header: Header, size: int, error: int) -> None:
         length = REPLY_HEADER_BYTES + size
-        self._view[self._used : self._used + REPLY_HEADER_BYTES] = REPLY_HEADER.pack(length, error, header.unique)
+        REPLY_HEADER.pack_into(self._view, self._used, length, error, header.unique)
         self._used += length
 
     def _init(self, body: memoryview) -> bytes:
@@ -278,7 +282,8 @@ def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbe
     poller = _poller(stream, connection.session)
     try:
         while True:
-            _await_request(stream, connection, poller)
+            if not filled:  # else the rest of a request is on its way, in TLS records of 16 KiB
+                _await_request(stream, connection, poller)
             count = stream.recv_into(window[filled:])
             if count == 0:
                 return ServeEnd.GUEST_GONE

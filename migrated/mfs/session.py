@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from migrated.core.devices import told_apart
 from migrated.mfs import syscalls
-from migrated.mfs.access_lists import no_list
+from migrated.mfs.access_lists import lacking
 from migrated.mfs.asker import Asker
 from migrated.mfs.doors import SOCKET, Doors
 from migrated.mfs.fuse_constants import ROOT_ID
@@ -143,6 +143,8 @@ class Session:
         """Messages for the guest's end that go with the answer."""
         self.ahead = bytearray()
         """The same, before the answer."""
+        self.directories_to_tell = 0
+        """So many more times a changed directory is foretold, since the kernel has asked for one."""
         self.credits = Credits() if options.ahead else None
         self.done_ahead = self.told_ahead = 0
         """Bytes written that the guest's end has answered for, and what it knows of that."""
@@ -251,7 +253,7 @@ class Session:
         if self.watch is not None:
             self.watch.told(node)
         if self.options.posix_acl:
-            self.asides += no_list(node, self.options.attr_timeout_s)
+            self.asides += lacking(node, self.options.attr_timeout_s)
 
     def attr_out(self, st: os.stat_result) -> bytes:
         """Answer of GETATTR and SETATTR."""

@@ -11,7 +11,7 @@ import os
 import struct
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection
 from typing import Final
 
 from migrated.mfs import syscalls
@@ -95,14 +95,20 @@ class Watch:
         self._written.add(node_id)
         self._doubt(node_id)
 
-    def look(self, changed: int = 0, request: bytes = b"") -> None:
+    def look(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
         """Take in what has happened at home, but for what the guest has just done itself: to the node `changed`, and
-        to the names in its `request`.
+        to these `names`.
         """
         self._turn()
-        for directory, mask, name in self._events():
+        known = len(self._news)
+        if self.order is not None:
+            self.order.takes_events()
+        for number, mask, name in syscalls.inotify_events(self.fd):
+            directory = self._directories.get(number)
+            if directory is None or not name:
+                continue
             node_id = self._node_of(directory, name)
-            if node_id == changed or name + b"\0" in request:
+            if node_id == changed or name in names:
                 self._doubt(node_id)  # or was it home?
                 continue
             if mask & _RENAMED == _RENAMED:
@@ -115,6 +121,8 @@ class Watch:
                     self._news += _ask_for_name(directory, name) + _ask_for_attributes(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 self._news += _ask_for_attributes(node_id)
+        if self.order is not None:
+            self.order.has_taken(is_news=len(self._news) > known)
 
     def gained(self, node_id: int) -> bytes:
         """The guest has got a lock on the file: the messages that must come before it hears of that, after which it
@@ -164,16 +172,6 @@ class Watch:
             self._turned_at = now
             if now > self._foretold_until:
                 self._foretold.clear()
-
-    def _events(self) -> Iterator[tuple[int, int, bytes]]:
-        known = len(self._news)
-        if self.order is not None:
-            self.order.takes_events()
-        for number, mask, name in syscalls.inotify_events(self.fd):
-            if number in self._directories and name:
-                yield self._directories[number], mask, name
-        if self.order is not None:
-            self.order.has_taken(is_news=len(self._news) > known)
 
 
 def _ask_for_name(directory: int, name: bytes) -> bytes:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from migrated.mfs import syscalls
 from migrated.mfs.access_lists import NO_LIST
 from migrated.mfs.fuse_constants import WRITE_CACHE
-from migrated.mfs.fuse_structs import WRITE_IN, WRITE_OUT, WriteIn
+from migrated.mfs.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
 from migrated.mfs.order import Order
 
@@ -77,7 +77,9 @@ class WrittenAhead:
         self._order = order
         self._credits: dict[int, tuple[int, float]] = {}
         self._answered_s = 0.0
-        self._last: tuple[int, WriteIn] | None = None
+        self._last_at = 0
+        self._next: tuple[int, ...] = ()
+        """What a write must be like to go on with the last one."""
         self.more_soon = False
         """Whether writes come so fast that it is better to wait for the next before they are sent."""
 
@@ -122,22 +124,19 @@ class WrittenAhead:
         """Put the write that was read to `start` behind those to be sent, if it can be made part of the last of them;
         where they end now.
         """
-        head = out[start:end]
-        wish = WRITE_IN.unpack(head, HEADER_BYTES)
-        if self._last is not None:
-            at, last = self._last
-            size = last.size + wish.size
-            follows = wish.offset == last.offset + last.size and size <= JOINED_BYTES
-            if follows and last._replace(offset=wish.offset, size=wish.size) == wish:
-                self._last = at, last._replace(size=size)
-                _SIZE.pack_into(out, at, _DATA_AT + size)
-                _SIZE.pack_into(out, at + _SIZE_AT, size)
-                out[start : start + wish.size] = out[start + _DATA_AT : end]
-                return start + wish.size
-        _SIZE.pack_into(out, start + _FLAGS_AT, wish.write_flags | ANSWERED)
-        self._last = start, wish
+        handle, offset, size, write_flags, owner, flags = WRITE_IN.unpack(out, start + HEADER_BYTES)
+        follows = self._next == (handle, offset, write_flags, owner, flags)
+        self._next = handle, offset + size, write_flags, owner, flags
+        joined = start - self._last_at - _DATA_AT + size
+        if follows and joined <= JOINED_BYTES:
+            _SIZE.pack_into(out, self._last_at, _DATA_AT + joined)
+            _SIZE.pack_into(out, self._last_at + _SIZE_AT, joined)
+            out[start : start + size] = out[start + _DATA_AT : end]
+            return start + size
+        _SIZE.pack_into(out, start + _FLAGS_AT, write_flags | ANSWERED)
+        self._last_at = start
         return end
 
     def sent(self) -> None:
         """Nothing can be joined to what is on its way, or has something else behind it."""
-        self._last = None
+        self._next = ()

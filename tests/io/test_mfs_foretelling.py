@@ -44,6 +44,22 @@ def test_home_is_not_asked(tmp_path: Path) -> None:
     in_mounted(tmp_path, work)
 
 
+def test_a_file_without_attributes_is_known_as_such_until_it_gets_one(tmp_path: Path) -> None:
+    def work(lab: Lab) -> None:
+        file, other = AWAY / "directory/file", AWAY / "directory/other"
+        os.kill(lab.server_pid, signal.SIGSTOP)
+        assert os.listxattr(file) == os.listxattr(other) == []
+        with pytest.raises(OSError, match="No data"):
+            os.getxattr(file, "security.label")
+        os.kill(lab.server_pid, signal.SIGCONT)
+        os.setxattr(file, "security.label", b"from away")
+        assert os.getxattr(file, "security.label") == b"from away"
+        os.setxattr(HOME / "directory/other", "user.note", b"from home")
+        eventually(lambda: os.listxattr(other) == ["user.note"], "what home has given to the file")
+
+    in_mounted(tmp_path, work)
+
+
 def test_what_home_changes_is_asked_for(tmp_path: Path) -> None:
     def work(_lab: Lab) -> None:
         (HOME / "directory/file").write_text("longer than before")
@@ -107,3 +123,22 @@ def test_a_small_file_is_read_as_home_has_it(tmp_path: Path) -> None:
             assert (AWAY / "directory/file").read_text() == text
 
     in_mounted(tmp_path, work)
+
+
+def test_a_change_at_home_is_news_when_the_guest_changes_a_name_that_ends_alike(tmp_path: Path) -> None:
+    for name in ("file", "makefile"):
+        (tmp_path / name).touch()
+
+    def work() -> None:
+        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(watch=True), flush=False)
+        os.chdir("/proc/self/fd")
+        connection = Connection(session)
+        connection.answer(memoryview(request(Opcode.LOOKUP, 1, 1, b"file\0")))
+        (tmp_path / "file").unlink()
+        connection.answer(memoryview(request(Opcode.UNLINK, 2, 1, b"makefile\0")))
+        news = connection.late()
+        assert b"file\0" in news
+        assert b"makefile" not in news
+        session.close()
+
+    in_child(work)

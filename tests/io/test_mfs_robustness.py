@@ -7,7 +7,6 @@ import random
 import signal
 import socket
 import stat
-import struct
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from migrated.mfs import server, syscalls
-from migrated.mfs.access_lists import NO_LIST
+from migrated.mfs.access_lists import LACKS_LIST, lacks
 from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_structs import Header, WireError
 from migrated.mfs.fuse_wire import error_reply, notification, reply, request
@@ -171,17 +170,13 @@ def test_for_a_file_without_an_access_list_home_is_not_asked() -> None:
     def at_kernel() -> None:
         kernel.settimeout(40)
         home.settimeout(40)
-        home.sendall(notification(NO_LIST, struct.pack("=QId", 7, 0, 1000.0)) + reply(1, b"an answer"))
+        home.sendall(lacks(7, LACKS_LIST, 1000.0) + reply(1, b"an answer"))
         found.append(kernel.recv(1 << 20))
         kernel.send(request(Opcode.GETXATTR, 2, 7, attribute))
         found.append(kernel.recv(1 << 20))
         other = request(Opcode.GETXATTR, 3, 8, attribute)
         kernel.send(other)
         assert home.recv(1 << 20) == other
-        kernel.send(given := request(Opcode.SETXATTR, 4, 7, bytes(64)))
-        kernel.send(again := request(Opcode.GETXATTR, 5, 7, attribute))
-        assert home.recv(len(given)) == given
-        assert home.recv(len(again)) == again
         home.shutdown(socket.SHUT_RDWR)
 
     thread = threading.Thread(target=at_kernel)
