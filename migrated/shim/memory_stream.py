@@ -3,9 +3,9 @@
 Each byte is read once, sealed, sent, opened and written once: no pipe, no file, no second copy.
 It goes over STREAMS connections of plain TCP at once, each with every so-manyth record.  A connection begins with its
 number (1 byte); its key comes from the secret of the offer, which travelled by TLS.
-A record is its length (4 bytes) and, under AES-256-GCM with the record's number as nonce, the bytes of some runs, the
+A record is its length (4 bytes) and, under AES-256-OCB with the record's number as nonce, the bytes of some runs, the
 table of these runs (address, length), and their number.  One without runs is the last: what ends before it is no
-memory.
+memory.  OCB (RFC 7253) takes two thirds of the time of GCM on processors without VAES.
 The bytes stand first, so that pages are copied to where pages begin: a little further the kernel takes twice the time.
 Everything here blocks: it belongs into a thread, and ends with an OSError once somebody shuts its socket down.
 """
@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 
 from migrated.buffers import buffer
 from migrated.criu.pagemap import Run
@@ -51,7 +51,7 @@ class MemoryCut(OSError):
 
 def keys_of(token: str, migration_id: str) -> list[bytes]:
     """The keys of one migration's streams."""
-    labels = [f"openmosix/memory/v1 {migration_id} {number}" for number in range(STREAMS)]
+    labels = [f"openmosix/memory/v2 {migration_id} {number}" for number in range(STREAMS)]
     return [hmac.digest(token.encode(), label.encode(), "sha256") for label in labels]
 
 
@@ -60,7 +60,7 @@ def send_memory(stream: socket.socket, keys: Sequence[bytes], number: int, pid: 
 
     Raises OSError.
     """
-    cipher = AESGCM(keys[number])
+    cipher = AESOCB3(keys[number])
     stream.sendall(bytes([number]))
     plain, sealed = buffer(_ROOM_BYTES), buffer(_ROOM_BYTES)
     nonces = itertools.count()
@@ -156,7 +156,7 @@ class _Records:
         self.over = False
         """Whether the last one has been taken."""
         self._stream = stream
-        self._cipher = AESGCM(key)
+        self._cipher = AESOCB3(key)
         self._nonces = itertools.count()
         self._sealed = buffer(_ROOM_BYTES)
 
