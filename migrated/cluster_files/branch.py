@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.cluster_files.layout import GREETING, GREETING_WORD, first_id
+from migrated.mfs.access_lists import NO_LIST, PlainFiles
 from migrated.mfs.fuse_structs import REPLY_HEADER, Buffer
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, error_reply
 from migrated.shim.streams import tune
@@ -42,6 +43,7 @@ class Branch:
         self._writer: asyncio.StreamWriter | None = None
         self._heard_at = time.monotonic()
         self._why = errno.EIO
+        self.plain = PlainFiles()
 
     def ask(self, message: bytes, unique: int | None) -> None:
         """Pass a request on; `unique` when an answer is due."""
@@ -114,8 +116,10 @@ class Branch:
             del pending[:start]
 
     def _answer(self, message: memoryview) -> None:
-        unique = REPLY_HEADER.unpack(message).unique
-        if unique in self._due:
+        _, code, unique = REPLY_HEADER.unpack(message)
+        if not unique and code == NO_LIST:
+            self.plain.told(message, self._heard_at)
+        elif unique in self._due:
             self._due.discard(unique)
             self._send(message)
 

@@ -10,6 +10,7 @@ import errno
 import itertools
 import logging
 import ssl
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -96,6 +97,11 @@ class Router:
             branch = self._branches.get(number)
             if branch is None:
                 raise OSError(errno.ESTALE, "the connection to that node was lost")
+            # Not LISTXATTR: root is shown names that others are not.
+            if opcode == Opcode.GETXATTR and (
+                known := branch.plain.answer(opcode, unique, node_id, memoryview(data), time.monotonic())
+            ):
+                return known
             branch.ask(data, None if opcode in UNANSWERED else unique)
             return None
         if opcode == Opcode.LOOKUP:

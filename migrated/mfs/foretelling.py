@@ -6,7 +6,8 @@ first answer, and the guest's end gives each answer to its kernel once.  They en
 changed, at the first request that changes anything here, and after ten seconds.
 
 Linux 6, when it has made or removed a name, asks for the attributes of the directory before it does anything else
-there.  They come with the answer, too, as long as the kernel is seen to ask.
+there.  They come with the answer, too, as long as the kernel is seen to ask.  And with the last names of a directory
+comes the word that there are no more.
 """
 
 from __future__ import annotations
@@ -51,6 +52,10 @@ _HEAD: Final = struct.Struct("=Qid")
 _NODE_ID: Final = struct.Struct("=Q")
 _ITSELF: Final = b""
 """In place of a name: the attributes of the node."""
+_END: Final = b"/"
+"""In place of a name: where an open directory ends."""
+_PLACE: Final = struct.Struct("=QQ")
+"""Handle and offset, with which a READDIR begins."""
 
 
 def foretell(session: Session, paths: Iterable[str]) -> None:
@@ -94,6 +99,11 @@ def tell_directory(session: Session, node_id: int) -> None:
         session.ahead += _message(node_id, _ITSELF, 0, session.attr_out(os.stat(node.fd)), TOUCHED_S)
 
 
+def tell_end(session: Session, node_id: int, handle: int, offset: int) -> None:
+    """Tell the guest's end, before the answer, that an open directory has no names behind `offset`."""
+    session.ahead += _message(node_id, _END, 0, _PLACE.pack(handle, offset), TOUCHED_S)
+
+
 def _message(node_id: int, name: bytes, error: int, answer: bytes, held_s: float) -> bytes:
     return notification(FORETOLD, _HEAD.pack(node_id, error, held_s) + name + b"\0" + answer)
 
@@ -104,6 +114,7 @@ class Foretold:
     def __init__(self) -> None:
         self._names: dict[tuple[int, bytes], tuple[float, int, bytes]] = {}
         self._attributes: dict[int, tuple[float, int, bytes]] = {}
+        self._end: tuple[float, int, bytes] | None = None
 
     def told(self, message: memoryview, now: float) -> None:
         """Take in a message of home's."""
@@ -113,11 +124,13 @@ class Foretold:
             answer = now + min(held_s, HELD_S), error, body
             if name == _ITSELF:
                 self._attributes[node_id] = answer
+            elif name == _END:
+                self._end = answer
             else:
                 self._names[node_id, name] = answer
 
-    def __len__(self) -> int:
-        return len(self._names) + len(self._attributes)
+    def __bool__(self) -> bool:
+        return bool(self._names or self._attributes or self._end)
 
     def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
         """The reply to a request of the kernel, empty when home must be asked."""
@@ -125,6 +138,9 @@ class Foretold:
             told = self._names.pop((node_id, name_at(request, HEADER_BYTES)[0]), None)
         elif opcode == Opcode.GETATTR:
             told = self._attributes.pop(node_id, None)
+        elif opcode in (Opcode.READDIR, Opcode.READDIRPLUS):
+            end, self._end = self._end, None
+            told = (end[0], 0, b"") if end and request[HEADER_BYTES:][: _PLACE.size] == end[2] else None
         else:
             if opcode == Opcode.WRITE:
                 self._names.clear()
@@ -132,6 +148,7 @@ class Foretold:
             elif changes_something(opcode, request[HEADER_BYTES:]):
                 self._names.clear()
                 self._attributes.clear()
+                self._end = None
             return b""
         if told is None or now >= told[0]:
             return b""
@@ -141,6 +158,7 @@ class Foretold:
     def forget(self, node_id: int) -> None:
         """Home has changed a file, or what is in a directory."""
         self._attributes.pop(node_id, None)
+        self._end = None
         about = _NODE_ID.pack(node_id)
         for slot, (_, error, body) in list(self._names.items()):
             if body.startswith(about) or (slot[0] == node_id and error):

@@ -98,9 +98,20 @@ def statfs(session: Session, header: Header, body: memoryview) -> bytes:
     return STATFS_OUT.pack(v.f_blocks, v.f_bfree, v.f_bavail, v.f_files, v.f_ffree, v.f_bsize, v.f_namemax, v.f_frsize)
 
 
+def _tell_lacking(session: Session, node_id: int) -> None:
+    """The guest's end did not know of this file: spare it the next questions."""
+    wanted = [node_id]
+    if node_id in session.listed:
+        wanted = list(session.listed)
+        session.listed.clear()
+    for node in filter(None, map(session.nodes.known, wanted)):
+        session.tells_of(node)
+
+
 def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
     size = GETXATTR_IN.unpack(body).value
     name, _ = name_at(body, GETXATTR_IN.size)
+    _tell_lacking(session, header.nodeid)
     try:
         return _sized(os.getxattr(session.nodes.path(header.nodeid), name), size)
     except OSError as error:
@@ -112,6 +123,7 @@ def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
 
 def listxattr(session: Session, header: Header, body: memoryview) -> bytes:
     size = GETXATTR_IN.unpack(body).value
+    _tell_lacking(session, header.nodeid)
     names = os.listxattr(session.nodes.path(header.nodeid))
     return _sized(b"".join(os.fsencode(name) + b"\0" for name in names), size)
 

@@ -12,6 +12,7 @@ import struct
 from typing import Final
 
 from migrated.mfs import syscalls
+from migrated.mfs.foretelling import tell_end
 from migrated.mfs.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
 from migrated.mfs.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, WireError
 from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
@@ -92,6 +93,8 @@ def _read(session: Session, body: memoryview, *, plus: bool, names_only: bool = 
             directory.entries = _next_entries(session, directory)
             directory.index = 0
             if not directory.entries:
+                if parts and session.watch is not None:
+                    tell_end(session, directory.node.id, wish.fh, directory.position)
                 break
         ino, position, kind, name = directory.entries[directory.index]
         size = dirent_bytes(name) + extra
@@ -102,7 +105,7 @@ def _read(session: Session, body: memoryview, *, plus: bool, names_only: bool = 
             entry = None
             if name not in _DOTS and not nodes.crowded and not names_only:
                 try:
-                    entry = session.entry(*nodes.lookup(parent, name))
+                    entry = session.entry(*nodes.lookup(parent, name), is_listed=True)
                 except OSError:
                     entry = None
             parts.append(dirent_plus(entry, ino, position, kind, name))

@@ -13,6 +13,7 @@ import time
 from typing import Final
 
 from migrated.mfs import syscalls
+from migrated.mfs.access_lists import lacking
 from migrated.mfs.fuse_constants import (
     FMODE_EXEC,
     FSYNC_FDATASYNC,
@@ -88,6 +89,8 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
         session.ahead += session.credits.of(handle, file, time.monotonic())
     node.handles += 1
     node.used_fd = fd
+    if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
+        session.asides += lacking(node, session.options.attr_timeout_s)
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
         how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor
@@ -112,11 +115,12 @@ def _send_along(session: Session, fd: int, node: Node) -> None:
 def open_(session: Session, header: Header, body: memoryview) -> bytes:
     wish = OPEN_IN.unpack(body)
     flags = _home_flags(session, wish.flags)
+    executed = wish.flags & FMODE_EXEC
     node = session.nodes.known(header.nodeid)
     if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
         quickly = session.nodes.open_file(header.nodeid, flags)
         if quickly is not None:
-            return _opened(session, quickly, node, flags)
+            return _opened(session, quickly, node, flags | executed)
     node = session.nodes.get(header.nodeid)
     if node.kind != REGULAR:
         raise OSError(errno.ENXIO, "only regular files are opened at home")
@@ -126,13 +130,13 @@ def open_(session: Session, header: Header, body: memoryview) -> bytes:
     except PermissionError as error:
         granted = session.nodes.grants.open_file(node.key, flags)
         if granted is not None:
-            return _opened(session, granted, node, flags)
+            return _opened(session, granted, node, flags | executed)
         if error.errno != errno.EPERM or not wish.flags & os.O_APPEND:
             raise
         fd = session.open_retrying(path, flags | os.O_APPEND)
     if wish.open_flags & OPEN_KILL_SUIDGID and wish.flags & os.O_TRUNC:
         kill_suidgid(session, fd)
-    return _opened(session, fd, node, flags)
+    return _opened(session, fd, node, flags | executed)
 
 
 def create(session: Session, header: Header, body: memoryview) -> bytes:
@@ -164,8 +168,7 @@ def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -
         os.close(fd)
         raise
     try:
-        opened = _opened(session, fd, node, flags)
-        return session.entry(node, status) + opened
+        return session.entry(node, status) + _opened(session, fd, node, flags)
     except OSError:
         session.nodes.forget(node.id, 1)
         raise

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 MAX_OPEN_FILES: Final = 1 << 20
 DIRECTORY: Final = 0o040000
 REGULAR: Final = 0o100000
+_LISTED_MAX: Final = 1024
 _NS: Final = 1_000_000_000
 _NODE_SHIFT: Final = 47
 
@@ -143,6 +145,8 @@ class Session:
         """Messages for the guest's end that go with the answer."""
         self.ahead = bytearray()
         """The same, before the answer."""
+        self.listed: deque[int] = deque(maxlen=_LISTED_MAX)
+        """Who asks for the extended attributes of one of these nodes, as `ls -l` does, will ask for all."""
         self.directories_to_tell = 0
         """So many more times a changed directory is foretold, since the kernel has asked for one."""
         self.credits = Credits() if options.ahead else None
@@ -240,19 +244,22 @@ class Session:
             0,
         )
 
-    def entry(self, node: Node, st: os.stat_result) -> bytes:
-        """Answer of LOOKUP and of everything that makes a name."""
-        self.tells_of(node)
+    def entry(self, node: Node, st: os.stat_result, *, is_listed: bool = False) -> bytes:
+        """Answer of LOOKUP, of everything that makes a name, and with `is_listed` part of that of READDIRPLUS."""
+        if is_listed:
+            self.listed.append(node.id)
+        # No access list counts for a file's owner.
+        self.tells_of(node, with_lacking=node.kind == DIRECTORY or not (is_listed or st.st_uid == self.uid))
         entry, attr = self._entry, self._attr
         if node.kind == SOCKET:
             entry = (0, 0)  # whether somebody has bound it is to be asked each time
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
-    def tells_of(self, node: Node) -> None:
-        """The guest's kernel is told of `node` with this answer."""
+    def tells_of(self, node: Node, *, with_lacking: bool = True) -> None:
+        """The guest's kernel is told of `node` with this answer, and its pump which extended attributes it lacks."""
         if self.watch is not None:
             self.watch.told(node)
-        if self.options.posix_acl:
+        if with_lacking and self.options.posix_acl:
             self.asides += lacking(node, self.options.attr_timeout_s)
 
     def attr_out(self, st: os.stat_result) -> bytes:

@@ -47,6 +47,8 @@ def test_home_is_not_asked(tmp_path: Path) -> None:
 def test_a_file_without_attributes_is_known_as_such_until_it_gets_one(tmp_path: Path) -> None:
     def work(lab: Lab) -> None:
         file, other = AWAY / "directory/file", AWAY / "directory/other"
+        assert len(os.listdir(file.parent)) == 2
+        assert os.listxattr(file) == []  # home tells of all that it has listed
         os.kill(lab.server_pid, signal.SIGSTOP)
         assert os.listxattr(file) == os.listxattr(other) == []
         with pytest.raises(OSError, match="No data"):
@@ -56,6 +58,17 @@ def test_a_file_without_attributes_is_known_as_such_until_it_gets_one(tmp_path: 
         assert os.getxattr(file, "security.label") == b"from away"
         os.setxattr(HOME / "directory/other", "user.note", b"from home")
         eventually(lambda: os.listxattr(other) == ["user.note"], "what home has given to the file")
+
+    in_mounted(tmp_path, work)
+
+
+def test_the_end_of_a_directory_comes_with_its_last_names(tmp_path: Path) -> None:
+    def work(lab: Lab) -> None:
+        with os.scandir(AWAY / "directory") as entries:
+            first = next(entries).name
+            os.kill(lab.server_pid, signal.SIGSTOP)
+            assert {first, *(entry.name for entry in entries)} == {"file", "other"}
+            os.kill(lab.server_pid, signal.SIGCONT)
 
     in_mounted(tmp_path, work)
 
