@@ -47,15 +47,15 @@ class Network(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Membership(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Section [membership]: when a node counts as alive. The defaults notice a death in about 6 seconds."""
+    """Section [membership]: when a node counts as alive. The defaults notice a death in about 7 seconds."""
 
     period_s: Seconds = 1.0
     """Between two pulses of a node; traffic and idle cost grow as it shrinks."""
     announce_s: Seconds = 10.0
     joining_s: Seconds = 1.0
-    silent_periods: Annotated[float, Meta(ge=1, le=60)] = 3.0
+    silent_periods: Annotated[float, Meta(ge=1, le=60)] = 2.5
     probe_periods: Annotated[float, Meta(gt=0, le=60)] = 0.5
-    suspicion_min_periods: Annotated[float, Meta(gt=0, le=600)] = 2.0
+    suspicion_min_periods: Annotated[float, Meta(gt=0, le=600)] = 3.5
     suspicion_max_periods: Annotated[float, Meta(gt=0, le=600)] = 6.0
 
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 HELPERS = 3
 """Members asked to probe for us (SWIM's k)."""
-LATE_S = 1.0
+LATE_S = 0.5
 """A tick later than this means that this node itself was stopped."""
 SUSPECTS_TOLD = 3
 """Members told of a suspicion where there is no multicast."""
@@ -40,7 +40,7 @@ class FailureDetector:
         self._rng = rng
         self._out = out
         self._sequence = rng.getrandbits(40)
-        self._last_tick = now
+        self._last_tick = self._judges_from = now
         self._false_alarm_at = float("-inf")
 
     def tick(self, now: float, expected_s: float) -> None:
@@ -65,7 +65,8 @@ class FailureDetector:
         """Take note that the member was heard at time `at`, by us or by somebody we believe."""
         member.heard_at = max(member.heard_at, at)
         member.probe = None
-        if member.state is MemberState.SUSPECT and now - self._false_alarm_at >= self._timings.silent_s:
+        was_alone = member.suspicion is not None and not member.suspicion.is_confirmed
+        if was_alone and now - self._false_alarm_at >= self._timings.silent_s:
             self._false_alarm_at = now  # a cut link makes many at once, and says nothing about this node
             self.awareness.bad_sign(now)
         if member.state in (MemberState.SUSPECT, MemberState.DEAD):
@@ -118,9 +119,9 @@ class FailureDetector:
             member.suspicion = Suspicion(now)
         factor, period_s = self.awareness.factor, self._timings.period_s
         # The shortest time holds when others have confirmed it, whose health is not ours.
-        shortest = self._timings.suspicion_min_periods * period_s * (min(factor, 2) if others else factor)
+        shortest = self._timings.suspicion_min_periods * period_s * (1 if others else factor)
         longest = self._timings.suspicion_max_periods * period_s * factor
-        if member.suspicion.is_over(now, shortest, longest, others):
+        if now >= self._judges_from and member.suspicion.is_over(now, shortest, longest, others):
             self._roster.set_state(member, MemberState.DEAD, now)
             return
         if member.suspicion.is_news and now - member.suspicion.since >= self._timings.probe_s * factor:
@@ -150,9 +151,11 @@ class FailureDetector:
             self._out.append(Send(helper.address, helper.gossip_port, request))
 
     def _excuse(self, late: float, now: float) -> None:
+        self._judges_from = now + self._timings.probe_s  # a refutation may be lost: every suspect is asked again
         for member in self._roster:
             member.heard_at = min(now, member.heard_at + late)
             if member.probe is not None:
                 member.probe.began += late
             if member.suspicion is not None:
                 member.suspicion.since += late
+                member.probe = None

@@ -39,11 +39,13 @@ class Timings:
     """Between two announcements of a node that is settled."""
     joining_s: float = 1.0
     """How long a new node listens for another user of its number before it takes the number."""
-    silent_periods: float = 3.0
-    """Silence after which a member is probed."""
+    silent_periods: float = 2.5
+    """Silence after which a member is probed: a little more than lies between the pulses of an idle one."""
     probe_periods: float = 0.5
     """How long each of the direct and the indirect probe waits."""
-    suspicion_min_periods: float = 2.0
+    suspicion_min_periods: float = 3.5
+    """With both probes 4.5 periods from the first question that was not answered: who stands still for 4 is not called
+    dead, however long ago it was last heard."""
     suspicion_max_periods: float = 6.0
     forget_s: float = 86400.0
     """How long a dead member is remembered."""

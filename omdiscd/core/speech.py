@@ -105,8 +105,9 @@ class Speech:
             return
         period_s = self._timings.period_s
         if now >= self._pulse_at:
+            has_stood_still = now - self._pulse_at >= period_s
             self._pulse_at = _next(self._pulse_at, period_s, now)
-            self._is_quiet = not (self._is_quiet or self.payload.has_news())
+            self._is_quiet = not (self._is_quiet or has_stood_still or self.payload.has_news())
             if not self._is_quiet:
                 self._pulse(now)
         told_s = period_s * (REPAIR_PERIODS if self._channels.is_broad else 1.0)

@@ -15,10 +15,10 @@ CONFIRMATIONS_WANTED = 3
 def timeout_s(confirmations: int, min_s: float, max_s: float, wanted: int = CONFIRMATIONS_WANTED) -> float:
     """Return how long a suspicion lasts in all; between `min_s` and `max_s`.
 
-    `wanted` 0 means that there is nobody else to ask: half as long again as the shortest time.
+    `wanted` 0 means that there is nobody else to ask: the shortest time.
     """
     if wanted <= 0:
-        return min(max_s, 1.5 * min_s)
+        return min_s
     share = math.log(confirmations + 1) / math.log(wanted + 1)
     return max(min_s, max_s - (max_s - min_s) * share)
 
@@ -35,11 +35,16 @@ class Suspicion:
     @property
     def is_news(self) -> bool:
         """Whether others should hear of it from this node too: not when enough have said so, or a thousand would."""
-        return not self.is_told and len(self._confirmed_by) < CONFIRMATIONS_WANTED
+        return not self.is_told and not self.is_confirmed
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether so many do not hear the member that the fault is not this node's."""
+        return len(self._confirmed_by) >= CONFIRMATIONS_WANTED
 
     def confirm(self, node: int) -> None:
         """Count `node` as one that does not hear the member either; once each, at most as many as matter."""
-        if len(self._confirmed_by) < CONFIRMATIONS_WANTED:
+        if not self.is_confirmed:
             self._confirmed_by.add(node)
 
     def is_over(self, now: float, min_s: float, max_s: float, others: int) -> bool:

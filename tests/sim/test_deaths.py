@@ -3,7 +3,8 @@
 import pytest
 
 from balancer.simulate.figures import percentile
-from omdiscd.simulate.deaths import simulate_deaths
+from omdiscd.simulate.deaths import LONGEST_S, SHORTEST_S, WATCHED_S, settled, simulate_deaths
+from omdiscd.simulate.lan import TICK_S
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.1])
@@ -18,3 +19,37 @@ def test_nodes_that_stand_still_for_a_while_are_not_called_dead() -> None:
     found = [simulate_deaths(60, seed, stopped_share=0.1) for seed in range(1, 6)]
     assert [run.false_deaths for run in found] == [0] * 5
     assert all(len(run.known_after_s) > 0.8 * 3 * 57 for run in found)
+
+
+@pytest.mark.parametrize("nodes", [2, 3, 8])
+@pytest.mark.parametrize("lost_s", [0.0, 1.0, 2.0])
+def test_four_seconds_of_standstill_are_no_death_whatever_was_lost_before(nodes: int, lost_s: float) -> None:
+    """Among a thousand, somebody has always missed the last pulse, and the buffer of who stands still is full."""
+    for ticks in range(8):
+        lan = settled(nodes, ticks, loss=0.0)
+        lan.run(ticks * TICK_S)
+        witness, sleeper = lan.hosts[:2]
+        heard = witness.core.roster.get(sleeper.core.node)
+        assert heard is not None
+        heard.heard_at -= lost_s
+        sleeper.is_stopped = True
+        lan.run(LONGEST_S)
+        sleeper.buffered.clear()
+        sleeper.is_stopped = False
+        lan.run(WATCHED_S)
+        assert not any(host.deaths for host in lan.hosts)
+
+
+def test_who_stood_still_asks_again_before_it_calls_anybody_dead() -> None:
+    for ticks in range(12, 32):
+        lan = settled(8, 1, loss=0.0)
+        witness, sleeper = lan.hosts[:2]
+        sleeper.is_stopped = True
+        lan.run(ticks * TICK_S)
+        before = len(witness.deaths)
+        sleeper.is_stopped, witness.is_stopped = False, True
+        lan.run(SHORTEST_S)
+        witness.buffered.clear()
+        witness.is_stopped = False
+        lan.run(WATCHED_S)
+        assert len(witness.deaths) == before

@@ -59,7 +59,7 @@ class OneDaemon:
             f"seeds = {json.dumps([address_of(seed) for seed in seeds])}\n"
             f"discovery_port = 21334\ngossip_port = {GOSSIP_PORT}\npeer_port = 24660\n"
             "[hpc]\nenabled = false\n[mfs]\nenabled = false\n"
-            f"[membership]\nsilent_periods = {60.0 if is_patient else 3.0}\n"
+            f"[membership]\nsilent_periods = {60.0 if is_patient else 2.5}\n"
         )
 
     def write_key(self, key: bytes, mode: int = 0o400) -> None:

@@ -40,7 +40,7 @@ def test_suspicion_shrinks_with_confirmations() -> None:
     assert times[0] == 6.0
     assert times[3] == times[4] == 2.0
     assert times == sorted(times, reverse=True)
-    assert timeout_s(0, 2.0, 6.0, wanted=0) == 3.0
+    assert timeout_s(0, 2.0, 6.0, wanted=0) == 2.0
 
 
 def test_one_node_confirms_once() -> None:
