@@ -12,13 +12,13 @@ from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from tests.conformance.conversation import WAYS, Run, Verdict, install
 from tests.conformance.rows import Row, all_rows, build, chosen
-from tests.conformance.table import unexpected, write_table
+from tests.conformance.table import write_table
 
 BUILD = Path("build/conformance")
 
 
 def main() -> int:
-    """Run what was asked for; the status is 1 when a row failed that is no known difference."""
+    """Run what was asked for; the status is 1 when a row failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.conformance", description=__doc__)
     parser.add_argument("--row", action="append", default=[], metavar="GROUP[/NAME]", help="only these (repeatable)")
     parser.add_argument("--way", action="append", default=[], choices=list(WAYS), help="only these ways")
@@ -41,9 +41,10 @@ def main() -> int:
         write_table(known, verdicts)
     counts = {word: sum(v.result == word for found in verdicts.values() for v in found.values()) for word in WORDS}
     print(", ".join(f"{count} {word}" for word, count in counts.items()))
-    for row in unexpected(verdicts):
-        print(f"not a known difference: {row.title}")
-    return 1 if unexpected(verdicts) else 0
+    for row, found in verdicts.items():
+        if any(verdict.result == "fail" for verdict in found.values()):
+            print(f"failed: {row.title}")
+    return 1 if counts["fail"] else 0
 
 
 WORDS = ("pass", "refused", "fail")

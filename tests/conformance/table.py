@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.conformance.conversation import WAYS, Verdict
-from tests.conformance.differences import DIFFERENCES
 from tests.conformance.rows import Row
 
 PAGE = Path("docs/TRANSPARENCY.md")
@@ -60,17 +59,8 @@ def how(row: Row, found: dict[str, Verdict]) -> str:
     words += dict.fromkeys(f"refused: {verdict.text}" for verdict in found.values() if verdict.result == "refused")
     if any(verdict.result == "fail" for verdict in found.values()):
         told = [verdict.text for verdict in found.values() if verdict.result == "fail"]
-        words.append(DIFFERENCES.get(row.title) or f"fails: {told[0]}")
+        words.append(f"fails: {told[0]}")
     return "; ".join(words)
-
-
-def unexpected(verdicts: dict[Row, dict[str, Verdict]]) -> list[Row]:
-    """Rows that fail without being a known difference."""
-    return [
-        row
-        for row, found in verdicts.items()
-        if row.title not in DIFFERENCES and any(verdict.result == "fail" for verdict in found.values())
-    ]
 
 
 def _cell(verdict: Verdict | None) -> str:
