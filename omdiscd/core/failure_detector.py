@@ -26,6 +26,8 @@ LATE_S = 0.5
 SUSPECTS_TOLD = 3
 """Members told of a suspicion where there is no multicast."""
 _JOINING_PATIENCE_S = 30.0
+_JITTER_S = 0.01
+"""A probe waits for a whole number of ticks; one that comes a hair early must not cost another."""
 
 
 class FailureDetector:
@@ -105,7 +107,7 @@ class FailureDetector:
         if member.probe is None:
             self.probe(member, now)
             return
-        waited = now - member.probe.began
+        waited = now - member.probe.began + _JITTER_S
         patience = self._timings.probe_s * self.awareness.factor
         if not member.probe.is_indirect:
             if waited >= patience:
