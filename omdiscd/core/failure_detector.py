@@ -48,10 +48,10 @@ class FailureDetector:
     def tick(self, now: float, expected_s: float) -> None:
         """Look at every member; `expected_s` is the time that should have passed since the last tick."""
         late = now - self._last_tick - expected_s
-        self._last_tick = now
         if late > LATE_S:
             self.awareness.bad_sign(now, min(3, int(late)))
             self._excuse(late, now)
+        self._last_tick = now
         self.awareness.tick(now)
         silent_s, alive = self._timings.silent_s, MemberState.ALIVE
         for member in list(self._roster):
@@ -153,7 +153,9 @@ class FailureDetector:
             self._out.append(Send(helper.address, helper.gossip_port, request))
 
     def _excuse(self, late: float, now: float) -> None:
-        self._judges_from = now + self._timings.probe_s  # a refutation may be lost: every suspect is asked again
+        # A refutation may be lost: every suspect is asked again; not twice running, or a slow node would never judge.
+        if self._last_tick >= self._judges_from:
+            self._judges_from = now + self._timings.probe_s
         for member in self._roster:
             member.heard_at = min(now, member.heard_at + late)
             if member.probe is not None:

@@ -53,3 +53,12 @@ def test_who_stood_still_asks_again_before_it_calls_anybody_dead() -> None:
         witness.is_stopped = False
         lan.run(WATCHED_S)
         assert len(witness.deaths) == before
+
+
+def test_a_node_that_is_late_with_every_tick_notices_a_death_in_the_end() -> None:
+    lan = settled(2, 1, loss=0.0)
+    slow, victim = lan.hosts
+    lan.kill(victim)
+    for second in range(1, 60):
+        slow.core.tick(lan.now + second, TICK_S)
+    assert not slow.present()
