@@ -13,7 +13,6 @@ import time
 from typing import Final
 
 from migrated.mfs import syscalls
-from migrated.mfs.access_lists import lacking
 from migrated.mfs.fuse_constants import (
     FMODE_EXEC,
     FSYNC_FDATASYNC,
@@ -90,7 +89,7 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     node.handles += 1
     node.used_fd = fd
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
-        session.asides += lacking(node, session.options.attr_timeout_s)
+        session.tells_of(node)  # the kernel is about to ask for its capabilities
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
         how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor

@@ -233,7 +233,7 @@ class _Pump:
 
     def _answer_ahead(self, ahead: WrittenAhead, unique: int, request: memoryview) -> bool:
         now = time.monotonic()
-        if not (ahead.is_behind or self.due):
+        if not self._is_owed():
             self.heard_at = now
         answer = ahead.answer(unique, request, now)
         if answer:

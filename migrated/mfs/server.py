@@ -282,8 +282,9 @@ def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbe
     poller = _poller(stream, connection.session)
     try:
         while True:
-            if not filled:  # else the rest of a request is on its way, in TLS records of 16 KiB
-                _await_request(stream, connection, poller)
+            if not filled and (late := connection.late()):  # not after each TLS record of a long request
+                stream.sendall(late)
+            _await_request(stream, connection, poller)
             count = stream.recv_into(window[filled:])
             if count == 0:
                 return ServeEnd.GUEST_GONE
@@ -337,8 +338,6 @@ def _poller(stream: socket.socket | ssl.SSLSocket, session: Session) -> select.p
 def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection, poller: select.poll) -> None:
     """Wait until the guest asks, and tell it meanwhile what home has changed, and what it waits for."""
     watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
-    if late := connection.late():
-        stream.sendall(late)
     if (watch is None and locks is None) or (isinstance(stream, ssl.SSLSocket) and stream.pending()):
         return
     sign_s = connection.session.options.heartbeat_s
