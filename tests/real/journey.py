@@ -61,8 +61,8 @@ def there_and_back(nodes: dict[int, Node], process: NodeProcess, used_s: float) 
         _until_used(where, _here(where, process), used_s * SHARE, f"it could be moved to {to}")
         refused = migrate(home, process.pid, to)
         if refused:
-            process.wait(RUN_TIMEOUT_S)
-            raise Failed(f"not moved to {to}: {refused}")
+            status = process.wait(RUN_TIMEOUT_S)
+            raise Failed(f"not moved to {to}: {refused} (status {status}, {used_s:.1f} s of work)")
         where = home if to == "home" else nodes[int(to)]
     return f"{used_s:.1f} s of work"
 
