@@ -80,13 +80,6 @@ class Opcode:
 
 UNANSWERED: Final = frozenset({Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.INTERRUPT})
 """Requests after which the kernel does not wait for an answer."""
-MAKES_OR_REMOVES_NAMES: Final = frozenset(
-    {
-        Opcode.CREATE, Opcode.MKNOD, Opcode.MKDIR, Opcode.SYMLINK, Opcode.LINK, Opcode.UNLINK, Opcode.RMDIR,
-        Opcode.RENAME, Opcode.RENAME2,
-    }
-)  # fmt: skip
-"""Requests that change the directory which they name."""
 
 
 class Notify:

@@ -50,7 +50,7 @@ _LOOKING: Final = frozenset(
     }
 )  # fmt: skip
 """Requests that leave everything at home as it is; an OPEN does unless it truncates."""
-_NAMES: Final = {
+MAKES_OR_REMOVES_NAMES: Final = {
     Opcode.UNLINK: (0, 1),
     Opcode.RMDIR: (0, 1),
     Opcode.SYMLINK: (0, 1),
@@ -61,7 +61,7 @@ _NAMES: Final = {
     Opcode.RENAME: (RENAME_IN.size, 2),
     Opcode.RENAME2: (RENAME2_IN.size, 2),
 }
-"""Where in the body they begin, and how many there are."""
+"""Requests that change the directory which they name: where in the body the names begin, and how many there are."""
 _NO_ENTRY: Final = bytes(ENTRY_BYTES)
 
 
@@ -101,7 +101,9 @@ def changes_something(opcode: int, body: memoryview) -> bool:
 
 def changed_names(opcode: int, body: memoryview) -> list[bytes]:
     """The names that a request makes or removes."""
-    offset, count = _NAMES.get(opcode, (0, 0))
+    if opcode not in MAKES_OR_REMOVES_NAMES:
+        return []
+    offset, count = MAKES_OR_REMOVES_NAMES[opcode]
     return bytes(body[offset:]).split(b"\0")[:count]
 
 

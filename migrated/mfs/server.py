@@ -22,11 +22,12 @@ from migrated.mfs import ops_attributes, ops_directories, ops_files, ops_locks, 
 from migrated.mfs.asker import Asker
 from migrated.mfs.doors import Doors
 from migrated.mfs.foretelling import foretell, tell_directory
-from migrated.mfs.fuse_constants import MAKES_OR_REMOVES_NAMES, UNANSWERED, InitFlag, Opcode
+from migrated.mfs.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.fuse_init import InitChoice, agree, parse_init
 from migrated.mfs.fuse_structs import FORGET_IN, HEADER, REPLY_HEADER, Header, WireError
 from migrated.mfs.fuse_wire import (
     HEADER_BYTES,
+    MAKES_OR_REMOVES_NAMES,
     REPLY_HEADER_BYTES,
     changed_names,
     changes_something,
