@@ -5,7 +5,7 @@ It goes over STREAMS connections of plain TCP at once, each with every so-manyth
 number (1 byte); its key comes from the secret of the offer, which travelled by TLS.
 A record is its length (4 bytes) and, under AES-256-OCB with the record's number as nonce, the bytes of some runs, the
 table of these runs (address, length), and their number.  One without runs is the last: what ends before it is no
-memory.  OCB (RFC 7253) takes two thirds of the time of GCM on processors without VAES.
+memory.  OCB (RFC 7253) took 0.7 of the time of GCM on an AMD Zen 2, which has no VAES.
 The bytes stand first, so that pages are copied to where pages begin: a little further the kernel takes twice the time.
 Everything here blocks: it belongs into a thread, and ends with an OSError once somebody shuts its socket down.
 """
