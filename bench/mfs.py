@@ -5,7 +5,8 @@
 Needs root, /dev/fuse and, for the comparison, Debian's packages sshfs and openssh-server. Everything happens in a
 mount and a network namespace of its own: the "link" is that namespace's loopback, MFS goes over TLS 1.3, sshfs over
 its default cipher. "cold" means a fresh mount (the guest's kernel knows nothing), home's cache is warm in every
-column. Each figure is the median of the rounds; a ratio above 1 means that MFS is faster.
+column. Work and file servers are an ordinary user's: the kernel spares the owner of / checks that others pay for. Each
+figure is the median of the rounds; a ratio above 1 means that MFS is faster.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from migrated.mfs import syscalls
-from migrated.mfs.session import ServerOptions
+from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
 from tests.support.mfs_lab import Lab, make_certificate
 
@@ -139,12 +140,8 @@ def write_chunks(size: int, chunk: int, *, shuffled: bool = False) -> Callable[[
 
         def work() -> None:
             fd = os.open(where / "written", os.O_CREAT | os.O_WRONLY)
-            os.seteuid(NOBODY)  # the kernel marks the writes of ordinary users, who are the main case
-            try:
-                for offset in offsets:
-                    os.pwrite(fd, data, offset)
-            finally:
-                os.seteuid(0)
+            for offset in offsets:
+                os.pwrite(fd, data, offset)
             os.close(fd)
 
         taken = timed(work)
@@ -187,17 +184,47 @@ def read_random(root: Path, where: Path) -> float:
 def command(*words: str, warm: bool) -> Callable[[Path, Path], float]:
     def run(root: Path, where: Path) -> float:
         inside = "/" + str(where.relative_to(root))
-        argv = ["/usr/sbin/chroot", str(root), *[word.replace("DIR", inside) for word in words]]
+        argv = [word.replace("DIR", inside) for word in words]
 
         def work() -> None:
-            subprocess.run(argv, check=True, env={"PATH": "/usr/bin:/bin"}, stdout=subprocess.DEVNULL)
+            subprocess.run(argv, check=True, env={"PATH": "/usr/bin:/bin"}, cwd=inside)
 
-        if warm:
-            work()
-            work()
-        return timed(work)
+        with shut_into(root):
+            if warm:
+                work()
+                work()
+            return timed(work)
 
     return run
+
+
+@contextlib.contextmanager
+def acting_as(user: int) -> Iterator[None]:
+    """Be `user`, also to the programs that are started; the saved user id stays root's, for the way back."""
+
+    def become(number: int) -> None:
+        os.seteuid(0)
+        os.setresgid(number, number, 0)
+        os.setresuid(number, number, 0)
+
+    before = os.geteuid()
+    become(user)
+    try:
+        yield
+    finally:
+        become(before)
+
+
+@contextlib.contextmanager
+def shut_into(root: Path) -> Iterator[None]:
+    os.chdir("/")
+    with acting_as(0):
+        os.chroot(root)
+    try:
+        yield
+    finally:
+        with acting_as(0):
+            os.chroot(".")
 
 
 def rows(size: int) -> list[Row]:
@@ -234,7 +261,8 @@ def native(base: Path) -> Iterator[Path]:
 @contextlib.contextmanager
 def mfs(base: Path) -> Iterator[Path]:
     away = base / "mfs"
-    lab = Lab(away=away, view=View(root="/"), tls=base / "certificate", options=ServerOptions(watch=True, ahead=True))
+    view = View(credentials=Credentials(NOBODY, NOBODY))
+    lab = Lab(away=away, view=view, tls=base / "certificate", options=ServerOptions(watch=True, ahead=True))
     try:
         yield away
     finally:
@@ -279,7 +307,7 @@ def ssh_server(base: Path) -> Iterator[None]:
         "StrictModes=no",
         "UsePAM=no",
         f"PidFile={base}/sshd.pid",
-        "Subsystem=sftp /usr/lib/openssh/sftp-server",
+        f"Subsystem=sftp setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups /usr/lib/openssh/sftp-server",
     ]
     words = ["/usr/sbin/sshd", "-D", "-e", "-f", "/dev/null"]
     server = subprocess.Popen(
@@ -307,11 +335,13 @@ def prepare(base: Path, size: int) -> Path:
         for _ in range(size >> 20):
             file.write(os.urandom(1 << 20))
     (where / "hello.c").write_text(HELLO)
+    for path in (where, *where.rglob("*")):
+        os.chown(path, NOBODY, NOBODY)
     return where
 
 
 def measure(row: Row, system: Callable[[Path], contextlib.AbstractContextManager[Path]], base: Path) -> float:
-    with system(base) as root:
+    with system(base) as root, acting_as(NOBODY):
         where = root / (base / "work").relative_to("/")
         if not row.cold:
             row.run(root, where)
