@@ -13,6 +13,8 @@ import stat
 import time
 from collections.abc import Callable
 
+from migrated.core.inner_root import INNER_ROOT
+
 from . import kernel
 from .runtime import JAIL_DIR
 from .spec import JailSpec
@@ -58,6 +60,7 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
         assert fuse_fd is not None
         os.close(fuse_fd)  # as long as it is open here, whoever waits for a home that is gone waits for ever
         on_mounted()  # before anything asks the file system: from here on somebody must answer
+        kernel.mount(os.path.join(new_root, INNER_ROOT), new_root, None, kernel.MS_BIND)
     sources = {path: _hold(path) for path in spec.dfsa}
     mfs = _hold(spec.mfs) if spec.mfs is not None else None
     own = {

@@ -1,10 +1,9 @@
 """Files without an access list, capabilities or any other extended attribute, which are nearly all of them.
 
 A kernel asks for the list of every directory it steps through and every file it opens, each time that it has looked
-them up; for the root directory's it asks at every step.  For capabilities it asks before a program is executed, and
-before a file is first written.  `ls -l`, `cp -a` and `tar` ask for labels and for all there is.  So home says what a
-file lacks when such a question is to be expected, and the guest's end answers its kernel itself for as long as that may
-believe the rest.
+them up.  For capabilities it asks before a program is executed, and before a file is first written.  `ls -l`, `cp -a`
+and `tar` ask for labels and for all there is.  So home says what a file lacks when such a question is to be expected,
+and the guest's end answers its kernel itself for as long as that may believe the rest.
 """
 
 from __future__ import annotations

@@ -18,9 +18,10 @@ import struct
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs.access_lists import NO_LIST
 from migrated.mfs.doors import SOCKET
-from migrated.mfs.fuse_constants import Opcode
+from migrated.mfs.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.fuse_wire import (
     HEADER_BYTES,
     REPLY_HEADER_BYTES,
@@ -62,10 +63,11 @@ def foretell(session: Session, paths: Iterable[str]) -> None:
     """Tell the guest's end of the root, and of each step of these absolute paths."""
     nodes, root = session.nodes, session.nodes.root
 
-    def tell(node: Node, name: bytes, error: int, answer: bytes) -> None:
-        session.asides += _message(node.id, name, error, answer, HELD_S)
+    def tell(node_id: int, name: bytes, error: int, answer: bytes) -> None:
+        session.asides += _message(node_id, name, error, answer, HELD_S)
 
-    tell(root, _ITSELF, 0, session.attr_out(os.stat(root.fd)))
+    tell(ROOT_ID, _ITSELF, 0, session.attr_out(os.stat(root.fd)))
+    tell(ROOT_ID, INNER_ROOT.encode(), 0, session.entry(*nodes.again(root)))
     told: dict[tuple[int, bytes], Node | None] = {}
     for path in list(paths)[:_PATHS_MAX]:
         node: Node | None = root
@@ -79,12 +81,12 @@ def foretell(session: Session, paths: Iterable[str]) -> None:
                     found, status = nodes.lookup(node, name)
                 except OSError as error:
                     if error.errno == errno.ENOENT:
-                        tell(node, name, errno.ENOENT, b"")
+                        tell(node.id, name, errno.ENOENT, b"")
                     break
                 if found.kind == SOCKET:  # whether somebody has bound it is to be asked each time
                     nodes.forget(found.id, 1)
                     break
-                tell(node, name, 0, session.entry(found, status))
+                tell(node.id, name, 0, session.entry(found, status))
                 if session.watch is not None:
                     session.watch.foretold(found, HELD_S)
                 told[slot] = found

@@ -57,8 +57,8 @@ class Node:
 class NodeTable:
     """All nodes of one connection.
 
-    max_fds: O_PATH descriptors kept open between requests, None for as many as the process may have. first_id: the
-    root's number; others follow.
+    max_fds: O_PATH descriptors kept open between requests, None for as many as the process may have. first_id: by
+    which the root is asked for until it has been looked up (see inner_root); its own number and others follow.
     """
 
     def __init__(
@@ -66,16 +66,16 @@ class NodeTable:
     ) -> None:
         status = os.stat(root_fd)
         key = (status.st_dev, status.st_ino)
-        self.root = Node(first_id, root_fd, key, status.st_mode & 0o170000, None, b"")
+        self.root = Node(first_id + 1, root_fd, key, status.st_mode & 0o170000, None, b"")
         self.root_dev = status.st_dev
         self._limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         self.max_fds = self._limit if max_fds is None else max_fds
         self.max_nodes = max_nodes
-        self._by_id = {first_id: self.root}
+        self._by_id = {first_id: self.root, self.root.id: self.root}
         self._by_key = {key: self.root}
         self._open: dict[int, Node] = {}
         self._closed_names: dict[tuple[int, bytes], Node] = {}
-        self._next = first_id + 1
+        self._next = self.root.id + 1
         self._making_room = False
         self.grants = Grants()
 

@@ -6,9 +6,10 @@ import errno
 import os
 from typing import Final
 
+from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs import syscalls
 from migrated.mfs.doors import BOUND_NAME_MAX, DIRECTORY, SOCKET
-from migrated.mfs.fuse_constants import Opcode
+from migrated.mfs.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.fuse_structs import (
     FORGET_IN,
     LINK_IN,
@@ -31,6 +32,8 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         return session.entry(*doors.lookup(parent, name))
     if doors is not None and name == DIRECTORY and parent is nodes.root:
         return session.entry(*nodes.again(doors.directory))
+    if header.nodeid == ROOT_ID and name == INNER_ROOT.encode():
+        name = b"."
     if name == b"." or (name == b".." and parent is nodes.root):
         return session.entry(*nodes.again(parent))
     node, status = nodes.lookup(parent, name)

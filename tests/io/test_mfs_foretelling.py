@@ -13,7 +13,7 @@ from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.server import Connection
 from migrated.mfs.session import ServerOptions, Session
-from tests.support.mfs_lab import AWAY, HOME, Lab, eventually, in_child, in_lab, mounted
+from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_child, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 FORETOLD = ("/directory/file", "/directory/other", "/missing")
@@ -40,6 +40,16 @@ def test_home_is_not_asked(tmp_path: Path) -> None:
         assert not (AWAY / "missing").exists()
         os.kill(lab.server_pid, signal.SIGCONT)
         assert (AWAY / "directory/file").read_text() == "file"
+
+    in_mounted(tmp_path, work)
+
+
+def test_a_path_that_a_user_has_walked_does_not_leave_the_kernel_again(tmp_path: Path) -> None:
+    def work(lab: Lab) -> None:
+        as_user(USER, (AWAY / "directory/file").stat)
+        os.kill(lab.pump_pid, signal.SIGSTOP)
+        as_user(USER, (AWAY / "directory/file").stat)
+        os.kill(lab.pump_pid, signal.SIGCONT)
 
     in_mounted(tmp_path, work)
 
