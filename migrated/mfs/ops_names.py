@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
+import time
 from typing import Final
 
 from migrated.core.inner_root import INNER_ROOT
@@ -20,7 +22,11 @@ from migrated.mfs.fuse_structs import (
     Header,
 )
 from migrated.mfs.fuse_wire import decode_dev, forgets, name_at
+from migrated.mfs.nodes import Node
 from migrated.mfs.session import AnsweredLater, Operation, Session, checked_name
+
+SETTLED_S: Final = 60.0
+"""A directory that was changed less long ago may be changed again in a moment."""
 
 
 def lookup(session: Session, header: Header, body: memoryview) -> bytes:
@@ -36,11 +42,27 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         name = b"."
     if name == b"." or (name == b".." and parent is nodes.root):
         return session.entry(*nodes.again(parent))
-    node, status = nodes.lookup(parent, name)
+    try:
+        node, status = nodes.lookup(parent, name)
+    except FileNotFoundError:
+        if session.watch is not None and _is_settled(session, parent) and session.watch.awaits(parent, name):
+            return session.missing()
+        raise
     entry = session.entry(node, status)
     if doors is not None and node.kind == SOCKET and not doors.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry
+
+
+def _is_settled(session: Session, directory: Node) -> bool:
+    """Whether it is one of the system's, in which compilers, loaders and shells look for the same names in vain.
+
+    Elsewhere a missing name is asked for each time: the news of a file may reach the kernel after the answer about a
+    younger one, and jobs make a second file to say that the first is ready.
+    """
+    status = os.stat(directory.fd)
+    is_the_systems = status.st_uid == 0 != session.uid and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+    return is_the_systems and time.time() - status.st_mtime > SETTLED_S
 
 
 def forget(session: Session, header: Header, body: memoryview) -> bytes:

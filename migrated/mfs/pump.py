@@ -26,7 +26,7 @@ from migrated.buffers import buffer
 from migrated.mfs.access_lists import NO_LIST, PlainFiles
 from migrated.mfs.foretelling import FORETOLD, Foretold
 from migrated.mfs.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES
+from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, error_reply
 from migrated.mfs.news_order import ECHO, echo_of
 from migrated.mfs.order import Order
 from migrated.mfs.written_ahead import CREDIT, DONE, JOINED_BYTES, SOON_S, WrittenAhead
@@ -212,6 +212,9 @@ class _Pump:
                 answer := self.plain.answer(opcode, unique, node_id, request, time.monotonic())
             ):
                 self._write(answer)
+                continue
+            if opcode == Opcode.IOCTL:  # home has none, and Python asks every file whether it is a terminal
+                self._write(error_reply(unique, errno.ENOTTY))
                 continue
             self.out_end += count
             if self.ahead:

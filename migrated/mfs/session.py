@@ -255,6 +255,10 @@ class Session:
             entry = (0, 0)  # whether somebody has bound it is to be asked each time
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
+    def missing(self) -> bytes:
+        """Answer of LOOKUP by which the kernel remembers that there is no such name."""
+        return pack_entry(0, 0, self._entry[0], 0, self._entry[1], *(0,) * 17)
+
     def tells_of(self, node: Node, *, with_lacking: bool = True) -> None:
         """The guest's kernel is told of `node` with this answer, and its pump which extended attributes it lacks."""
         if self.watch is not None:

@@ -30,6 +30,8 @@ WISHES: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # and on
 _INODE: Final = struct.Struct("=Qqq")
 _NAME: Final = struct.Struct("=QII")
 _EXPIRE_ONLY: Final = 1
+_MISSING: Final = (1 << 64) - 1
+"""The node of a name that is not there: the kernel knows none by this number."""
 
 
 def watch(believed_s: float) -> Watch | None:
@@ -47,7 +49,7 @@ class Watch:
         self.fd = syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
         self._believed_s = believed_s
         self._directories: dict[int, int] = {}
-        self._watched: set[int] = set()
+        self._watched: dict[int, bool] = {}  # by node: whether that has succeeded
         self._told: dict[tuple[int, bytes], int] = {}
         self._told_before: dict[tuple[int, bytes], int] = {}
         self._foretold: dict[tuple[int, bytes], int] = {}
@@ -83,6 +85,15 @@ class Watch:
         if parent.id not in self._watched:
             self._add(parent)
         self._told[parent.id, node.name] = node.id
+
+    def awaits(self, directory: Node, name: bytes) -> bool:
+        """A name was not found just now; whether the kernel will be told when it comes."""
+        if directory.id not in self._watched:
+            self._add(directory)
+            return False  # it may have come before the watch
+        self._turn()
+        self._told[directory.id, name] = _MISSING
+        return self._watched[directory.id]
 
     def foretold(self, node: Node, held_s: float) -> None:
         """The guest's end keeps what it was told of `node` just now, and may tell its kernel within `held_s`."""
@@ -156,13 +167,14 @@ class Watch:
     def _add(self, directory: Node) -> None:
         if directory.fd < 0:
             return
-        self._watched.add(directory.id)
+        self._watched[directory.id] = False
         if len(self._directories) >= MAX_DIRECTORIES:
             return
         try:
             self._directories[syscalls.inotify_add_watch(self.fd, str(directory.fd), WISHES)] = directory.id
         except OSError:
             return  # not readable for this user, or no watches left
+        self._watched[directory.id] = True
 
     def _turn(self) -> None:
         now = time.monotonic()

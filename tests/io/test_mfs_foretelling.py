@@ -13,7 +13,7 @@ from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.server import Connection
 from migrated.mfs.session import ServerOptions, Session
-from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_child, in_lab, mounted
+from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_child, in_lab, mounted, wait_for
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 FORETOLD = ("/directory/file", "/directory/other", "/missing")
@@ -52,6 +52,55 @@ def test_a_path_that_a_user_has_walked_does_not_leave_the_kernel_again(tmp_path:
         os.kill(lab.pump_pid, signal.SIGCONT)
 
     in_mounted(tmp_path, work)
+
+
+def test_home_is_not_asked_whether_a_file_is_a_terminal(tmp_path: Path) -> None:
+    def work(lab: Lab) -> None:
+        with open(AWAY / "directory/file", "rb") as file:
+            os.kill(lab.server_pid, signal.SIGSTOP)
+            with pytest.raises(OSError, match="Inappropriate ioctl"):
+                os.get_terminal_size(file.fileno())
+            os.kill(lab.server_pid, signal.SIGCONT)
+
+    in_mounted(tmp_path, work)
+
+
+def test_a_name_that_the_system_lacks_is_remembered_until_it_comes(tmp_path: Path) -> None:
+    def work() -> None:
+        (HOME / "include").mkdir(0o755)
+        os.utime(HOME / "include", (0, 0))
+        with mounted(user=USER, options=ServerOptions(600.0, 600.0, watch=True)) as lab:
+            assert not (AWAY / "include/first.h").exists()  # from here on the directory is watched
+            assert not (AWAY / "include/new.h").exists()
+            os.kill(lab.server_pid, signal.SIGSTOP)
+            assert not (AWAY / "include/new.h").exists()
+            os.kill(lab.server_pid, signal.SIGCONT)
+            (HOME / "include/new.h").touch()
+            eventually((AWAY / "include/new.h").exists, "a new file is not found")
+
+    in_lab(tmp_path, work)
+
+
+@pytest.mark.parametrize(
+    ("owner", "mode", "is_old"),
+    [(USER, 0o755, True), (0, 0o1777, True), (0, 0o755, False), (0, 0o711, True)],
+    ids=["the user's", "everybody's", "just changed", "cannot be watched"],
+)
+def test_other_missing_names_are_asked_for_each_time(tmp_path: Path, owner: int, mode: int, is_old: bool) -> None:
+    def work() -> None:
+        os.chown(HOME, owner, owner)
+        HOME.chmod(mode)
+        os.utime(HOME, (0, 0) if is_old else None)
+        lab = Lab(user=USER, options=ServerOptions(600.0, 600.0, watch=True))
+        assert not (AWAY / "first").exists()
+        assert not (AWAY / "ready").exists()
+        os.kill(lab.server_pid, signal.SIGKILL)
+        with pytest.raises(OSError, match="connect"):
+            (AWAY / "ready").stat()
+        wait_for(lab.pump_pid)
+        wait_for(lab.server_pid)
+
+    in_lab(tmp_path, work)
 
 
 def test_a_file_without_attributes_is_known_as_such_until_it_gets_one(tmp_path: Path) -> None:
