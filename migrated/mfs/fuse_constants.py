@@ -78,7 +78,7 @@ class Opcode:
     COPY_FILE_RANGE_64: Final = 53
 
 
-UNANSWERED: Final = frozenset({Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.INTERRUPT})
+UNANSWERED: Final = frozenset({Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.INTERRUPT, Opcode.NOTIFY_REPLY})
 """Requests after which the kernel does not wait for an answer."""
 
 

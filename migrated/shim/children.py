@@ -11,6 +11,7 @@ import logging
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable
 
 from migrated.jail.kernel import close_descriptors_except, set_parent_death_signal
@@ -47,8 +48,11 @@ class Child:
                 self.status = os.waitstatus_to_exitcode(status)
         return self.status is not None
 
-    def kill(self) -> None:
-        """End it now and reap it."""
+    def kill(self, after_s: float = 0.0) -> None:
+        """End it, unless it has ended by itself `after_s` from now, and reap it.  Blocks."""
+        end_s = time.monotonic() + after_s
+        while time.monotonic() < end_s and not self.ended():
+            time.sleep(_POLL_S)
         if self.ended():
             return
         os.kill(self.pid, signal.SIGKILL)

@@ -15,11 +15,14 @@ from migrated.shim.guest_watches import Family, teller_when_needed
 
 KILL_PATIENCE_S = 1.0
 CLOSING_PATIENCE_S = 2.0
+STOPPING_PATIENCE_S = 2.0
 
 
 @dataclass
 class Files:
-    """`device`: /dev/fuse, to be mounted in the jail, None for a root of this node; `tell_mounted` starts the pump."""
+    """`device`: /dev/fuse, to be mounted in the jail, None for a root of this node; `tell_mounted` starts the pump,
+    and stops it when it is closed.
+    """
 
     device: int | None
     carrier: Child | None
@@ -30,12 +33,10 @@ class Files:
 
     def mounted(self, jail: Jail) -> None:
         """The file system is mounted: requests will come.  Idempotent."""
-        self.root = f"/proc/{jail.init_pid}/root"
-        if self.tell_mounted >= 0:
+        if self.tell_mounted >= 0 and not self.root:
             with contextlib.suppress(BrokenPipeError):
                 os.write(self.tell_mounted, b"m")
-            os.close(self.tell_mounted)
-            self.tell_mounted = -1
+        self.root = f"/proc/{jail.init_pid}/root"
 
     def close_device(self) -> None:
         """Close our copy: the pump's must be the last, so that its end frees whoever waits for home."""
@@ -77,7 +78,7 @@ class Files:
             os.close(self.tell_mounted)
             self.tell_mounted = -1
         if self.carrier is not None:
-            self.carrier.kill()
+            self.carrier.kill(after_s=STOPPING_PATIENCE_S if self.root else 0.0)
         self.close_device()
         if self.teller is not None:  # not before: it may wait for home
             self.teller.kill()

@@ -21,9 +21,11 @@ from pathlib import Path
 import msgspec
 
 from migrated.criu.page_server import start_page_server
+from migrated.jail.kernel import set_parent_death_signal
 from migrated.known import write_guest
+from migrated.mfs.line import PumpReason
 from migrated.mfs.order import Order
-from migrated.mfs.pump import PumpReason, pump
+from migrated.mfs.pump import pump
 from migrated.shim.children import Child, fork_child
 from migrated.shim.guest_files import Files
 from migrated.shim.guest_memory import ImagedMemory, Memory, StreamedMemory
@@ -172,9 +174,9 @@ def _carry_files(
     listener.close()
     if not os.read(mounted, 1):
         return 0
-    os.close(mounted)
-    end = pump(fuse_fd, stream, stall_s=spec.silence_s, order=order)
-    is_usual = end.reason in (PumpReason.UNMOUNTED, PumpReason.HOME_GONE)  # so it ends when the process has left, too
+    set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: the end of the pipe stops it, and it frees who waits
+    end = pump(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order)
+    is_usual = end.reason not in (PumpReason.STALLED, PumpReason.BROKEN)  # home goes when the process has left, too
     _log.log(
         logging.DEBUG if is_usual else logging.WARNING,
         "guest.files_end",

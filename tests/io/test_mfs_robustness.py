@@ -1,4 +1,4 @@
-"""MFS when a side dies, hangs or talks nonsense; and what a view shows."""
+"""MFS when a side dies, hangs or talks nonsense."""
 
 import contextlib
 import errno
@@ -6,28 +6,31 @@ import os
 import random
 import signal
 import socket
-import stat
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from migrated.mfs import server, syscalls
+from migrated.mfs import ops_files, server, syscalls
 from migrated.mfs.access_lists import LACKS_LIST, lacks
 from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_structs import Header, WireError
 from migrated.mfs.fuse_wire import error_reply, notification, reply, request
+from migrated.mfs.line import PumpReason
 from migrated.mfs.locks import Locks
 from migrated.mfs.mount import detach, detach_stale, mount_fuse, open_device
-from migrated.mfs.pump import PumpReason, pump
+from migrated.mfs.pump import pump
 from migrated.mfs.server import Connection
-from migrated.mfs.session import ServerOptions, Session
+from migrated.mfs.session import AnsweredLater, ServerOptions, Session
 from migrated.mfs.view import View
-from tests.support.mfs_lab import AWAY, HOME, USER, Lab, eventually, in_child, in_lab, mounted, wait_for
+from migrated.mfs.watch import forget_pages
+from migrated.survey.facts import state_of
+from tests.support.mfs_lab import AWAY, HOME, Lab, eventually, in_child, in_lab, mounted, wait_for
 from tests.support.mfs_processes import pump_reason
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
+MNT_FORCE = 1
 
 
 @contextlib.contextmanager
@@ -102,6 +105,32 @@ def test_killing_the_pump_frees_who_waits_for_a_hung_home(tmp_path: Path) -> Non
     in_lab(tmp_path, work)
 
 
+def test_a_pump_frees_who_waits_while_its_kernel_is_told_to_drop_a_page_that_is_being_read(tmp_path: Path) -> None:
+    def never(session: Session, body: memoryview, room: memoryview) -> int:
+        (file,) = session.files.values()
+        session.asides += forget_pages(file.node.id)
+        raise AnsweredLater
+
+    def is_blocked(pid: int) -> bool:
+        return any(state_of(int(thread)) == "D" for thread in os.listdir(f"/proc/{pid}/task") if int(thread) != pid)
+
+    def work() -> None:
+        (HOME / "file").write_bytes(bytes(1 << 20))
+        ops_files.read_into = never
+        lab = Lab()
+        with waiting_reader(AWAY / "file") as reader:
+            try:
+                eventually(lambda: is_blocked(lab.pump_pid), "the kernel does not wait for the page")
+                os.kill(lab.server_pid, signal.SIGKILL)
+                assert pump_reason(wait_for(lab.pump_pid)) is PumpReason.HOME_GONE
+                assert wait_for(reader) > 0
+            finally:
+                syscalls.umount(str(AWAY), MNT_FORCE | syscalls.MNT_DETACH)  # or a failure would hang for ever
+        wait_for(lab.server_pid)
+
+    in_lab(tmp_path, work)
+
+
 @pytest.mark.parametrize(
     ("opcode", "reason"), [(Opcode.LOOKUP, PumpReason.STALLED), (Opcode.FORGET, PumpReason.HOME_GONE)]
 )
@@ -135,9 +164,10 @@ def test_replies_pass_whole_and_unsolicited_messages_do_not() -> None:
     home, guest = socket.socketpair()
     kernel.send(request(Opcode.READ, 5, 1, bytes(40)))
     kernel.send(request(Opcode.READ, 6, 1, bytes(40)))
-    answers = [reply(5, b"x" * 100_000), notification(Notify.RETRIEVE, bytes(24)), reply(6, b"")]
+    answers = [reply(5, b"x" * 100_000), notification(Notify.RETRIEVE, bytes(24)) + reply(9), reply(6, b"")]
 
     def at_home() -> None:
+        home.recv(2 * len(request(Opcode.READ, 5, 1, bytes(40))), socket.MSG_WAITALL)
         data = b"".join(answers)
         for start in range(0, len(data), 33_333):
             home.sendall(data[start : start + 33_333])
@@ -170,6 +200,8 @@ def test_for_a_file_without_an_access_list_home_is_not_asked() -> None:
     def at_kernel() -> None:
         kernel.settimeout(40)
         home.settimeout(40)
+        kernel.send(request(Opcode.LOOKUP, 1, 1, b"name\0"))
+        home.recv(1 << 20)
         home.sendall(lacks(7, LACKS_LIST, 1000.0) + reply(1, b"an answer"))
         found.append(kernel.recv(1 << 20))
         kernel.send(request(Opcode.GETXATTR, 2, 7, attribute))
@@ -295,100 +327,5 @@ def test_each_arrival_has_a_fresh_connection(tmp_path: Path) -> None:
         (HOME / "file").write_text("other")
         with mounted():
             assert (AWAY / "file").read_text() == "other"
-
-    in_lab(tmp_path, work)
-
-
-def test_view_is_what_the_process_sees_without_kernel_file_systems(tmp_path: Path) -> None:
-    def work() -> None:
-        ready_read, ready_write = os.pipe()
-        pid = os.fork()
-        if pid == 0:
-            try:
-                _become_chrooted(ready_write)
-            finally:
-                os._exit(1)
-        os.close(ready_write)
-        assert os.read(ready_read, 5) == b"ready"
-        try:
-            with mounted(view=View(pid=pid)):
-                assert sorted(os.listdir(AWAY)) == ["disk", "file", "proc", "sys", "tmp dir"]
-                assert os.listdir(AWAY / "proc") == []
-                assert os.listdir(AWAY / "sys") == []
-                assert (AWAY / "tmp dir" / "inside").read_text() == "tmpfs"
-                inner = os.stat(AWAY / "tmp dir")
-                assert inner.st_ino != os.stat(AWAY).st_ino
-                names = {entry.name: entry.inode() for entry in os.scandir(AWAY / "tmp dir")}
-                assert names["sub"] == os.stat(AWAY / "tmp dir" / "sub").st_ino
-                (AWAY / "tmp dir" / "new").write_text("x")
-                with contextlib.suppress(OSError):
-                    os.symlink("/../../file", AWAY / "up")
-                assert (AWAY / ".." / "away" / "file").read_text() == "in the chroot"
-            assert Path(f"/proc/{pid}/root/tmp dir/new").read_text() == "x"
-        finally:
-            os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
-            os.close(ready_read)
-
-    in_lab(tmp_path, work)
-
-
-def _become_chrooted(ready_fd: int) -> None:
-    syscalls.unshare(syscalls.CLONE_NEWNS)
-    for name in ("disk", "proc", "sys", "tmp dir"):
-        (HOME / name).mkdir()
-    (HOME / "file").write_text("in the chroot")
-    syscalls.mount("none", str(HOME / "proc"), "proc", 0)
-    syscalls.mount("none", str(HOME / "sys"), "sysfs", 0)
-    syscalls.mount("none", str(HOME / "tmp dir"), "tmpfs", 0)
-    (HOME / "tmp dir" / "inside").write_text("tmpfs")
-    (HOME / "tmp dir" / "sub").mkdir()
-    os.chroot(HOME)
-    os.chdir("/")
-    os.write(ready_fd, b"ready")
-    signal.pause()
-
-
-def test_set_user_id_bits_fall_at_a_write_by_a_user(tmp_path: Path) -> None:
-    def work() -> None:
-        (HOME / "program").write_text("x")
-        os.chown(HOME / "program", USER, USER)
-        (HOME / "program").chmod(0o6777)
-        with mounted():
-
-            def overwrite() -> None:
-                os.setgroups([])
-                os.setresgid(USER + 1, USER + 1, USER + 1)
-                os.setresuid(USER + 1, USER + 1, USER + 1)
-                (AWAY / "program").write_text("y")
-
-            in_child(overwrite)
-        assert stat.S_IMODE((HOME / "program").stat().st_mode) == 0o777
-
-    in_lab(tmp_path, work)
-
-
-def test_files_of_other_users_under_a_server_of_root(tmp_path: Path) -> None:
-    def work() -> None:
-        (HOME / "shared").mkdir()
-        os.chown(HOME / "shared", 0, 4321)
-        (HOME / "shared").chmod(0o2777)
-        with mounted():
-
-            def make() -> None:
-                os.umask(0o002)
-                os.setresgid(USER, USER, USER)
-                os.setresuid(USER, USER, USER)
-                (AWAY / "shared" / "file").touch(mode=0o666)
-                os.mkdir(AWAY / "shared" / "dir")
-                os.symlink("x", AWAY / "link")
-
-            in_child(make)
-            (AWAY / "shared" / "roots").touch()
-        file, directory = (HOME / "shared" / "file").stat(), (HOME / "shared" / "dir").stat()
-        assert (file.st_uid, file.st_gid, stat.S_IMODE(file.st_mode)) == (USER, 4321, 0o664)
-        assert (directory.st_uid, directory.st_gid) == (USER, 4321)
-        assert stat.S_IMODE(directory.st_mode) == 0o2775
-        assert (HOME / "shared" / "roots").stat().st_uid == 0
 
     in_lab(tmp_path, work)

@@ -14,9 +14,10 @@ import traceback
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from migrated.mfs.line import PumpReason, Stream
 from migrated.mfs.locks import Locks
 from migrated.mfs.order import Order
-from migrated.mfs.pump import STALL_S, PumpReason, Stream, pump
+from migrated.mfs.pump import STALL_S, pump
 from migrated.mfs.server import serve
 from migrated.mfs.session import ServerOptions
 from migrated.mfs.view import View
@@ -60,7 +61,7 @@ def fork_pump(
     """pump() in a child process; its pid. Its exit status tells the reason, see pump_reason().
 
     The caller must close its own copies of `fuse_fd` and `stream`: the guest's processes are freed only when the
-    last copy of `fuse_fd` is closed. Killing the child (also with SIGKILL) frees them too.
+    last copy of `fuse_fd` is closed.
     """
     keep = [fuse_fd, stream.fileno()] + ([stop_fd] if stop_fd is not None else [])
     keep += [order.tell] if order is not None else []
