@@ -2,6 +2,8 @@
 
     python -m bench.mfs [--rounds N] [--row TEXT] [--no-sshfs] [--bytes N]
 
+"away" is home's files as a process has them that has moved, "/mfs" another node's as every user has them.
+
 Needs root, /dev/fuse and, for the comparison, Debian's packages sshfs and openssh-server. Everything happens in a
 mount and a network namespace of its own: the "link" is that namespace's loopback, MFS goes over TLS 1.3, sshfs over
 its default cipher. "cold" means a fresh mount (the guest's kernel knows nothing), home's cache is warm in every
@@ -16,8 +18,6 @@ import contextlib
 import os
 import random
 import shutil
-import signal
-import socket
 import statistics
 import subprocess
 import sys
@@ -27,15 +27,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.mfs_mounts import NOBODY, away, cluster, cluster_server, native, ssh_server, sshfs
 from migrated.mfs import syscalls
-from migrated.mfs.session import Credentials, ServerOptions
-from migrated.mfs.view import View
-from tests.support.mfs_lab import Lab, make_certificate
 
 CLONE_NEWNET = 0x40000000
 FILES = 2000
-NOBODY = 65534
-SSH_PORT = 2222
 HELLO = '#include <stdio.h>\nint main(void) { puts("hello"); return 0; }\n'
 
 
@@ -253,78 +249,6 @@ def rows(size: int) -> list[Row]:
     ]
 
 
-@contextlib.contextmanager
-def native(base: Path) -> Iterator[Path]:
-    yield Path("/")
-
-
-@contextlib.contextmanager
-def mfs(base: Path) -> Iterator[Path]:
-    away = base / "mfs"
-    view = View(credentials=Credentials(NOBODY, NOBODY))
-    lab = Lab(away=away, view=view, tls=base / "certificate", options=ServerOptions(watch=True, ahead=True))
-    try:
-        yield away
-    finally:
-        os.chdir("/")
-        lab.close()
-
-
-@contextlib.contextmanager
-def sshfs(base: Path) -> Iterator[Path]:
-    away = base / "sshfs"
-    away.mkdir(exist_ok=True)
-    options = [
-        f"port={SSH_PORT}",
-        f"IdentityFile={base}/key",
-        "StrictHostKeyChecking=no",
-        "UserKnownHostsFile=/dev/null",
-        "LogLevel=ERROR",
-        "allow_other",
-        "default_permissions",
-        "follow_symlinks",
-    ]
-    words = ["sshfs", "root@127.0.0.1:/", str(away)]
-    subprocess.run([*words, *[word for option in options for word in ("-o", option)]], check=True)
-    try:
-        yield away
-    finally:
-        subprocess.run(["umount", str(away)], check=True)
-
-
-@contextlib.contextmanager
-def ssh_server(base: Path) -> Iterator[None]:
-    for name in ("host", "key"):
-        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(base / name)], check=True)
-    shutil.copy(base / "key.pub", base / "authorized")
-    Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)
-    options = [
-        f"Port={SSH_PORT}",
-        "ListenAddress=127.0.0.1",
-        f"HostKey={base}/host",
-        f"AuthorizedKeysFile={base}/authorized",
-        "PermitRootLogin=yes",
-        "StrictModes=no",
-        "UsePAM=no",
-        f"PidFile={base}/sshd.pid",
-        f"Subsystem=sftp setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups /usr/lib/openssh/sftp-server",
-    ]
-    words = ["/usr/sbin/sshd", "-D", "-e", "-f", "/dev/null"]
-    server = subprocess.Popen(
-        [*words, *[word for option in options for word in ("-o", option)]], stderr=subprocess.DEVNULL
-    )
-    try:
-        for _ in range(200):
-            with contextlib.suppress(OSError):
-                socket.create_connection(("127.0.0.1", SSH_PORT), timeout=5).close()
-                break
-            time.sleep(0.05)
-        yield
-    finally:
-        server.send_signal(signal.SIGTERM)
-        server.wait(timeout=20)
-
-
 def prepare(base: Path, size: int) -> Path:
     where = base / "work"
     for number in range(20):
@@ -369,12 +293,14 @@ def main() -> None:
         base = Path(name)
         base.chmod(0o755)
         prepare(base, wish.bytes)
-        make_certificate(base / "certificate")
-        systems = {"native": native, "mfs": mfs}
+        stack.enter_context(cluster_server(base))
+        systems = {"native": native, "away": away, "/mfs": cluster}
         if with_sshfs:
             stack.enter_context(ssh_server(base))
             systems["sshfs"] = sshfs
-        print(f"{'':26} {'unit':>9} " + " ".join(f"{name:>9}" for name in systems) + "   mfs/native  mfs/sshfs")
+        pairs = [(ours, other) for other in ("native", "sshfs") if other in systems for ours in ("away", "/mfs")]
+        heads = "".join(f"{ours + ':' + other:>13}" for ours, other in pairs)
+        print(f"{'':26} {'unit':>9} " + " ".join(f"{name:>9}" for name in systems) + heads)
         for row in rows(wish.bytes):
             if wish.row not in row.name:
                 continue
@@ -383,9 +309,7 @@ def main() -> None:
                 for label, system in systems.items():
                     taken[label].append(measure(row, system, base))
             middle = {label: statistics.median(values) for label, values in taken.items()}
-            ratios = f"   {middle['native'] / middle['mfs']:10.2f}"
-            if with_sshfs:
-                ratios += f"  {middle['sshfs'] / middle['mfs']:9.2f}"
+            ratios = "".join(f"{middle[other] / middle[ours]:13.2f}" for ours, other in pairs)
             cells = " ".join(f"{show(row, middle[label]):>9}" for label in systems)
             print(f"{row.name:26} {row.unit:>9} {cells}{ratios}", flush=True)
 
