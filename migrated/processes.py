@@ -16,6 +16,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 
+from migrated.readiness import until_readable
 from omprotocol.errors import MosixError
 
 SHIM_NAMES = {name: f"om-{name}" for name in ("home", "guest", "hold", "mfs-client", "mfs-server", "mfs-digests")}
@@ -163,16 +164,10 @@ class _Zygote:
 
 async def _first_line(fd: int) -> bytes:
     """One line of the pipe `fd`; empty at its end."""
-    loop = asyncio.get_running_loop()
     os.set_blocking(fd, False)
     line = b""
     while not line.endswith(b"\n") and len(line) < _LINE_BYTES:
-        readable = asyncio.Event()
-        loop.add_reader(fd, readable.set)
-        try:
-            await readable.wait()
-        finally:
-            loop.remove_reader(fd)
+        await until_readable(fd)
         try:
             part = os.read(fd, _LINE_BYTES)
         except BlockingIOError:

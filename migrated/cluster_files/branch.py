@@ -1,4 +1,4 @@
-"""One connection of /mfs to the file server of a node.
+"""One connection of /mfs to the file server of a node: a Line on the event loop.
 
 Owns the requests that wait for that node: each gets an answer, at the latest when the connection is lost, so that
 nobody hangs because a node is gone.
@@ -7,18 +7,22 @@ nobody hangs because a node is gone.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
+import socket
 import ssl
-import sys
-import time
-from collections.abc import Callable
+from collections import deque
 from typing import Final
 
 from migrated.cluster_files.layout import GREETING, GREETING_WORD, first_id
-from migrated.mfs.access_lists import NO_LIST, PlainFiles
-from migrated.mfs.fuse_structs import REPLY_HEADER, Buffer
-from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, error_reply
+from migrated.mfs.device import FuseDevice
+from migrated.mfs.fuse_constants import UNANSWERED
+from migrated.mfs.fuse_structs import HEADER
+from migrated.mfs.fuse_wire import error_reply
+from migrated.mfs.line import LAZY_S, Ended, Line, PumpReason
+from migrated.mfs.order import Counts
+from migrated.readiness import until_readable
 from migrated.shim.streams import tune
 from omprotocol.certificates import node_name
 
@@ -27,105 +31,114 @@ log = logging.getLogger(__name__)
 CONNECT_S: Final = 5.0
 STALL_S: Final = 15.0
 """How long a node may owe an answer without a sign of life; its server gives one every few seconds."""
-_READ_BYTES: Final = 1 << 18
 
 
 class Branch:
-    """The files of `node` as branch `number`, for as long as the connection lives.  `send` gives the kernel a reply."""
+    """The files of `node` as branch `number` of the mount on `device`, for as long as `run` runs."""
 
-    def __init__(self, number: int, node: int, send: Callable[[Buffer], None]) -> None:
+    def __init__(self, number: int, node: int, device: FuseDevice) -> None:
         self.number = number
         self.node = node
-        self.lost = False
-        self._send = send
-        self._due: set[int] = set()
-        self._unsent: list[bytes] = []
-        self._writer: asyncio.StreamWriter | None = None
-        self._heard_at = time.monotonic()
-        self._why = errno.EIO
-        self.plain = PlainFiles()
+        self._device = device
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[bytes] = deque()  # for room in the line; no more than the kernel has under way
+        self._line: Line | None = None
+        self._stream_fd = -1
+        self._is_writing = False
+        self._later: asyncio.TimerHandle | None = None
+        self._ended: asyncio.Future[PumpReason] = self._loop.create_future()
 
-    def ask(self, message: bytes, unique: int | None) -> None:
-        """Pass a request on; `unique` when an answer is due."""
-        if self.lost:
-            if unique is not None:
-                self._send(error_reply(unique, self._why))
-            return
-        if unique is not None:
-            if not self._due:
-                self._heard_at = time.monotonic()
-            self._due.add(unique)
-        if self._writer is None:
-            self._unsent.append(message)
-        else:
-            self._writer.write(message)
+    def ask(self, message: bytes) -> bool:
+        """Pass a whole request on; whether another one is likely."""
+        self._waiting.append(message)
+        return self._step()
 
     async def run(self, address: str, port: int, context: ssl.SSLContext) -> None:
-        """Connect and carry answers until the node is gone or stalled.  Network errors are not raised."""
+        """Connect and carry messages until the node is gone or stalled.  Network errors are not raised."""
+        error = errno.EHOSTDOWN
         try:
-            async with asyncio.timeout(None) as limit:
-                self._watch(limit)
-                await self._converse(address, port, context)
-        except (OSError, TimeoutError, ssl.SSLError) as error:
-            # Who serves no files (mosctl nomfs) does not listen.
-            self._why = errno.EACCES if isinstance(error, ConnectionRefusedError) else errno.EHOSTDOWN
-            log.info("mfs.node_lost", extra={"node": self.node, "why": str(error) or "no answer in time"})
+            with contextlib.ExitStack() as sockets:
+                async with asyncio.timeout(CONNECT_S):
+                    stream = await self._connect(sockets, address, port, context)
+                why = (await self._carry(stream)).name.lower()
+        except OSError as failure:
+            why = str(failure) or "no answer in time"
+            if isinstance(failure, ConnectionRefusedError):  # who serves no files (mosctl nomfs) does not listen
+                error = errno.EACCES
         finally:
-            self._lose()
+            for header in map(HEADER.unpack, self._waiting):
+                if header.opcode not in UNANSWERED:
+                    self._device.send(error_reply(header.unique, error))
+        log.info("mfs.node_lost", extra={"node": self.node, "why": why})
 
-    def _watch(self, limit: asyncio.Timeout) -> None:
-        """Have `limit` run out once the node owes an answer and has been silent for too long."""
-        if self.lost:
-            return
-        loop = asyncio.get_running_loop()
-        silent_s = time.monotonic() - self._heard_at if self._due else 0.0
-        if silent_s >= STALL_S:
-            limit.reschedule(loop.time())
-        else:
-            loop.call_later(STALL_S - silent_s, self._watch, limit)
+    async def _connect(
+        self, sockets: contextlib.ExitStack, address: str, port: int, context: ssl.SSLContext
+    ) -> ssl.SSLSocket:
+        plain = sockets.enter_context(socket.socket())
+        plain.setblocking(False)
+        tune(plain)
+        await self._loop.sock_connect(plain, (address, port))
+        stream = context.wrap_socket(plain, server_hostname=node_name(self.node), do_handshake_on_connect=False)
+        sockets.enter_context(stream)
+        while True:
+            try:
+                stream.do_handshake()  # what it writes, and the greeting, fit into a fresh socket
+            except ssl.SSLWantReadError:
+                await until_readable(stream.fileno())
+            else:
+                stream.send(GREETING.pack(GREETING_WORD, first_id(self.number)))
+                return stream
 
-    async def _converse(self, address: str, port: int, context: ssl.SSLContext) -> None:
-        async with asyncio.timeout(CONNECT_S):
-            reader, writer = await asyncio.open_connection(
-                address, port, ssl=context, server_hostname=node_name(self.node), limit=4 * _READ_BYTES
-            )
+    async def _carry(self, stream: ssl.SSLSocket) -> PumpReason:
+        self._line = line = Line(self._device.fd, stream, Counts(), _unexpected, for_everybody=True)
+        self._stream_fd = stream.fileno()
+        self._loop.add_reader(self._stream_fd, self._step, True)
         try:
-            tune(writer.get_extra_info("socket"))
-            writer.write(GREETING.pack(GREETING_WORD, first_id(self.number)) + b"".join(self._unsent))
-            self._unsent.clear()
-            self._writer = writer
-            await self._carry_answers(reader)
+            self._step()
+            while (silent_s := line.silent_s() or 0.0) < STALL_S:
+                await asyncio.wait([self._ended], timeout=STALL_S - silent_s)
+                if self._ended.done():
+                    return self._ended.result()
+            return PumpReason.STALLED
         finally:
-            writer.transport.abort()
+            self._line = None
+            self._loop.remove_reader(self._stream_fd)
+            self._loop.remove_writer(self._stream_fd)
+            line.fail(errno.EHOSTDOWN)
 
-    async def _carry_answers(self, reader: asyncio.StreamReader) -> None:
-        pending = bytearray()
-        while data := await reader.read(_READ_BYTES):
-            self._heard_at = time.monotonic()
-            pending += data
-            start = 0
-            with memoryview(pending) as view:
-                while len(view) - start >= REPLY_HEADER_BYTES:
-                    length = int.from_bytes(view[start : start + 4], sys.byteorder)
-                    if length < REPLY_HEADER_BYTES:
-                        raise ConnectionError("the node sent something that is no answer")
-                    if len(view) - start < length:
-                        break
-                    self._answer(view[start : start + length])
-                    start += length
-            del pending[:start]
+    def _step(self, is_heard: bool = False, is_due: bool = False) -> bool:
+        """Move what can be moved; as `ask`.  `is_heard`: the stream is ready.  `is_due`: nothing is held back."""
+        line, is_likely = self._line, False
+        if line is None:
+            return False
+        try:
+            if is_heard and line.receive():
+                self._loop.call_soon(self._step, True)
+            while self._waiting and line.has_room():
+                message = self._waiting.popleft()
+                line.room()[: len(message)] = message
+                is_likely = line.take(len(message))
+            if is_due or (line.is_urgent() and not line.more_soon):
+                line.send()
+        except Ended as end:
+            self._line = None
+            self._ended.set_result(end.reason)
+            return False
+        if self._later is None and (line.more_soon or line.is_lazy()):
+            self._later = self._loop.call_later(LAZY_S, self._send_held)
+        if self._is_writing != (bool(self._waiting) or (line.wants_to_write() and not line.more_soon)):
+            self._is_writing = not self._is_writing
+            if self._is_writing:
+                self._loop.add_writer(self._stream_fd, self._step, True, True)
+            else:
+                self._loop.remove_writer(self._stream_fd)
+        return is_likely
 
-    def _answer(self, message: memoryview) -> None:
-        _, code, unique = REPLY_HEADER.unpack(message)
-        if not unique and code == NO_LIST:
-            self.plain.told(message, self._heard_at)
-        elif unique in self._due:
-            self._due.discard(unique)
-            self._send(message)
+    def _send_held(self) -> None:
+        self._later = None
+        self._step(is_due=True)
 
-    def _lose(self) -> None:
-        self.lost = True
-        for unique in self._due:
-            self._send(error_reply(unique, self._why))
-        self._due.clear()
-        self._unsent.clear()
+
+def _unexpected(message: memoryview) -> None:
+    """The server of /mfs neither watches nor locks."""
+    raise Ended(PumpReason.BROKEN)

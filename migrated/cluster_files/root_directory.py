@@ -1,6 +1,6 @@
 """The directory /mfs itself: the numbers of the nodes that are up, and openMosix's names as links to them.
 
-Pure but for the clock of nobody: everything it shows is asked for anew, the kernel may remember nothing.
+Pure.  Names are asked for anew each time; the kernel may remember attributes, which never change and every path needs.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from migrated.mfs.fuse_structs import ATTR, ATTR_HEAD, ENTRY_HEAD, OPEN_OUT, REA
 from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
 
 _LINKS: Final = {name: ROOT_ID + 1 + index for index, name in enumerate(NAMES)}
-_BY_ID: Final = {number: name for name, number in _LINKS.items()}
+_TARGET_SHIFT: Final = 8
+"""The kernel remembers where an inode leads, so a link has an id for each node that it can mean."""
 _DT_DIR, _DT_LNK = 4, 10
+_BELIEVED_S: Final = 3600
 _FIRST_NODE_INO: Final = 1 << 16
 _SILENT: Final = frozenset({Opcode.RELEASEDIR, Opcode.FSYNCDIR, Opcode.SYNCFS, Opcode.FLUSH})
 _READING_XATTRS: Final = frozenset({Opcode.GETXATTR, Opcode.LISTXATTR})
@@ -29,24 +31,13 @@ class RootDirectory:
     def __init__(self, nodes: Callable[[], Collection[int]]) -> None:
         self._nodes = nodes
 
-    def link(self, name: bytes) -> bytes:
-        """Answer of LOOKUP for one of openMosix's names.  Raises OSError ENOENT for any other."""
-        number = _LINKS.get(name.decode("ascii", "replace"))
-        if number is None:
-            raise OSError(errno.ENOENT, "no such node")
-        return ENTRY_HEAD.pack(number, 0, 0, 0, 0, 0) + _attributes(number)
-
-    def name_of(self, node_id: int) -> str:
-        """The name whose link the inode is.  Raises OSError EINVAL for the directory."""
-        if node_id not in _BY_ID:
-            raise OSError(errno.EINVAL, "not a link")
-        return _BY_ID[node_id]
-
     def answer(self, header: Header, body: memoryview) -> bytes:
-        """Everything but LOOKUP and READLINK.  Raises OSError; never ENOSYS, which would count for all nodes."""
+        """Everything but LOOKUP.  Raises OSError; never ENOSYS, which would count for all nodes."""
         match header.opcode:
             case Opcode.GETATTR:
-                return ATTR_HEAD.pack(0, 0) + _attributes(header.nodeid)
+                return ATTR_HEAD.pack(_BELIEVED_S, 0) + _attributes(header.nodeid)
+            case Opcode.READLINK:
+                return _target(header.nodeid)
             case Opcode.OPENDIR:
                 return OPEN_OUT.pack(0, 0, 0)
             case Opcode.READDIR | Opcode.READDIRPLUS:
@@ -74,7 +65,19 @@ class RootDirectory:
         return b"".join(parts)
 
 
+def link(name: str, node: int) -> bytes:
+    """Answer of LOOKUP for one of NAMES, which means `node` to who has asked."""
+    node_id = node << _TARGET_SHIFT | _LINKS[name]
+    return ENTRY_HEAD.pack(node_id, 0, 0, _BELIEVED_S, 0, 0) + _attributes(node_id)
+
+
+def _target(node_id: int) -> bytes:
+    return b"%d" % (node_id >> _TARGET_SHIFT)
+
+
 def _attributes(node_id: int) -> bytes:
-    mode = stat.S_IFLNK | 0o777 if node_id in _BY_ID else stat.S_IFDIR | 0o555
-    links = 1 if node_id in _BY_ID else 2
-    return ATTR.pack(node_id, 0, 0, 0, 0, 0, 0, 0, 0, mode, links, 0, 0, 0, 4096, 0)
+    if node_id == ROOT_ID:
+        size, mode, links = 0, stat.S_IFDIR | 0o555, 2
+    else:
+        size, mode, links = len(_target(node_id)), stat.S_IFLNK | 0o777, 1
+    return ATTR.pack(node_id % (1 << _TARGET_SHIFT), size, 0, 0, 0, 0, 0, 0, 0, mode, links, 0, 0, 0, 4096, 0)

@@ -10,17 +10,16 @@ import errno
 import itertools
 import logging
 import ssl
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from migrated.cluster_files.branch import Branch
 from migrated.cluster_files.layout import MAX_WRITE_BYTES, branch_of, crosses, first_id
-from migrated.cluster_files.places import node_meant
-from migrated.cluster_files.root_directory import RootDirectory
+from migrated.cluster_files.places import NAMES, node_meant
+from migrated.cluster_files.root_directory import RootDirectory, link
 from migrated.mfs.device import FuseDevice
-from migrated.mfs.fuse_constants import UNANSWERED, InitFlag, Opcode
+from migrated.mfs.fuse_constants import UNANSWERED, Opcode
 from migrated.mfs.fuse_init import InitChoice, agree, parse_init
 from migrated.mfs.fuse_structs import HEADER, Header, WireError
 from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, forgets, name_at, reply, request
@@ -29,8 +28,7 @@ from migrated.mfs.server import FLAGS
 log = logging.getLogger(__name__)
 
 _LIMIT_BYTES: Final = MAX_WRITE_BYTES + (64 << 10)
-# What a link of /mfs means depends on who asks.
-_CHOICE: Final = InitChoice(FLAGS & ~InitFlag.CACHE_SYMLINKS, max_write=MAX_WRITE_BYTES)
+_CHOICE: Final = InitChoice(FLAGS, max_write=MAX_WRITE_BYTES, max_readahead=MAX_WRITE_BYTES)
 
 
 class Router:
@@ -67,9 +65,13 @@ class Router:
             if node not in addresses:
                 self._connections[branch.number].cancel()
 
-    def _take(self, data: bytes) -> None:
+    def _take(self, data: bytes) -> bool:
         header = HEADER.unpack(data)
         try:
+            if (branch := self._branches.get(branch_of(header.nodeid))) is not None:
+                if crosses(header.opcode, header.nodeid, memoryview(data)[HEADER_BYTES:]):
+                    raise OSError(errno.EXDEV, "these are files of two nodes")
+                return branch.ask(data)
             answer = self._answer(header, data)
         except WireError:
             answer = error_reply(header.unique, errno.EINVAL)
@@ -77,6 +79,7 @@ class Router:
             answer = error_reply(header.unique, error.errno or errno.EIO)
         if answer is not None and header.opcode not in UNANSWERED:
             self._device.send(answer)
+        return True
 
     def _answer(self, header: Header, data: bytes) -> bytes | None:
         """The whole answer, or None when it will come later."""
@@ -90,31 +93,20 @@ class Router:
             return None
         if opcode in (Opcode.INTERRUPT, Opcode.DESTROY):
             return reply(unique)
-        number = branch_of(node_id)
-        if number:
-            if crosses(opcode, node_id, body):
-                raise OSError(errno.EXDEV, "these are files of two nodes")
-            branch = self._branches.get(number)
-            if branch is None:
-                raise OSError(errno.ESTALE, "the connection to that node was lost")
-            # Not LISTXATTR: root is shown names that others are not.
-            if opcode == Opcode.GETXATTR and (
-                known := branch.plain.answer(opcode, unique, node_id, memoryview(data), time.monotonic())
-            ):
-                return known
-            branch.ask(data, None if opcode in UNANSWERED else unique)
-            return None
+        if branch_of(node_id):
+            raise OSError(errno.ESTALE, "the connection to that node was lost")
         if opcode == Opcode.LOOKUP:
             return self._look_up(header, name_at(body)[0])
-        if opcode == Opcode.READLINK:
-            self._later(header, self._root.name_of(node_id))
-            return None
         return reply(unique, self._root.answer(header, body))
 
     def _look_up(self, header: Header, name: bytes) -> bytes | None:
+        if (word := name.decode("ascii", "replace")) in NAMES:
+            assert self._tasks is not None
+            self._tasks.create_task(self._look_up_link(header, word), name=f"{word} of {header.pid}")
+            return None
         node = int(name) if name.isdigit() and not name.startswith(b"0") and len(name) < 6 else 0
         if node not in self._addresses:
-            return reply(header.unique, self._root.link(name))
+            return error_reply(header.unique, errno.ENOENT)
         branch = self._branch_to(node)
         # The same question, put to the node: what is your root?
         asked = request(
@@ -126,14 +118,14 @@ class Router:
             gid=header.gid,
             pid=header.pid,
         )
-        branch.ask(asked, header.unique)
+        branch.ask(asked)
         return None
 
     def _branch_to(self, node: int) -> Branch:
         branch = self._of_node.get(node)
         if branch is None:
             assert self._tasks is not None
-            branch = Branch(next(self._serial), node, self._device.send)
+            branch = Branch(next(self._serial), node, self._device)
             self._branches[branch.number] = self._of_node[node] = branch
             self._connections[branch.number] = self._tasks.create_task(self._connect(branch), name=f"node {node}")
         return branch
@@ -147,12 +139,8 @@ class Router:
     def _forget(self, node_id: int, count: int) -> None:
         branch = self._branches.get(branch_of(node_id))
         if branch is not None:
-            branch.ask(request(Opcode.FORGET, 0, node_id, count.to_bytes(8, "little")), None)
+            branch.ask(request(Opcode.FORGET, 0, node_id, count.to_bytes(8, "little")))
 
-    def _later(self, header: Header, name: str) -> None:
-        assert self._tasks is not None
-        self._tasks.create_task(self._read_link(header, name), name=f"{name} of {header.pid}")
-
-    async def _read_link(self, header: Header, name: str) -> None:
+    async def _look_up_link(self, header: Header, name: str) -> None:
         node = await asyncio.to_thread(node_meant, name, header.pid, self._own, self._run_dir)
-        self._device.send(reply(header.unique, b"%d" % node))
+        self._device.send(reply(header.unique, link(name, node)))

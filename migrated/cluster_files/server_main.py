@@ -85,7 +85,7 @@ def _serve(plain: socket.socket, context: ssl.SSLContext, own: int) -> int:
     if word != GREETING_WORD:
         log.warning("mfs.refused", extra={"node": asking, "why": "it speaks another version"})
         return 1
-    options = ServerOptions(max_write=MAX_WRITE_BYTES, flush=True, first_id=first_id, node=own)
+    options = ServerOptions(max_write=MAX_WRITE_BYTES, first_id=first_id, node=own, ahead=True)
     end = serve(stream, View(for_everybody=True), options)
     log.info("mfs.client_gone", extra={"node": asking, "why": end.value})
     return 0

@@ -24,21 +24,23 @@ class Asker:
 
     def __init__(self) -> None:
         self._now = (0, 0)
+        self._since_s = time.monotonic()
         self._known: dict[int, tuple[float, int, list[int]]] = {}
         os.setgroups([])
 
     def become(self, uid: int, gid: int) -> None:
         """Act as user `uid`; with group `gid` if the user is in it here, else with the user's own.  Raises OSError."""
-        if (uid, gid) == self._now:
+        if (uid, gid) == self._now and time.monotonic() - self._since_s <= REMEMBERED_S:
             return
         self._now = (-1, -1)
         syscalls.set_fs_ids(0, 0)
-        own_gid, groups = self._groups(uid)
+        self._since_s, own_gid, groups = self._groups(uid)
         os.setgroups(groups)
         syscalls.set_fs_ids(uid, gid if gid in groups or uid == 0 else own_gid)
         self._now = (uid, gid)
 
-    def _groups(self, uid: int) -> tuple[int, list[int]]:
+    def _groups(self, uid: int) -> tuple[float, int, list[int]]:
+        """Since when they are known, the user's own group, and all."""
         now = time.monotonic()
         known = self._known.get(uid)
         if known is None or now - known[0] > REMEMBERED_S:
@@ -50,4 +52,4 @@ class Asker:
             except KeyError:
                 known = (now, NO_GROUP, [])
             self._known[uid] = known
-        return known[1], known[2]
+        return known

@@ -23,10 +23,12 @@ _GONE: Final = (errno.ENODEV, errno.EBADF)
 
 
 class FuseDevice:
-    """`fd`: mounted and non-blocking.  `take` gets each request and must not raise; none exceeds `limit_bytes`."""
+    """`fd`: mounted and non-blocking.  `take` gets each request and must not raise; none exceeds `limit_bytes`.
+    It returns False to spare the look for another request when there is most likely none.
+    """
 
-    def __init__(self, fd: int, limit_bytes: int, take: Callable[[bytes], None]) -> None:
-        self._fd = fd
+    def __init__(self, fd: int, limit_bytes: int, take: Callable[[bytes], bool | None]) -> None:
+        self.fd = fd
         self._buffer = memoryview(bytearray(limit_bytes))
         self._take = take
         self._ended = asyncio.Event()
@@ -34,28 +36,25 @@ class FuseDevice:
     async def run(self) -> None:
         """Take requests until the file system is unmounted, or cancelled."""
         loop = asyncio.get_running_loop()
-        loop.add_reader(self._fd, self._readable)
+        loop.add_reader(self.fd, self._readable)
         try:
             await self._ended.wait()
         finally:
-            self._ended.set()
-            loop.remove_reader(self._fd)
+            loop.remove_reader(self.fd)
 
     def send(self, message: Buffer) -> None:
         """Give the kernel one reply.  One that nobody waits for any more is dropped."""
         try:
-            os.write(self._fd, message)
+            os.write(self.fd, message)
         except OSError as error:
             # ENOENT: the visitor was killed and its request is gone.
             if error.errno != errno.ENOENT and error.errno not in _GONE:
                 log.warning("fuse.write_failed", extra={"error": error.strerror})
 
     def _readable(self) -> None:
-        if self._ended.is_set():
-            return
         for _ in range(REQUESTS_PER_TURN):
             try:
-                count = os.readv(self._fd, [self._buffer])
+                count = os.readv(self.fd, [self._buffer])
             except BlockingIOError:
                 return
             except OSError as error:
@@ -65,6 +64,5 @@ class FuseDevice:
                     log.warning("fuse.read_failed", extra={"error": error.strerror})
                 self._ended.set()
                 return
-            self._take(bytes(self._buffer[:count]))
-        # The descriptor may not be reported again while it stays readable: come back in the next turn.
-        asyncio.get_running_loop().call_soon(self._readable)
+            if self._take(bytes(self._buffer[:count])) is False:
+                return

@@ -23,7 +23,7 @@ from migrated.mfs.foretelling import FORETOLD, Foretold
 from migrated.mfs.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, error_reply
 from migrated.mfs.news_order import ECHO
-from migrated.mfs.order import Order
+from migrated.mfs.order import Counts
 from migrated.mfs.written_ahead import CREDIT, DONE, JOINED_BYTES, WrittenAhead
 
 Stream = socket.socket | ssl.SSLSocket
@@ -70,7 +70,7 @@ class Line:
         self,
         fuse_fd: int,
         stream: Stream,
-        order: Order | None,
+        order: Counts | None,
         slowly: Callable[[memoryview], None],
         *,
         for_everybody: bool = False,
@@ -155,7 +155,7 @@ class Line:
 
     def send(self) -> None:
         """Send what waits, as far as the stream takes it."""
-        self._send_wants_read, self._lazy_bytes = False, 0
+        self._send_wants_read, self.more_soon, self._lazy_bytes = False, False, 0
         if self._ahead:
             self._ahead.sent()
         try:

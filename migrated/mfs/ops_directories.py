@@ -93,7 +93,7 @@ def _read(session: Session, body: memoryview, *, plus: bool, names_only: bool = 
             directory.entries = _next_entries(session, directory)
             directory.index = 0
             if not directory.entries:
-                if parts and session.watch is not None:
+                if parts:
                     tell_end(session, directory.node.id, wish.fh, directory.position)
                 break
         ino, position, kind, name = directory.entries[directory.index]

@@ -82,7 +82,7 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     session.files[handle] = file = OpenFile(fd, node)
     if session.locks is not None:
         session.locks.opened(file)
-    if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles and session.watch is not None:
+    if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles:
         _send_along(session, fd, node)
     elif flags & os.O_ACCMODE != os.O_RDONLY and session.credits is not None:
         session.ahead += session.credits.of(handle, file, time.monotonic())
@@ -105,6 +105,8 @@ def _send_along(session: Session, fd: int, node: Node) -> None:
     version = status.st_mtime_ns, status.st_size
     if version == node.sent or not 0 < status.st_size <= min(SENT_ALONG_BYTES, session.options.max_write):
         return
+    if session.watch is None and time.time() - status.st_ctime < 2 * session.options.attr_timeout_s:
+        return  # the kernel may still believe in another size
     data = os.pread(fd, status.st_size, 0)
     if len(data) == status.st_size:
         session.ahead += notification(Notify.STORE, _STORED.pack(node.id, 0, len(data)) + data)
@@ -188,17 +190,19 @@ def _data_of(wish: WriteIn, body: memoryview) -> memoryview:
     return data
 
 
-def write_answered(session: Session, body: memoryview) -> bool:
+def write_answered(session: Session, header: Header, body: memoryview) -> bool:
     """Carry out a WRITE if it is one that the guest's end has answered; whether it is.  Never raises."""
     try:
         wish = WRITE_IN.unpack(body)
-        if not wish.write_flags & ANSWERED or session.asker is not None:
+        if not wish.write_flags & ANSWERED:
             return False
         data, file = _data_of(wish, body), session.file(wish.fh)
     except (WireError, OSError):
         return False  # `write` says what is wrong
     session.done_ahead += wish.size
     try:
+        if session.asker is not None:
+            session.asker.become(header.uid, header.gid)
         if wish.write_flags & WRITE_KILL_SUIDGID:
             kill_suidgid(session, file.fd)
         if os.pwritev(file.fd, [data], wish.offset, os.RWF_APPEND if wish.flags & os.O_APPEND else 0) < len(data):

@@ -63,6 +63,8 @@ FLAGS: Final = (
 _SLACK_BYTES: Final = 64 << 10
 """Room for the head of a request or reply around its data, and for the longest xattr."""
 _REQUESTS_AHEAD: Final = 4
+_NOBODYS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
+"""Requests that the kernel makes in no user's name, and that need no rights."""
 
 _OPERATIONS: Final[dict[int, Operation]] = {
     **ops_names.OPERATIONS,
@@ -103,6 +105,10 @@ class Connection:
 
     def take(self) -> memoryview:
         """The replies made since the last take(); valid until the next answer()."""
+        session = self.session
+        if session.told_ahead != session.done_ahead and not self.full:  # else with the next, which follows at once
+            session.told_ahead = session.done_ahead
+            self._add_asides(bytearray(done(session.done_ahead)))
         replies = self._view[: self._used]
         self._used = 0
         return replies
@@ -127,7 +133,7 @@ class Connection:
         changes = opcode == Opcode.WRITE or (header.uid != TELLER and changes_something(opcode, body))
         if changes and self.before_change is not None:
             self.before_change()
-        if opcode != Opcode.WRITE or not ops_files.write_answered(session, body):
+        if opcode != Opcode.WRITE or not ops_files.write_answered(session, header, body):
             session.nodes.trim(len(session.files) + len(session.directories))
             self._carry_out(header, body)
             if session.asides:
@@ -154,9 +160,6 @@ class Connection:
         """
         watch, locks = self.session.watch, self.session.locks
         late = bytearray(watch.take() if watch is not None else b"")
-        if self.session.told_ahead != self.session.done_ahead:
-            self.session.told_ahead = self.session.done_ahead
-            late += done(self.session.done_ahead)
         for gained in locks.take() if locks is not None else ():
             if gained.node_id:
                 late += forget_pages(gained.node_id) if watch is None else watch.gained(gained.node_id)
@@ -168,7 +171,7 @@ class Connection:
     def _carry_out(self, header: Header, body: memoryview) -> None:
         session, opcode = self.session, header.opcode
         try:
-            if session.asker is not None and opcode not in UNANSWERED:
+            if session.asker is not None and opcode not in _NOBODYS:
                 session.asker.become(header.uid, header.gid)
             if opcode == Opcode.READ:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
@@ -186,7 +189,7 @@ class Connection:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED:
                 return
-            if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES and session.watch is not None:
+            if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES:
                 tell_directory(session, header.nodeid)
             if session.ahead:
                 self._add_asides(session.ahead)

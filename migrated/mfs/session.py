@@ -126,7 +126,7 @@ class Session:
     ) -> None:
         self.options = options
         self.hears_errors = flush
-        self.flush = flush or locks is not None
+        self.flush = flush or options.ahead or locks is not None
         self.locks = locks
         self.uid = os.geteuid()
         self.gid = os.getegid()
@@ -248,8 +248,9 @@ class Session:
         """Answer of LOOKUP, of everything that makes a name, and with `is_listed` part of that of READDIRPLUS."""
         if is_listed:
             self.listed.append(node.id)
-        # No access list counts for a file's owner.
-        self.tells_of(node, with_lacking=node.kind == DIRECTORY or not (is_listed or st.st_uid == self.uid))
+        # No access list counts for a file's owner, and the kernel of /mfs leaves them to us.
+        is_checked = self.asker is None and (node.kind == DIRECTORY or not (is_listed or st.st_uid == self.uid))
+        self.tells_of(node, with_lacking=is_checked)
         entry, attr = self._entry, self._attr
         if node.kind == SOCKET:
             entry = (0, 0)  # whether somebody has bound it is to be asked each time

@@ -5,6 +5,8 @@ with the answer to a write, how much more of it there is room for, and for a mom
 sent on.  Nobody can tell: what the program does next reaches home behind its writes, by this connection, which is in
 order, or by the shim, which waits until they are done (`Order`).  Should one fail against all expectation, the
 file's next write, fsync or close tells of it, as with every disk that is written behind.
+
+Below /mfs no shim keeps order: there a write is on the other node in a moment, and for sure after fsync or close.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from migrated.mfs.access_lists import NO_LIST
 from migrated.mfs.fuse_constants import WRITE_CACHE
 from migrated.mfs.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
-from migrated.mfs.order import Order
+from migrated.mfs.order import Counts
 
 if TYPE_CHECKING:
     from migrated.mfs.session import OpenFile
@@ -73,7 +75,7 @@ def done(size: int) -> bytes:
 class WrittenAhead:
     """The pump's side.  `now`: monotonic seconds."""
 
-    def __init__(self, order: Order) -> None:
+    def __init__(self, order: Counts) -> None:
         self._order = order
         self._credits: dict[int, tuple[int, float]] = {}
         self._answered_s = 0.0
@@ -91,6 +93,7 @@ class WrittenAhead:
     def told(self, message: memoryview, now: float) -> None:
         """Take in a credit."""
         handle, size = _CREDIT.unpack(message[REPLY_HEADER_BYTES:])
+        self._answered_s = now  # who writes as soon as he has opened closes as soon, mostly
         self._credits.pop(handle, None)
         self._credits[handle] = size, now + GOOD_FOR_S
         while next(iter(self._credits.values()))[1] <= now:  # the oldest is the first

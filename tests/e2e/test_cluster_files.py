@@ -60,6 +60,25 @@ def test_a_user_has_the_rights_he_has_there_and_no_more(everywhere: Cluster) -> 
     assert says(home, "ls /mfs/2/proc /mfs/2/mfs", "om") == "/mfs/2/mfs:\n\n/mfs/2/proc:"
 
 
+def test_what_many_write_at_once_is_there_when_they_have_closed(everywhere: Cluster) -> None:
+    home, data = everywhere.nodes[1], os.urandom(4 << 20)
+    home.path_of("/tmp/data").write_bytes(data)
+    copies = [(node, size) for node in (2, 3) for size in (1000, 4096, *range(1 << 20, (1 << 20) + 20))]
+    jobs = [f"dd status=none bs={size} if=/tmp/data of=/mfs/{node}/tmp/copy{size} &" for node, size in copies]
+    assert says(home, f"{' '.join(jobs)} wait", "om") == ""
+    for node, size in copies:
+        copy = everywhere.nodes[node].path_of(f"/tmp/copy{size}")
+        assert copy.read_bytes() == data
+        copy.unlink()
+
+
+def test_small_writes_arrive_while_the_file_stays_open(everywhere: Cluster) -> None:
+    home, other = everywhere.nodes[1], everywhere.nodes[2]
+    script = "exec 3> /mfs/2/tmp/log; for n in 1 2 3 4; do echo $n >&3; done; echo ready; read go"
+    with start(home, "/bin/sh", "-c", script, user="om"):
+        other.wait_for(lambda: other.path_of("/tmp/log").read_text() == "1\n2\n3\n4\n", "all lines")
+
+
 def test_here_and_home_follow_a_process(everywhere: Cluster) -> None:
     home = everywhere.nodes[1]
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
@@ -67,6 +86,7 @@ def test_here_and_home_follow_a_process(everywhere: Cluster) -> None:
             migrate(home, process, place, "om")
             assert ask(process, "run cat /mfs/here/tmp/which") == f"node {here}"
             assert ask(process, "read /mfs/home/tmp/which") == "node 1"
+            assert says(everywhere.nodes[here], "readlink /mfs/home") == str(here)
             assert ask(process, "read /mfs/3/tmp/which") == "node 3"
 
 

@@ -8,15 +8,33 @@ import ssl
 import pytest
 
 from migrated.cluster_files import branch
-from migrated.mfs.fuse_wire import error_reply
+from migrated.mfs.device import FuseDevice
+from migrated.mfs.fuse_constants import Opcode
+from migrated.mfs.fuse_wire import error_reply, request
+from omprotocol.certificates import Identity, client_context, server_context
+
+KEY = bytes(range(32))
+WRITES = range(1, 41)
+"""Of 1 MiB each: more than line and sockets hold."""
 
 
-async def test_who_waits_for_a_silent_node_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(branch, "STALL_S", 0.01)
-    monkeypatch.setattr(branch, "CONNECT_S", 600.0)
-    replies: list[bytes] = []
-    silent = branch.Branch(1, 2, lambda reply: replies.append(bytes(reply)))
-    silent.ask(b"request", 7)
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        await asyncio.wait_for(silent.run(*server.getsockname(), ssl.create_default_context()), 30)
-    assert replies == [error_reply(7, errno.EHOSTDOWN)]
+@pytest.mark.parametrize("limit", ["CONNECT_S", "STALL_S"])
+async def test_who_waits_for_a_silent_node_gets_an_error(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+    for name in ("CONNECT_S", "STALL_S"):
+        monkeypatch.setattr(branch, name, 0.01 if name == limit else 600.0)
+
+    def accept() -> socket.socket | ssl.SSLSocket:
+        plain, _ = server.accept()
+        context = server_context(Identity.create(KEY, 2))
+        return context.wrap_socket(plain, server_side=True) if limit == "STALL_S" else plain
+
+    kernel, device = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with kernel, device, socket.create_server(("127.0.0.1", 0)) as server:
+        silent = branch.Branch(1, 2, FuseDevice(device.fileno(), 0, lambda _: None))
+        for unique in WRITES:
+            silent.ask(request(Opcode.WRITE, unique, 1, bytes(1 << 20)))
+        running = silent.run(*server.getsockname(), client_context(Identity.create(KEY, 1)))
+        connection, _ = await asyncio.wait_for(asyncio.gather(asyncio.to_thread(accept), running), 30)
+        connection.close()
+        replies = {kernel.recv(64, socket.MSG_DONTWAIT) for _ in WRITES}
+    assert replies == {error_reply(unique, errno.EHOSTDOWN) for unique in WRITES}
