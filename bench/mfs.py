@@ -32,6 +32,8 @@ from migrated.mfs import syscalls
 
 CLONE_NEWNET = 0x40000000
 FILES = 2000
+LATER_S = 1.1
+"""Longer than the kernel believes either; sshfs itself believes what it has heard for 20 s."""
 HELLO = '#include <stdio.h>\nint main(void) { puts("hello"); return 0; }\n'
 
 
@@ -60,9 +62,13 @@ def stat_all(root: Path, where: Path) -> float:
     return timed(lambda: [os.stat(path) for path in paths])
 
 
-def stat_again(root: Path, where: Path) -> float:
-    stat_all(root, where)
-    return stat_all(root, where)
+def again(run: Callable[[Path, Path], float], after_s: float = 0.0) -> Callable[[Path, Path], float]:
+    def second(root: Path, where: Path) -> float:
+        run(root, where)
+        time.sleep(after_s)
+        return run(root, where)
+
+    return second
 
 
 def stat_missing(root: Path, where: Path) -> float:
@@ -157,11 +163,6 @@ def read_big(root: Path, where: Path) -> float:
     return timed(work)
 
 
-def read_again(root: Path, where: Path) -> float:
-    read_big(root, where)
-    return read_big(root, where)
-
-
 def read_random(root: Path, where: Path) -> float:
     rng = random.Random(1)
     size = (where / "big").stat().st_size
@@ -228,7 +229,8 @@ def rows(size: int) -> list[Row]:
     python, gcc = ("/usr/bin/python3", "-c", "pass"), ("/usr/bin/gcc", "DIR/hello.c", "-o", "DIR/hello")
     return [
         Row("stat, cold", stat_all, FILES, "/s", True),
-        Row("stat, again", stat_again, FILES, "/s", True),
+        Row("stat, again", again(stat_all), FILES, "/s", True),
+        Row("stat, later", again(stat_all, LATER_S), FILES, "/s", True),
         Row("stat of missing names", stat_missing, FILES, "/s", True),
         Row("open, read, close, cold", open_read_close, FILES, "/s", True),
         Row("open, read, close, again", open_read_close, FILES, "/s", False),
@@ -236,11 +238,12 @@ def rows(size: int) -> list[Row]:
         Row("unlink", unlink, 1000, "/s", False),
         Row("list and stat, cold", list_and_stat, FILES, "entries/s", True),
         Row("ls -lR, cold", list_long, FILES, "entries/s", True),
+        Row("ls -lR, later", again(list_long, LATER_S), FILES, "entries/s", True),
         Row("sequential write, 1 MiB", write_chunks(size, 1 << 20), mib, "MiB/s", False),
         Row("sequential write, 4 KiB", write_chunks(size // 8, 4096), mib / 8, "MiB/s", False),
         Row("random 4 KiB writes", write_chunks(size // 8, 4096, shuffled=True), size // 8 // 4096, "/s", False),
         Row("sequential read, cold", read_big, mib, "MiB/s", True),
-        Row("sequential read, again", read_again, mib, "MiB/s", True),
+        Row("sequential read, again", again(read_big), mib, "MiB/s", True),
         Row("random 4 KiB reads, cold", read_random, FILES, "/s", True),
         Row("python3 -c pass, cold", command(*python, warm=False), 0, "ms", True),
         Row("python3 -c pass, warm", command(*python, warm=True), 0, "ms", False),

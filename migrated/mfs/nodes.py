@@ -38,7 +38,9 @@ class Node:
     guest's open files.
     """
 
-    __slots__ = ("fd", "handles", "id", "key", "kind", "name", "parent", "refs", "sent", "used", "used_fd")
+    __slots__ = (
+        "fd", "handles", "id", "key", "kind", "listed_until_s", "name", "parent", "refs", "sent", "used", "used_fd",
+    )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Node | None, name: bytes) -> None:
         self.id = number
@@ -50,6 +52,7 @@ class Node:
         self.refs = 1
         self.handles = 0
         self.used = False
+        self.listed_until_s = 0.0  # monotonic: so long the guest's kernel may keep its names
         self.sent = (0, 0)  # time of change and size of what the guest's kernel was given of it
         self.used_fd = -1  # of a file that the guest has open
 

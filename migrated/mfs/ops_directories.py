@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+import time
 from typing import Final
 
 from migrated.mfs import syscalls
@@ -16,6 +17,7 @@ from migrated.mfs.foretelling import tell_end
 from migrated.mfs.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
 from migrated.mfs.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, WireError
 from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
+from migrated.mfs.nodes import Node
 from migrated.mfs.session import DIRECTORY, REGULAR, OpenDirectory, Operation, Session
 
 _GETDENTS_BYTES: Final = 32 << 10
@@ -39,8 +41,18 @@ def opendir(session: Session, header: Header, body: memoryview) -> bytes:
         os.close(fd)
         raise
     session.directories[handle] = OpenDirectory(fd, node)
-    keep = OpenReply.KEEP_CACHE | OpenReply.CACHE_DIR if session.options.keep_cache else 0
-    return OPEN_OUT.pack(handle, keep, 0)
+    return OPEN_OUT.pack(handle, _caching(session, node), 0)
+
+
+def _caching(session: Session, node: Node) -> int:
+    """The kernel keeps a listing no longer than the attributes that came with it, or it would ask for each of those."""
+    if not session.options.keep_cache:
+        return 0
+    now = time.monotonic()
+    if now < node.listed_until_s:
+        return OpenReply.KEEP_CACHE | OpenReply.CACHE_DIR
+    node.listed_until_s = now + session.options.attr_timeout_s
+    return OpenReply.CACHE_DIR
 
 
 def releasedir(session: Session, header: Header, body: memoryview) -> bytes:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from migrated.mfs.fuse_constants import Notify, Opcode
+from migrated.mfs.fuse_constants import Notify, Opcode, OpenReply
+from migrated.mfs.fuse_structs import OPEN_OUT
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.server import Connection
 from migrated.mfs.session import ServerOptions, Session
@@ -178,6 +179,21 @@ def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -
             assert not told(Opcode.OPEN, node, bytes(8)).startswith(ahead)
             for one in (handle, handle + 1):
                 told(Opcode.RELEASE, node, struct.pack("=Q16x", one))
+        session.close()
+
+    in_child(work)
+
+
+@pytest.mark.parametrize(("believed_s", "is_kept"), [(600.0, True), (0.0, False)])
+def test_a_listing_is_kept_no_longer_than_its_attributes(tmp_path: Path, believed_s: float, is_kept: bool) -> None:
+    def work() -> None:
+        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(believed_s, believed_s), flush=False)
+        os.chdir("/proc/self/fd")
+        connection = Connection(session)
+        for expected in (False, is_kept):
+            connection.answer(memoryview(request(Opcode.OPENDIR, 1, 1, bytes(8))))
+            _, flags, _ = OPEN_OUT.unpack(connection.take(), REPLY_HEADER_BYTES)
+            assert bool(flags & OpenReply.KEEP_CACHE) == expected
         session.close()
 
     in_child(work)
