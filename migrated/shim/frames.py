@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 
 _LENGTH = struct.Struct("=I")
+HEAD_BYTES = _LENGTH.size
 
 
 def framed(packet: bytes) -> bytes:

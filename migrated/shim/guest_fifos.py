@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from migrated.shim.fifo_messages import FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.opening import FifoOpening, fifo_openings
-from migrated.shim.relay_ends import Post, Sink, Source
+from migrated.shim.packet_ends import PacketSource
+from migrated.shim.relay_ends import Post, Sink
 from migrated.shim.relay_spec import RelaySpec
 from migrated.survey.activity import Activity
 from omprotocol.rhythm import next_beat
@@ -123,7 +124,7 @@ class GuestFifos:
         if is_read:
             relay.sink = _FifoSink(number, ours, post)
         else:
-            relay.source = Source(number, ours, post)
+            relay.source = PacketSource(number, ours, post)
         self._taken.add(number)
         del self._waiting[call]
         self._ready.discard(number)

@@ -32,7 +32,6 @@ from migrated.shim.relay_ends import (
     GuestTerminalSource,
     Post,
     Sink,
-    Source,
 )
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import SharedInput
@@ -196,7 +195,7 @@ class GuestRelays:
                     fcntl.fcntl(ours, fcntl.F_SETFL, os.O_NONBLOCK | os.O_DIRECT)
                 relay.sink = _sink_of(spec)(spec.relay, ours, post)
             else:
-                relay.source = _source_of(spec)(spec.relay, ours, post)
+                relay.source = PacketSource(spec.relay, ours, post)
             self._relays[spec.relay] = relay
         self._fifos.clear()
 
@@ -378,12 +377,8 @@ class GuestRelays:
         else:
             os.set_blocking(reader, False)
             relay = GuestRelay(spec, writer, f"pipe:[{os.fstat(writer).st_ino}]")
-            relay.source = _source_of(spec)(spec.relay, reader, post)
+            relay.source = PacketSource(spec.relay, reader, post)
         self._relays[spec.relay] = relay
-
-
-def _source_of(spec: RelaySpec) -> type[Source]:
-    return PacketSource if spec.packets else Source
 
 
 def _sink_of(spec: RelaySpec) -> type[Sink]:

@@ -130,7 +130,7 @@ class HomeRelays:
             if relay.is_socket:
                 self._attach_socket(relay, post)
             elif relay.outward:
-                sink = PacketSink if relay.packets else Sink
+                sink = Sink if relay.is_terminal else PacketSink
                 relay.sink = sink(relay.number, own_description(relay.fd, os.O_WRONLY), post)
             if relay.sink is not None and relay.rest:
                 rest, relay.rest = relay.rest, b""
@@ -345,7 +345,7 @@ class HomeRelays:
         if relay.inward:
             relay.source = SharedSource(number, ours, self._post)
         else:
-            relay.sink = Sink(number, ours, self._post)
+            relay.sink = PacketSink(number, ours, self._post)
 
     def gifts(self, links: Mapping[int, str], pid: int) -> dict[str, int]:
         """Our descriptors of the sockets that the body of `pid` has and the original has not, by its links of them."""

@@ -43,6 +43,7 @@ ORDER = (
     "servers",
     "datagrams",
     "inherited",
+    "plumbing",
     "families",
     "identity",
     "rights",
