@@ -36,6 +36,7 @@ from .interrupted import begin_calls_again, interrupt_calls
 from .kdat import ensure_kdat
 from .other_names import use_other_names
 from .outer_sockets import forget_peers
+from .parted_pipes import part_pipes
 from .place import CriuPlace, find_criu
 from .questions import answered_questions, restricted_ids
 from .seccomp_images import forget_filter
@@ -57,6 +58,7 @@ class DumpRequest(msgspec.Struct, kw_only=True):
     freeze_cgroup: str | None = None  # the frozen cgroup that holds the whole tree; it is left frozen
     leave_running: bool = True
     external: list[str] = []  # "tty[rdev:dev]" (hex) and "unix[inode]", to be handed in again at the restore
+    parted_pipes: dict[int, int] = {}  # see `parted_pipes.py`
     page_server_fd: int | None = None
     leave_memory: bool = False  # private anonymous memory stays in the process: see pagemap
     hold_fds: list[int] = []  # kept open by the helper for as long as it may touch the target: a lock, say
@@ -102,6 +104,7 @@ class RunningDump:
                 correct_windows(self.request.images_dir)
             else:
                 open_connections(self.request.images_dir)
+            part_pipes(self.request.images_dir, self.request.parted_pipes)
             forget_peers(self.request.images_dir, _outer_inodes(self.request.external))
             forget_sizes(self.request.images_dir)
             use_other_names(self.request.images_dir)

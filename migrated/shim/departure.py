@@ -291,6 +291,7 @@ async def _dump(
         images_dir=str(images),
         freeze_cgroup=str(freezer.path),
         external=[relay.descriptor.external for relay in shim.relays.relays if relay.descriptor.external],
+        parted_pipes=shim.survey.parted_pipes,
         hold_fds=[shim.claim.fd, *(one.claim.fd for one in shim.family.members.values())],
         system_v=bool(shim.objects),
         system_v_shown=shim.objects.shown if shim.objects else None,

@@ -245,9 +245,9 @@ class GuestRelays:
                 sink.close()
 
     def handed_over(self) -> None:
-        """The body has its ends: close ours of the pipes and sockets."""
+        """The body has its ends: close ours of the pipes and sockets, unless `return_lent` needs them."""
         for relay in self._relays.values():
-            if relay.spec.kind != "tty" and relay.body_fd >= 0:
+            if relay.spec.kind != "tty" and not relay.spec.is_lent and relay.body_fd >= 0:
                 os.close(relay.body_fd)
                 relay.body_fd = -1
             if relay.spec.kind == "unix" and relay.source is not None:
@@ -313,6 +313,12 @@ class GuestRelays:
         for relay in self._relays.values():
             if relay.source is not None:
                 relay.source.drain()
+
+    def return_lent(self, post: Post) -> None:
+        """The family has ended: post what it has left in pipes that others at home read, too."""
+        for number, relay in self._relays.items():
+            if relay.spec.is_lent and (left := read_back(relay.body_fd)):
+                post(Data(relay=number, data=left))
 
     def take_unread(self, family: Iterable[int]) -> dict[int, bytes]:
         """Take back all input that the (stopped) body has not read, by relay; `family`: its processes."""

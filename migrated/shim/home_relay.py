@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import struct
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from migrated.shim.addressed_datagrams import name_if_addressed
-from migrated.shim.relay_ends import Sink, Source
+from migrated.shim.own_pipes import own_description, put_in_front
+from migrated.shim.packet_ends import PacketSource
+from migrated.shim.relay_ends import Post, Sink, Source
+from migrated.shim.shared_input import PartedSource, SharedSource, TokenSource
 from migrated.survey.descriptors import Descriptor
 
+_log = logging.getLogger(__name__)
 NEW_SOCKET = Descriptor(-1, "unix", "", 0, 0, 0, os.O_RDWR, 0, 0)
 """What a socket that began while the body was away is called."""
 
@@ -49,6 +55,39 @@ class HomeRelay:
         if isinstance(self.address, int):
             os.close(self.address)
             self.address = b""
+
+    def know_pipe(self, others: list[int]) -> None:
+        """Find out what kind of pipe or FIFO it is; `others`: the flags with which others at home have it open."""
+        descriptor = self.descriptor
+        self.packets = any(flags & os.O_DIRECT for flags in (descriptor.flags, *others))
+        # Who does not wait for its input cannot be seen wanting it.
+        waits = descriptor.has_tokens or not (self.packets or descriptor.flags & os.O_NONBLOCK)
+        is_read = any(flags & os.O_ACCMODE != os.O_WRONLY for flags in others)
+        # What is left in a FIFO is for whoever opens it next.
+        self.is_shared = waits and (is_read or descriptor.kind == "fifo")
+
+    def pipe_source(self, post: Post, call_home: Callable[[], None] | None) -> Source:
+        """What reads the pipe or FIFO for the body, paused.  Raises OSError."""
+        fd = own_description(self.fd, os.O_RDONLY)
+        if not self.is_shared:
+            return (PacketSource if self.packets else Source)(self.number, fd, post, paused=True)
+        if self.descriptor.has_tokens:
+            return TokenSource(self.number, fd, post, paused=True)
+        if self.descriptor.is_parted and call_home is not None:
+            return PartedSource(self.number, fd, post, call_home)
+        return SharedSource(self.number, fd, post, paused=True)
+
+    def take_back(self, data: bytes) -> None:
+        """The body has ended and not read this of what was lent to it."""
+        try:
+            put_in_front(self.fd, data)
+        except OSError as error:  # the pipe is full and as large as it may be; the body's end must be told all the same
+            _log.error("relay.input_lost", extra={"pipe": self.descriptor.target, "why": error.strerror})
+
+    @property
+    def is_lent(self) -> bool:
+        """Whether it is a pipe of which others are to have what the body was given and does not read."""
+        return self.is_shared and self.descriptor.kind == "pipe"
 
     @property
     def name(self) -> bytes:

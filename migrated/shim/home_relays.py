@@ -29,8 +29,8 @@ from migrated.shim.home_listener import HomeListener, SharedListener
 from migrated.shim.home_relay import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, InputWanted, Taken
 from migrated.shim.own_pipes import own_description
-from migrated.shim.packet_ends import PacketSink, PacketSource
-from migrated.shim.relay_ends import HomeTerminalSource, Post, Sink, Source
+from migrated.shim.packet_ends import PacketSink
+from migrated.shim.relay_ends import HomeTerminalSource, Post, Sink
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.shared_input import OnDemand, SharedSocketSource, SharedSource
 from migrated.shim.socket_ends import SocketSink, SocketSource, set_timeouts
@@ -73,12 +73,7 @@ class HomeRelays:
                     if listens(relay.fd) and not others:
                         relay.place = place_of(pid, unix_sockets()[descriptor.inode])
                 elif descriptor.kind in PIPES:
-                    relay.packets = any(flags & os.O_DIRECT for flags in (descriptor.flags, *others))
-                    # Who does not wait for its input cannot be seen wanting it.
-                    waits = not (relay.packets or descriptor.flags & os.O_NONBLOCK)
-                    is_read = any(flags & os.O_ACCMODE != os.O_WRONLY for flags in others)
-                    # What is left in a FIFO is for whoever opens it next.
-                    relay.is_shared = waits and (is_read or descriptor.kind == "fifo")
+                    relay.know_pipe(others)
         except OSError:
             taken.close()
             raise
@@ -102,6 +97,7 @@ class HomeRelays:
                 inward=relay.inward,
                 outward=relay.outward,
                 packets=relay.packets,
+                is_lent=relay.is_lent,
                 socket_type=type_of(relay.fd) if relay.is_socket else 0,
                 peer=peer_of(relay.fd) if relay.is_socket else (0, 0),
                 listens=relay.is_socket and listens(relay.fd),
@@ -141,8 +137,7 @@ class HomeRelays:
                 fd = own_description(relay.fd, os.O_RDONLY)
                 relay.source = HomeTerminalSource(relay.number, fd, post, in_foreground)
             elif relay.inward:
-                source = PacketSource if relay.packets else SharedSource if relay.is_shared else Source
-                relay.source = source(relay.number, own_description(relay.fd, os.O_RDONLY), post, paused=True)
+                relay.source = relay.pipe_source(post, call_home)
 
     def _attach_socket(self, relay: HomeRelay, post: Post) -> None:
         if relay.is_waiting:
@@ -213,6 +208,8 @@ class HomeRelays:
                 relay = self.find(number)
                 if relay is not None and relay.sink is not None:
                     relay.sink.data(data)
+                elif relay is not None and relay.is_lent and relay.fd >= 0:
+                    relay.take_back(data)
             case Taken(relay=number, count=count):
                 relay = self.find(number)
                 if relay is not None and relay.source is not None:
@@ -356,9 +353,11 @@ class HomeRelays:
         }
 
     def reasons_against_return(self, unread: Mapping[int, bytes]) -> list[str]:
-        """What cannot be put back into the original: bytes in front of those that its socket holds."""
+        """What cannot be put back into the original: bytes in front of those that its socket or pipe holds."""
         waiting = sum(relay.is_socket and not fits(relay, unread.get(relay.number, b"")) for relay in self.relays)
         reasons = [f"{waiting} of its unix sockets hold what it has not read"] if waiting else []
+        if any(relay.is_lent and (relay.front or unread.get(relay.number)) for relay in self.relays):
+            reasons.append("it has not read what it was given of a pipe that others read, too")
         calls = sum(relay.is_waiting for relay in self.relays)
         return [*reasons, f"{calls} calls wait for it to accept them"] if calls else reasons
 

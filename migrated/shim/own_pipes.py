@@ -38,10 +38,10 @@ def _open_again(path: str, flags: int) -> int:
         os.close(reader)
 
 
-def read_back(write_end: int) -> bytes:
-    """Everything unread in the pipe whose writing end is `write_end`, packets in frames."""
-    has_packets = in_packet_mode(write_end)
-    reader = own_description(write_end, os.O_RDONLY)
+def read_back(end: int) -> bytes:
+    """Everything unread in the pipe of which this is an end; packets in frames, if it is the writing one."""
+    has_packets = in_packet_mode(end)
+    reader = own_description(end, os.O_RDONLY)
     parts = []
     try:
         with contextlib.suppress(BlockingIOError):
@@ -50,3 +50,20 @@ def read_back(write_end: int) -> bytes:
     finally:
         os.close(reader)
     return b"".join(parts)
+
+
+def put_in_front(fd: int, data: bytes) -> None:
+    """Have `data` be read first from the pipe behind `fd`, which grows for that if it must.
+
+    No system call does that: what another writes in these microseconds comes first.  Raises OSError.
+    """
+    writer = own_description(fd, os.O_WRONLY)
+    try:
+        data += read_back(writer)
+        while data:
+            try:
+                data = data[os.write(writer, data) :]
+            except BlockingIOError:
+                fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, 2 * fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ))
+    finally:
+        os.close(writer)

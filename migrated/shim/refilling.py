@@ -75,7 +75,7 @@ def family_refill(
     born_away += [pid for pid in captured.zombies if pid not in shim.family.pids]
     founds = {found.facts.pid: found for found in shim.survey.everyone}
     present = {state.pid: read_descriptors(state.pid) for state in states if state.pid in hollows}
-    kept = _kept_pipes(present, captured, states)
+    kept = _kept_pipes(present, shim.survey.inner_pipes, captured, states)
     refills = {}
     for state in states:
         if state.pid in hollows:
@@ -124,9 +124,9 @@ def _relays_at_home(
     return links
 
 
-def _kept_pipes(present: Present, captured: Captured, states: list[BodyState]) -> set[str]:
-    """Links of the pipes that the originals have among themselves still."""
-    inner = inner_pipes([entry for entries in present.values() for entry in entries])
+def _kept_pipes(present: Present, own: set[str], captured: Captured, states: list[BodyState]) -> set[str]:
+    """Links of the pipes that the originals have among themselves still; `own`: keys of those that went along."""
+    inner = own & inner_pipes([entry for entries in present.values() for entry in entries])
     homes: dict[int, dict[int, End]] = {
         pid: {entry.fd: (entry.key, entry.access) for entry in entries if entry.key in inner}
         for pid, entries in present.items()

@@ -17,7 +17,8 @@ class RelaySpec(msgspec.Struct):
     `inward`: bytes flow from home to the body; `outward`: from the body to home; `packets`: each write is one.  A unix
     socket's type `socket_type` is as the socket module has it; `peer`: user and group at its other end; `listens`: it
     has none, but is called, by `name` as the body has bound it in `directory`; b"" for a name that it has lost.  A
-    datagram socket to which anybody may send has a `name`, too, but no `directory`.
+    datagram socket to which anybody may send has a `name`, too, but no `directory`.  `is_lent`: what the body has not
+    read of this pipe when it ends goes back, for others.
     """
 
     relay: int
@@ -26,6 +27,7 @@ class RelaySpec(msgspec.Struct):
     inward: bool
     outward: bool
     packets: bool = False
+    is_lent: bool = False
     socket_type: int = 0
     peer: tuple[int, int] = (0, 0)
     listens: bool = False

@@ -22,6 +22,8 @@ from migrated.shim.socket_ends import SocketSource, read_socket
 from migrated.survey.open_sockets import polled
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
+_LOOK_S, _LYING_S, _QUEUED_S = 0.25, 3.0, 60.0
+"""What lay in a pipe before the move, or was left by a reader, is most likely a queue of work and may lie longer."""
 _ENDS = select.POLLRDHUP | select.POLLHUP
 
 
@@ -65,6 +67,40 @@ class SharedSource(OnDemand):
 
     def _read(self) -> bytes:
         return os.read(self.fd, self._take_wanted())
+
+
+class TokenSource(SharedSource):
+    """For the pipe of a jobserver: who waits until that is readable wants one token, not all."""
+
+    def _take_wanted(self) -> int:
+        return min(super()._take_wanted(), 1)
+
+
+class PartedSource(SharedSource):
+    """For a pipe of which the guest has both ends; paused at first.  What nobody takes from it may be meant for a guest
+    that looks without waiting, and so would never get it: `call_home` is called then, once.
+    """
+
+    def __init__(self, relay: int, fd: int, post: Post, call_home: Callable[[], None]) -> None:
+        super().__init__(relay, fd, post, paused=True)
+        self._call_home = call_home
+        self._looking = self._loop.call_later(_LOOK_S, self._look, unread_bytes(fd), _QUEUED_S)
+
+    def close(self) -> None:
+        """As in Source."""
+        self._looking.cancel()
+        super().close()
+
+    def _look(self, before_bytes: int, left_s: float) -> None:
+        lying_bytes = unread_bytes(self.fd)
+        if not before_bytes or not lying_bytes:
+            left_s = _LYING_S
+        elif lying_bytes < before_bytes:
+            left_s = _QUEUED_S
+        if left_s > 0:
+            self._looking = self._loop.call_later(_LOOK_S, self._look, lying_bytes, left_s - _LOOK_S)
+        else:
+            self._call_home()
 
 
 class SharedSocketSource(OnDemand, SocketSource):

@@ -28,13 +28,15 @@ _STATELESS_DEVICES = {(1, 3), (1, 5), (1, 7), (1, 8), (1, 9)}  # null zero full 
 PTY_MAJORS = range(136, 144)
 """Device numbers of the slaves of pseudo terminals (Documentation/admin-guide/devices.txt)."""
 _PTMX = (5, 2)
+_OTHER_END = 1 << 30  # the kernel counts pipes: none of the family's is a billion younger
 _ACCESS_MASK = os.O_ACCMODE
 
 
 class Descriptor(msgspec.Struct, frozen=True):
     """One open descriptor: its number, what it leads to, and how it was opened.
 
-    `terminal`: for the master of a pseudo terminal, the path of its slave.
+    `terminal`: for the master of a pseudo terminal, the path of its slave.  `is_parted`, `has_tokens`: see
+    common_pipes; only a survey knows them.
     """
 
     fd: int
@@ -47,6 +49,8 @@ class Descriptor(msgspec.Struct, frozen=True):
     position: int
     mount_id: int
     terminal: str = ""
+    is_parted: bool = False
+    has_tokens: bool = False
 
     @property
     def access(self) -> int:
@@ -54,10 +58,15 @@ class Descriptor(msgspec.Struct, frozen=True):
         return self.flags & _ACCESS_MASK
 
     @property
+    def pipe_id(self) -> int:
+        """The number of a pipe in the images: its inode's, but for the writing end of one that is parted."""
+        return self.inode ^ _OTHER_END if self.is_parted and self.access == os.O_WRONLY else self.inode
+
+    @property
     def key(self) -> str:
         """CRIU's name of the description (`--external`, `--inherit-fd`); it has none for a FIFO."""
         if self.kind == "pipe":
-            return f"pipe:[{self.inode}]"
+            return f"pipe:[{self.pipe_id}]"
         if self.kind == "fifo":
             return f"fifo:[{self.device:x}:{self.inode}]"
         if self.kind == "tty":

@@ -17,6 +17,7 @@ import msgspec
 
 from migrated.jail import kernel
 from migrated.survey.anonymous import anonymous_reasons
+from migrated.survey.common_pipes import with_parted_pipes
 from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, read_descriptors
 from migrated.survey.facts import ProcessFacts, ProcessVanished, descendants, namespaces, personality_of, read_facts
 from migrated.survey.family_sockets import inner_sockets, known_sockets, name_reasons, with_outer_sockets
@@ -83,6 +84,11 @@ class Survey(msgspec.Struct, frozen=True):
         return inner_pipes([entry for one in self.everyone for entry in one.descriptors])
 
     @property
+    def parted_pipes(self) -> dict[int, int]:
+        """Inode -> the number of its writing end, of each pipe whose ends are relayed one by one."""
+        return {entry.inode: entry.pipe_id for _, entry in self.relayed if entry.pipe_id != entry.inode}
+
+    @property
     def files(self) -> list[Descriptor]:
         """Regular files, whose offset may be shared with others at home."""
         return [entry for entry in self.descriptors if entry.kind == "file" and not entry.flags & os.O_PATH]
@@ -107,6 +113,9 @@ def survey(pid: int) -> Survey:
         with contextlib.suppress(ProcessVanished):
             tables[member.pid] = read_descriptors(member.pid)
     everything = [entry for table in tables.values() for entry in table]
+    common = held_elsewhere(set(tables), inner) if (inner := inner_pipes(everything)) else set()
+    tables = with_parted_pipes(tables, common)
+    everything = [entry for table in tables.values() for entry in table]
     known = known_sockets(everything)
     pairs = _without_common(set(tables), inner_sockets(everything, known), known)
     tables = {holder: with_outer_sockets(table, known, pairs) for holder, table in tables.items()}
@@ -122,7 +131,7 @@ def survey(pid: int) -> Survey:
     reasons += shared_memory_reasons(tables)
     everybody = [facts, *members]
     reasons += own_semaphores(everybody).reasons + own_queues(everybody).reasons
-    reasons += _shared_reasons(set(tables), everything) + _inner_session_reasons(found, everything)
+    reasons += _shared_reasons(set(tables), everything, common) + _inner_session_reasons(found, everything)
     reasons += name_reasons([entry for table in tables.values() for entry in table], known)
     return Survey(
         facts=facts,
@@ -299,8 +308,8 @@ def _descriptor_reasons(
     return reasons
 
 
-def _shared_reasons(family: set[int], everything: list[Descriptor]) -> list[str]:
-    """What the family shares among itself cannot be shared with others as well."""
+def _shared_reasons(family: set[int], everything: list[Descriptor], common: set[str]) -> list[str]:
+    """What the family shares among itself cannot be shared with others as well.  `common`: pipes that they have."""
     reasons: list[str] = []
     memory = {entry.target: (entry.device, entry.inode) for entry in everything if entry.target.startswith("/memfd:")}
     if memory and _held_elsewhere(family, set(memory), set(memory.values())):
@@ -313,7 +322,7 @@ def _shared_reasons(family: set[int], everything: list[Descriptor]) -> list[str]
     if len(terminals) > 1:
         reasons.append("more than one terminal")
     inner = inner_pipes(everything)
-    if inner and _held_elsewhere(family, inner):
+    if inner & common:
         reasons.append("holds both ends of a pipe that others hold too")
     fifos = {e.target: (e.device, e.inode) for e in everything if e.kind == "fifo" and e.key in inner}
     if fifos and _held_elsewhere(family, set(fifos), set(fifos.values())):

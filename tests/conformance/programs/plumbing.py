@@ -1,10 +1,13 @@
 """Pipes that a program writes to or reads beside its parent, which stays at home."""
 
 import os
+import select
+import socket
+import sys
 import threading
 import time
 
-from steps import equal, main, row, turns, with_peer
+from steps import calm, during, equal, eventually, main, row, turns, with_peer
 
 RECORD_BYTES = 1000
 
@@ -47,6 +50,94 @@ def whole_writes_fifo() -> None:
     reader = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK)
     os.set_blocking(reader, True)
     records_are_whole(reader, os.open("fifo", os.O_WRONLY))
+
+
+@row("what it has waited for and not read is left to other readers when it ends", "forks")
+def left_over() -> None:
+    reader, writer = os.pipe()
+    os.write(writer, bytes(range(100)))
+    os.close(writer)
+
+    def mover() -> None:
+        for turn in turns():
+            select.select([reader], [], [])
+            equal(os.read(reader, 1)[0], turn - 1)
+
+    with_peer(mover, lambda: None)
+    rest = os.read(reader, 100)
+    equal(rest[-80:], bytes(range(20, 100)), "the rest")
+    equal(rest, bytes(range(rest[0], 100)), "the rest")
+
+
+@row("questions and answers without a pause, through pipes of which nobody has closed an end", "forks")
+def both_ends() -> None:
+    (questions, ask), (answers, answer) = os.pipe(), os.pipe()
+
+    def mover() -> None:
+        number = 0
+        while calm():
+            during()
+            end = time.monotonic() + 1
+            while time.monotonic() < end:
+                number += 1
+                os.write(ask, b"%d" % number)
+                equal(os.read(answers, 100), b"seen %d" % number)
+        os.write(ask, b"end")
+        os.close(answer)
+        equal(os.read(answers, 1), b"", "the end of file")
+
+    def peer() -> None:
+        while (data := os.read(questions, 100)) != b"end":
+            os.write(answer, b"seen " + data)
+        os.close(answer)
+
+    with_peer(mover, peer)
+
+
+@row("what lies in such a pipe reaches it also when it only looks and never waits", "forks")
+def only_looks() -> None:
+    reader, writer = os.pipe()
+
+    def mover() -> None:
+        for _ in turns():
+            os.write(writer, b"w")
+            equal(os.read(reader, 1), b"w")
+        os.write(writer, b"x")
+        eventually(lambda: select.select([reader], [], [], 0)[0], "something to read")
+
+    with_peer(mover, lambda: None)
+
+
+@row("it takes tokens of make's jobserver one at a time, and none is lost", "forks")
+def jobserver() -> None:
+    reader, writer = 20, 21
+    flags = f"-j4 --jobserver-auth={reader},{writer}"
+    if os.environ.get("MAKEFLAGS") != flags:
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"MAKEFLAGS": flags})
+    for end, number in zip(os.pipe(), (reader, writer), strict=True):
+        os.dup2(end, number)
+    os.set_blocking(reader, False)
+    os.write(writer, b"+++")
+    away, home = socket.socketpair()
+
+    def mover() -> None:
+        for _ in turns():
+            select.select([reader], [], [])
+            token = os.read(reader, 1)
+            away.sendall(b"t")
+            away.recv(1)
+            os.write(writer, token)
+        select.select([reader], [], [])
+        away.sendall(b"e")
+
+    def peer() -> None:
+        while home.recv(1) == b"t":
+            equal(os.read(reader, 10), b"++", "what is left for others")
+            os.write(writer, b"++")
+            home.sendall(b"g")
+
+    with_peer(mover, peer)
+    equal(os.read(reader, 10), b"+++", "the tokens")
 
 
 if __name__ == "__main__":
