@@ -17,7 +17,7 @@ from typing import Final
 from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import GETXATTR_IN, GETXATTR_OUT
 from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, reply
-from migrated.mfs.nodes import Node
+from migrated.mfs.node import Node
 
 NO_LIST: Final = 1 << 16
 """Code of the message, which is not for the kernel."""

@@ -23,7 +23,8 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from migrated.mfs.nodes import Node, NodeTable
+from migrated.mfs.node import Node
+from migrated.mfs.nodes import NodeTable
 
 SOCKET: Final = 0o140000
 _DIRECTORY_KIND, _LINK_KIND = 0o040000, 0o120000

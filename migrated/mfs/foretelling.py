@@ -33,7 +33,7 @@ from migrated.mfs.fuse_wire import (
 )
 
 if TYPE_CHECKING:
-    from migrated.mfs.nodes import Node
+    from migrated.mfs.node import Node
     from migrated.mfs.session import Session
 
 FORETOLD: Final = NO_LIST << 1

@@ -12,11 +12,13 @@ import contextlib
 import errno
 import os
 import resource
+from collections import deque
 from itertools import chain
 from typing import Final
 
 from migrated.mfs.fuse_constants import ROOT_ID
 from migrated.mfs.grants import Grants
+from migrated.mfs.node import Key, Node
 
 MAX_NODES: Final = 2_000_000
 """Inodes one guest kernel may hold; beyond it lookups fail with ENFILE."""
@@ -24,37 +26,12 @@ FD_MARGIN: Final = 128
 """Descriptors of the process's limit that stay free for one request's needs."""
 MAX_DEPTH: Final = 4096
 """Directories in each other that are opened again one after the other; a path has fewer."""
+_CONTESTED_MAX: Final = 8
 _DOTS: Final = (b".", b"..")
 _FOR_EVER: Final = 1 << 62
 _DIRECTORY: Final = 0o040000
 _REGULAR: Final = 0o100000
 _PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
-
-Key = tuple[int, int]
-
-
-class Node:
-    """One inode: `fd` is -1 while it is closed; `refs` counts the kernel's lookups and closed children, `handles` the
-    guest's open files.
-    """
-
-    __slots__ = (
-        "fd", "handles", "id", "key", "kind", "listed_until_s", "name", "parent", "refs", "sent", "used", "used_fd",
-    )  # fmt: skip
-
-    def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Node | None, name: bytes) -> None:
-        self.id = number
-        self.fd = fd
-        self.key = key
-        self.kind = kind
-        self.parent = parent
-        self.name = name
-        self.refs = 1
-        self.handles = 0
-        self.used = False
-        self.listed_until_s = 0.0  # monotonic: so long the guest's kernel may keep its names
-        self.sent = (0, 0)  # time of change and size of what the guest's kernel was given of it
-        self.used_fd = -1  # of a file that the guest has open
 
 
 class NodeTable:
@@ -81,6 +58,8 @@ class NodeTable:
         self._next = self.root.id + 1
         self._making_room = False
         self.grants = Grants()
+        self.contested: deque[tuple[int, bytes]] = deque(maxlen=_CONTESTED_MAX)
+        """Directory and name of the last files that home has replaced between a lookup and their use."""
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -130,7 +109,7 @@ class NodeTable:
         node = self._by_key.get(key)
         if node is None or node.kind != kind:
             if kind == _DIRECTORY or slot in self._closed_names:
-                return self._adopt(self._open_path(name, parent.fd), parent, name)
+                return self.hold(parent, name)
             return self._add_closed(key, kind, parent, name), status
         node.refs += 1
         if node is self.root or name in _DOTS:
@@ -141,6 +120,10 @@ class NodeTable:
         elif slot not in self._closed_names:
             self._move_closed(node, parent, name)
         return node, status
+
+    def hold(self, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+        """As lookup(), and what is found stays of use whatever becomes of the name."""
+        return self._adopt(self._open_path(name, parent.fd), parent, name)
 
     def status(self, number: int) -> os.stat_result:
         """Attributes of the node, without opening it for that; raises OSError."""
@@ -367,6 +350,7 @@ class NodeTable:
                 return fd
             os.close(fd)
         if node.used_fd < 0:
+            self.contested.append((above.id, node.name))
             raise OSError(errno.ESTALE, "the file has moved")
         return os.open(str(node.used_fd), os.O_PATH | os.O_CLOEXEC)
 

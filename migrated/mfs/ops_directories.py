@@ -17,7 +17,7 @@ from migrated.mfs.foretelling import tell_end
 from migrated.mfs.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
 from migrated.mfs.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, WireError
 from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
-from migrated.mfs.nodes import Node
+from migrated.mfs.node import Node
 from migrated.mfs.session import DIRECTORY, REGULAR, OpenDirectory, Operation, Session
 
 _GETDENTS_BYTES: Final = 32 << 10

@@ -42,7 +42,7 @@ from migrated.mfs.fuse_structs import (
     WriteIn,
 )
 from migrated.mfs.fuse_wire import notification
-from migrated.mfs.nodes import Node
+from migrated.mfs.node import Node
 from migrated.mfs.ops_attributes import kill_suidgid
 from migrated.mfs.session import REGULAR, AnsweredLater, OpenFile, Operation, Session, checked_name
 from migrated.mfs.written_ahead import ANSWERED, SMALL_BYTES
@@ -93,6 +93,8 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
         how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor
+    if flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND:
+        how |= OpenReply.DIRECT_IO  # the cache would cut a write at the end of a page, and others' come in between
     return OPEN_OUT.pack(handle, how, 0)
 
 
@@ -116,12 +118,12 @@ def _send_along(session: Session, fd: int, node: Node) -> None:
 def open_(session: Session, header: Header, body: memoryview) -> bytes:
     wish = OPEN_IN.unpack(body)
     flags = _home_flags(session, wish.flags)
-    executed = wish.flags & FMODE_EXEC
+    asked = flags | wish.flags & (FMODE_EXEC | os.O_APPEND)
     node = session.nodes.known(header.nodeid)
     if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
         quickly = session.nodes.open_file(header.nodeid, flags)
         if quickly is not None:
-            return _opened(session, quickly, node, flags | executed)
+            return _opened(session, quickly, node, asked)
     node = session.nodes.get(header.nodeid)
     if node.kind != REGULAR:
         raise OSError(errno.ENXIO, "only regular files are opened at home")
@@ -131,13 +133,13 @@ def open_(session: Session, header: Header, body: memoryview) -> bytes:
     except PermissionError as error:
         granted = session.nodes.grants.open_file(node.key, flags)
         if granted is not None:
-            return _opened(session, granted, node, flags | executed)
+            return _opened(session, granted, node, asked)
         if error.errno != errno.EPERM or not wish.flags & os.O_APPEND:
             raise
         fd = session.open_retrying(path, flags | os.O_APPEND)
     if wish.open_flags & OPEN_KILL_SUIDGID and wish.flags & os.O_TRUNC:
         kill_suidgid(session, fd)
-    return _opened(session, fd, node, flags | executed)
+    return _opened(session, fd, node, asked)
 
 
 def create(session: Session, header: Header, body: memoryview) -> bytes:
@@ -147,7 +149,7 @@ def create(session: Session, header: Header, body: memoryview) -> bytes:
     session.create_as(header, wish.umask)
     flags = _home_flags(session, wish.flags) | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
     fd = session.open_retrying(name, flags | wish.flags & os.O_EXCL, wish.mode & 0o7777, parent.fd)
-    return _created(session, fd, parent, name, flags)
+    return _created(session, fd, parent, name, flags | wish.flags & os.O_APPEND)
 
 
 def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:

@@ -22,7 +22,7 @@ from migrated.mfs.fuse_structs import (
     Header,
 )
 from migrated.mfs.fuse_wire import decode_dev, forgets, name_at
-from migrated.mfs.nodes import Node
+from migrated.mfs.node import Node
 from migrated.mfs.session import AnsweredLater, Operation, Session, checked_name
 
 SETTLED_S: Final = 60.0
@@ -42,13 +42,14 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         name = b"."
     if name == b"." or (name == b".." and parent is nodes.root):
         return session.entry(*nodes.again(parent))
+    is_contested = (parent.id, name) in nodes.contested  # after ESTALE the kernel tries once more, and no more
     try:
-        node, status = nodes.lookup(parent, name)
+        node, status = nodes.hold(parent, name) if is_contested else nodes.lookup(parent, name)
     except FileNotFoundError:
         if session.watch is not None and _is_settled(session, parent) and session.watch.awaits(parent, name):
             return session.missing()
         raise
-    entry = session.entry(node, status)
+    entry = session.entry(node, status, is_passing=is_contested)
     if doors is not None and node.kind == SOCKET and not doors.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry

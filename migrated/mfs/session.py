@@ -21,7 +21,8 @@ from migrated.mfs.doors import SOCKET, Doors
 from migrated.mfs.fuse_constants import ROOT_ID
 from migrated.mfs.fuse_structs import Header, WireError
 from migrated.mfs.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
-from migrated.mfs.nodes import FD_MARGIN, Node, NodeTable
+from migrated.mfs.node import Node
+from migrated.mfs.nodes import FD_MARGIN, NodeTable
 from migrated.mfs.watch import watch
 from migrated.mfs.written_ahead import Credits
 
@@ -244,16 +245,19 @@ class Session:
             0,
         )
 
-    def entry(self, node: Node, st: os.stat_result, *, is_listed: bool = False) -> bytes:
-        """Answer of LOOKUP, of everything that makes a name, and with `is_listed` part of that of READDIRPLUS."""
+    def entry(self, node: Node, st: os.stat_result, *, is_listed: bool = False, is_passing: bool = False) -> bytes:
+        """Answer of LOOKUP, of everything that makes a name, and with `is_listed` part of that of READDIRPLUS.
+
+        `is_passing`: the name is to be looked up again at its next use.
+        """
         if is_listed:
             self.listed.append(node.id)
         # No access list counts for a file's owner, and the kernel of /mfs leaves them to us.
         is_checked = self.asker is None and (node.kind == DIRECTORY or not (is_listed or st.st_uid == self.uid))
         self.tells_of(node, with_lacking=is_checked)
         entry, attr = self._entry, self._attr
-        if node.kind == SOCKET:
-            entry = (0, 0)  # whether somebody has bound it is to be asked each time
+        if is_passing or node.kind == SOCKET:  # whether somebody has bound that is to be asked each time
+            entry = (0, 0)
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
     def missing(self) -> bytes:

@@ -18,7 +18,7 @@ from migrated.mfs import syscalls
 from migrated.mfs.fuse_constants import Notify
 from migrated.mfs.fuse_wire import notification
 from migrated.mfs.news_order import NewsOrder
-from migrated.mfs.nodes import Node
+from migrated.mfs.node import Node
 
 MAX_DIRECTORIES: Final = 8192
 MAX_DOUBTS: Final = 4096

@@ -44,6 +44,7 @@ ORDER = (
     "datagrams",
     "inherited",
     "plumbing",
+    "rivals",
     "families",
     "identity",
     "rights",

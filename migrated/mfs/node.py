@@ -1,0 +1,29 @@
+"""One inode known to the guest's kernel, as the table of nodes has it.  Plain data."""
+
+from __future__ import annotations
+
+Key = tuple[int, int]
+
+
+class Node:
+    """One inode: `fd` is -1 while it is closed; `refs` counts the kernel's lookups and closed children, `handles` the
+    guest's open files.
+    """
+
+    __slots__ = (
+        "fd", "handles", "id", "key", "kind", "listed_until_s", "name", "parent", "refs", "sent", "used", "used_fd",
+    )  # fmt: skip
+
+    def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Node | None, name: bytes) -> None:
+        self.id = number
+        self.fd = fd
+        self.key = key
+        self.kind = kind
+        self.parent = parent
+        self.name = name
+        self.refs = 1
+        self.handles = 0
+        self.used = False
+        self.listed_until_s = 0.0  # monotonic: so long the guest's kernel may keep its names
+        self.sent = (0, 0)  # time of change and size of what the guest's kernel was given of it
+        self.used_fd = -1  # of a file that the guest has open

@@ -1,0 +1,114 @@
+"""Files that a program uses at the very time at which its parent, which stays at home, does."""
+
+import contextlib
+import os
+import select
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from steps import equal, main, row, turns, with_peer
+
+ROUNDS = 400
+
+
+def at_once(away: Callable[[], object], home: Callable[[], object]) -> tuple[int, int]:
+    """The child does `away` ROUNDS times at each place, and its parent `home` meanwhile; how often each has."""
+    told, tell = os.pipe()
+    counts = [0, 0]
+
+    def mover() -> None:
+        os.close(told)
+        for _ in turns():
+            os.write(tell, b"b")
+            for _ in range(ROUNDS):
+                away()
+                time.sleep(0.0001)
+            os.write(tell, b"e")
+
+    def peer() -> None:
+        os.close(tell)
+        while os.read(told, 1):
+            counts[0] += ROUNDS
+            while not select.select([told], [], [], 0.0001)[0]:
+                home()
+                counts[1] += 1
+            os.read(told, 1)
+
+    with_peer(mover, peer)
+    return counts[0], counts[1]
+
+
+def lines_are_whole(flags: int) -> None:
+    log = os.open("log", os.O_WRONLY | os.O_CREAT | flags)
+    away, home = b"a" * 999 + b"\n", b"h" * 76 + b"\n"
+    written = at_once(lambda: os.write(log, away), lambda: os.write(log, home))
+    lines = Path("log").read_bytes().splitlines(keepends=True)
+    equal((lines.count(away), lines.count(home), len(lines)), (*written, sum(written)), "the number of whole lines")
+
+
+@row("lines that both append to a log are whole, and none is lost", "forks")
+def appended() -> None:
+    lines_are_whole(os.O_APPEND)
+
+
+@row("a file that home replaces by rename is always there, and whole", "forks")
+def replaced() -> None:
+    def replace() -> None:
+        size = os.urandom(1)[0] or 1
+        Path("draft").write_bytes(bytes([size]) * size * 40)
+        os.rename("draft", "state")
+
+    def read() -> None:
+        data = Path("state").read_bytes()
+        equal((len(data), len(set(data))), (data[0] * 40, 1), "size and number of versions")
+
+    replace()
+    at_once(read, replace)
+
+
+@row("a directory as a lock around a counter in a file", "forks")
+def counted() -> None:
+    def count() -> None:
+        while True:
+            with contextlib.suppress(FileExistsError):
+                os.mkdir("lock")
+                break
+        try:
+            Path("counter").write_text(str(int(Path("counter").read_text()) + 1))
+        finally:
+            os.rmdir("lock")
+
+    Path("counter").write_text("0")
+    equal(sum(at_once(count, count)), int(Path("counter").read_text()), "what was counted")
+
+
+@row("a file that home removes again and again can always be made", "forks")
+def removed() -> None:
+    def remove() -> None:
+        Path("file").unlink(missing_ok=True)
+
+    at_once(lambda: Path("file").write_text("text"), remove)
+
+
+@row("a file that home appends to is read as it was written", "forks")
+def growing() -> None:
+    log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    reader = os.open("log", os.O_RDONLY)
+    at_once(lambda: equal(os.read(reader, 9999).strip(b"h"), b""), lambda: os.write(log, b"h" * 77))
+
+
+@row("both write to their own bytes of one page", "forks")
+def one_page() -> None:
+    file = os.open("file", os.O_RDWR | os.O_CREAT)
+    os.write(file, bytes(16))
+
+    def count(at: int) -> None:
+        os.pwrite(file, (int.from_bytes(os.pread(file, 8, at)) + 1).to_bytes(8), at)
+
+    counts = at_once(lambda: count(0), lambda: count(8))
+    equal(os.pread(file, 16, 0), b"".join(one.to_bytes(8) for one in counts))
+
+
+if __name__ == "__main__":
+    main()
