@@ -9,13 +9,13 @@ import os
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from migrated.criu.images import HEADER_BYTES, entries, fields, numbers_of
+from migrated.criu.images import HEADER_BYTES, entries, fields, numbers_of, replace_bytes, rewritten, without_field
 
 _FILES_ID = 2
 _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4
 _REGULAR_KIND = 1
 _FILE_ID, _FILE_REGULAR = 2, 3
-_FLAGS, _NAME = 2, 6
+_FLAGS, _POSITION, _NAME, _IS_EXTERNAL = 2, 3, 6, 9
 _FILES = "files.img"
 _NOTHING = bytes(HEADER_BYTES)
 
@@ -28,6 +28,7 @@ class Opened(NamedTuple):
     description: int
     flags: int
     inode: int = 0
+    position: int = 0
 
 
 def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
@@ -37,15 +38,30 @@ def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
         for number, _, value in fields(entry):
             if number == _FILE_REGULAR and isinstance(value, bytes):
                 names = [text for field, _, text in fields(value) if field == _NAME and isinstance(text, bytes)]
-                files[numbers_of(entry)[_FILE_ID]] = os.fsdecode(names[0]), numbers_of(value).get(_FLAGS, 0)
+                description, facts = numbers_of(entry)[_FILE_ID], numbers_of(value)
+                files[description] = Opened(
+                    -1, os.fsdecode(names[0]), description, facts.get(_FLAGS, 0), position=facts.get(_POSITION, 0)
+                )
     found: dict[int, list[Opened]] = {}
     for name, raw in images.items():
         if name.startswith("ids-"):
             table = f"fdinfo-{numbers_of(entries(name, raw)[0]).get(_FILES_ID, 0)}.img"
             numbers = [numbers_of(entry) for entry in entries(table, images.get(table, _NOTHING))]
             found[int(name[4:-4])] = sorted(
-                Opened(one.get(_FD_NUMBER, 0), files[one[_FD_ID]][0], one[_FD_ID], files[one[_FD_ID]][1])
+                files[one[_FD_ID]]._replace(fd=one.get(_FD_NUMBER, 0))
                 for one in numbers
                 if one.get(_FD_KIND) == _REGULAR_KIND and one[_FD_ID] in files
             )
     return found
+
+
+def with_path(images: dict[str, bytes], description: int, path: str) -> dict[str, bytes]:
+    """The images, in which one open file has another path, also if it was dumped as external.  Raises ValueError."""
+
+    def named(file: bytes) -> bytes:
+        return replace_bytes(without_field(file, _IS_EXTERNAL), _NAME, lambda _: os.fsencode(path))
+
+    def changed(entry: bytes) -> bytes:
+        return replace_bytes(entry, _FILE_REGULAR, named) if numbers_of(entry)[_FILE_ID] == description else entry
+
+    return images | {_FILES: rewritten(_FILES, images[_FILES], changed)}

@@ -13,6 +13,7 @@ import time
 from typing import Final
 
 from migrated.mfs import syscalls
+from migrated.mfs.common_logs import writes_by_offset
 from migrated.mfs.fuse_constants import (
     FMODE_EXEC,
     FSYNC_FDATASYNC,
@@ -82,6 +83,8 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     session.files[handle] = file = OpenFile(fd, node)
     if session.locks is not None:
         session.locks.opened(file)
+    if file.is_restored and writes_by_offset(flags):
+        file.log = session.logs.get(node.key)
     if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles:
         _send_along(session, fd, node)
     elif flags & os.O_ACCMODE != os.O_RDONLY and session.credits is not None:
@@ -93,7 +96,7 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
         how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor
-    if flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND:
+    if file.log is not None or flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND:
         how |= OpenReply.DIRECT_IO  # the cache would cut a write at the end of a page, and others' come in between
     return OPEN_OUT.pack(handle, how, 0)
 
@@ -207,7 +210,7 @@ def write_answered(session: Session, header: Header, body: memoryview) -> bool:
             session.asker.become(header.uid, header.gid)
         if wish.write_flags & WRITE_KILL_SUIDGID:
             kill_suidgid(session, file.fd)
-        if os.pwritev(file.fd, [data], wish.offset, os.RWF_APPEND if wish.flags & os.O_APPEND else 0) < len(data):
+        if file.write(data, wish.offset, os.RWF_APPEND if wish.flags & os.O_APPEND else 0) < len(data):
             file.late_error = errno.ENOSPC
     except OSError as error:
         file.late_error = error.errno or errno.EIO
@@ -228,7 +231,7 @@ def write(session: Session, header: Header, body: memoryview) -> bytes:
             how |= os.RWF_SYNC
         elif wish.flags & os.O_DSYNC:
             how |= os.RWF_DSYNC
-    written = os.pwritev(file.fd, [data], wish.offset, how)
+    written = file.write(data, wish.offset, how)
     if wish.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
     if session.credits is not None and wish.size <= SMALL_BYTES:
@@ -256,6 +259,8 @@ def release(session: Session, header: Header, body: memoryview) -> bytes:
         if session.locks is not None:
             session.locks.released(file)
         os.close(file.fd)
+        if file.log is not None and all(other.log is not file.log for other in session.files.values()):
+            os.close(session.logs.pop(file.log.key).fd)
         file.node.handles -= 1
         if file.node.used_fd == file.fd:
             others = session.files.values() if file.node.handles else ()
@@ -290,6 +295,8 @@ def copy_file_range(session: Session, header: Header, body: memoryview) -> bytes
     wish = COPY_FILE_RANGE_IN.unpack(body)
     source, target = session.file(wish.fh_in), session.file(wish.fh_out)
     size = min(wish.length, COPY_MAX_BYTES)
+    if target.log is not None:
+        raise OSError(errno.EOPNOTSUPP, "the guest's kernel is to read and write instead")
     return WRITE_OUT.pack(os.copy_file_range(source.fd, target.fd, size, wish.off_in, wish.off_out))
 
 

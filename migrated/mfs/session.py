@@ -17,6 +17,7 @@ from migrated.core.devices import told_apart
 from migrated.mfs import syscalls
 from migrated.mfs.access_lists import lacking
 from migrated.mfs.asker import Asker
+from migrated.mfs.common_logs import CommonLog
 from migrated.mfs.doors import SOCKET, Doors
 from migrated.mfs.fuse_constants import ROOT_ID
 from migrated.mfs.fuse_structs import Header, WireError
@@ -80,16 +81,25 @@ class ServerOptions:
 
 class OpenFile:
     """An open regular file of the guest.  `is_restored`: it may be one that the original has open as well;
-    `late_error`: that of a write which was answered ahead.
+    `late_error`: that of a write which was answered ahead; `log`: see common_logs.
     """
 
-    __slots__ = ("fd", "is_restored", "late_error", "node")
+    __slots__ = ("fd", "is_restored", "late_error", "log", "node")
 
     def __init__(self, fd: int, node: Node) -> None:
         self.fd = fd
         self.node = node
         self.is_restored = False
         self.late_error = 0
+        self.log: CommonLog | None = None
+
+    def write(self, data: memoryview, offset: int, how: int) -> int:
+        """Write what the guest's kernel has for `offset`; `how`: os.RWF_*.  The number of bytes; raises OSError."""
+        if self.log is None or not self.log.goes_on_at(offset):
+            return os.pwritev(self.fd, [data], offset, how)
+        count = os.pwritev(self.log.fd, [data], -1, how)
+        self.log.next_offset = offset + count
+        return count
 
     def tell_late_error(self) -> None:
         """Raise OSError once for a write that was answered ahead, and failed."""
@@ -136,6 +146,7 @@ class Session:
         self.watch = watch(max(options.entry_timeout_s, options.attr_timeout_s)) if options.watch else None
         self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
         self.doors: Doors | None = None
+        self.logs: dict[tuple[int, int], CommonLog] = {}
         self.files: dict[int, OpenFile] = {}
         self.directories: dict[int, OpenDirectory] = {}
         self._next_handle = 1

@@ -28,10 +28,8 @@ from migrated.deputy.error import ProcessGone
 from migrated.deputy.freezer import Freezer
 from migrated.deputy.hollow import hollow_family
 from migrated.deputy.pending import PendingFilter
-from migrated.deputy.semaphores import Undo, family_undo
-from migrated.jail.attributes import read_attributes
+from migrated.deputy.semaphores import family_undo
 from migrated.network.kept import take_sockets
-from migrated.network.refused_calls import refused_calls
 from migrated.network.spaces import home_addresses
 from migrated.shim.claim import Claimed
 from migrated.shim.conversation import Conversation
@@ -44,10 +42,11 @@ from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence, now
 from migrated.shim.image_parts import send_images
 from migrated.shim.link import LinkLost
-from migrated.shim.messages import AtGate, Go, Prepare, Running, TerminalState
+from migrated.shim.messages import AtGate, Go, Running
 from migrated.shim.old_events import OldEvents
 from migrated.shim.own_objects import OwnObjects
-from migrated.shim.packet_pipes import PacketPipe, packet_pipes_at_home, plain
+from migrated.shim.packet_pipes import packet_pipes_at_home, plain
+from migrated.shim.preparation import preparation
 from migrated.shim.residence import (
     clear_directory,
     close_residence,
@@ -55,13 +54,10 @@ from migrated.shim.residence import (
     read_images,
     while_served,
 )
-from migrated.shim.terminal import read_state
 from migrated.shim.terminal_readers import reader_elsewhere
 from migrated.shim.while_frozen import bring_up_to_date
-from migrated.survey.descriptors import kernel_device
 from migrated.survey.facts import descendants
 from migrated.survey.kinship import IN_VFORK
-from migrated.survey.mount_kinds import kinds_of_mounts, known_devices
 from migrated.survey.other_ends import flags_elsewhere
 from migrated.survey.passing import is_unsettled, passing_reason
 from migrated.survey.patience import SETTLING_S, survey_patiently, until_settled
@@ -188,6 +184,7 @@ async def _copy_and_commit(
     shim.objects = OwnObjects.of([one.facts for one in found.everyone])
     shim.record.freezer, shim.record.members = freezer.to_json(), shim.family.born
     shim.relays = HomeRelays.take(shim.survey, elsewhere)
+    shim.logs.take(shim.survey)
     shim.old_events = OldEvents.take(shim.survey)
     shim.network.keep(take_sockets(shim.survey))
     shim.addresses.shared = shim.network.shared
@@ -196,11 +193,12 @@ async def _copy_and_commit(
     if shim.objects.semaphores.all:
         freezer.freeze(FREEZE_TIMEOUT_S)
     packet_pipes = packet_pipes_at_home(shim.survey)
-    await residence.link.send(_prepare(shim, packet_pipes, undo))
+    await residence.link.send(preparation(shim, packet_pipes, undo))
     async with carried(residence, shim.survey.facts) as left_in_process:
         with plain(packet_pipes, {pid: pid for pid in (shim.pid, *shim.family.pids)}):
             images, memory = await _dump(shim, residence, freezer, waits, report)
         left_in_process(memory)
+        shim.logs.departs(images)
         await shim.at("home-dumped")
         await send_images(residence.link, images)
         await progress({"phase": "restore"})
@@ -310,39 +308,6 @@ async def _dump(
         return read_images(images), memory
     finally:
         clear_directory(images)
-
-
-def _prepare(shim: HomeState, packet_pipes: list[PacketPipe], undo: dict[int, Undo]) -> Prepare:
-    assert shim.survey is not None
-    facts = shim.survey.facts
-    terminal: TerminalState | None = None
-    if shim.relays.terminal is not None:
-        terminal = read_state(shim.relays.terminal.fd)
-        shim.foreground = facts.foreground_pgid == facts.pgid
-    shim.controls_terminal = _is_controlling(shim)
-    return Prepare(
-        jail=shim.jail_facts(),
-        relays=shim.relays.specs(),
-        tracked={str(entry.fd): entry.fd for entry in shim.survey.files},
-        terminal=terminal,
-        foreground=shim.foreground,
-        members=shim.family.pids,
-        addresses=shim.addresses,
-        attributes=read_attributes(one.facts.pid for one in shim.survey.everyone),
-        undo=undo,
-        packet_pipes=packet_pipes,
-        refused_calls=refused_calls({pid: pid for pid in (shim.pid, *shim.family.pids)}),
-        file_systems=kinds_of_mounts(shim.pid),
-        devices=known_devices(shim.survey),
-        used=shim.cpu_time.departs(),
-    )
-
-
-def _is_controlling(shim: HomeState) -> bool:
-    assert shim.survey is not None
-    relay = shim.relays.terminal
-    device = shim.survey.facts.tty_device
-    return relay is not None and device == kernel_device(relay.descriptor.special_device)
 
 
 def _movable(pid: int, found: Survey) -> Survey:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
+from migrated.jail.kernel import copy_descriptor
 from migrated.network.stream import unread_bytes, unsent_bytes
 from migrated.shim.guest_sockets import JailSockets, body_end
 from migrated.shim.messages import InputWanted
@@ -17,7 +18,7 @@ from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import Awaited, file_of_socket
 from migrated.shim.socket_ends import SocketSink, SocketSource, refuse_descriptors, timeouts_of, unread_in
 from migrated.shim.terminal import take_input
-from migrated.survey.descriptors import Descriptor
+from migrated.survey.descriptors import Descriptor, external_file
 from migrated.survey.quiet_stat import quiet_stat
 
 
@@ -39,6 +40,15 @@ class GuestRelay:
     timeouts: bytes = b""
     withheld: bytes = b""
     is_filled: Callable[[], bool] | None = None
+
+    @classmethod
+    def of_log(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
+        """Take an open file from the home shim.  Raises OSError; ValueError when that is another node's."""
+        if not is_at_home:
+            raise ValueError("open files are not handed to other nodes")
+        _, pid, _, number = spec.key.split("/")
+        fd = copy_descriptor(int(pid), int(number))
+        return cls(spec, fd, external_file(fd))
 
     def connect(self, ours: socket.socket, sockets: JailSockets, post: Post) -> None:
         """Carry what goes through `ours`, the other end of the body's socket.  Nothing is read before `resume`."""

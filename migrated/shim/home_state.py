@@ -35,6 +35,7 @@ from migrated.shim.home_doors import HomeDoors
 from migrated.shim.home_family import HomeFamily
 from migrated.shim.home_fifos import HomeFifos
 from migrated.shim.home_locks import HomeLocks
+from migrated.shim.home_logs import HomeLogs
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_signals import HomeSignals
 from migrated.shim.link import Link
@@ -121,6 +122,7 @@ class HomeState:
     hollow: Hollow | None = None
     channel: DeputyChannel | None = None
     relays: HomeRelays = field(default_factory=HomeRelays)
+    logs: HomeLogs = field(default_factory=HomeLogs)
     family: HomeFamily = field(default_factory=HomeFamily)
     network: HomeNetwork = field(default_factory=HomeNetwork)
     new_fifos: HomeFifos | None = None
@@ -207,6 +209,7 @@ class HomeState:
     def close_ends(self) -> None:
         """Nothing of the body has an effect at home any more."""
         self.relays.close()
+        self.logs.close()
         self.network.close()
         self.old_events.close()
         if self.new_fifos is not None:

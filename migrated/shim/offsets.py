@@ -9,30 +9,31 @@ from migrated.jail.kernel import pidfd_getfd
 from migrated.shim.home_state import HomeState
 
 
-def rightful_offset(departed: int, home: int, body: int) -> int:
-    """The offset of a file that home and the body may both have moved since the departure.
+def rightful_offset(agreed: int, home: int, body: int) -> int:
+    """The offset of a file that home and the body may both have moved since they `agreed` on it.
 
     The side that moved it is right; where both did, the later place counts, so that nothing is overwritten.
     """
-    if body == departed:
+    if body == agreed:
         return home
-    return body if home == departed else max(home, body)
+    return body if home == agreed else max(home, body)
 
 
 def put_offsets(shim: HomeState, offsets: dict[str, int]) -> None:
     """Set the offsets of the original's files, which others at home may share, to where they belong now."""
     assert shim.survey is not None
     moved = {
-        entry.fd: (entry.position, offsets[str(entry.fd)])
+        entry.fd: (agreed, offsets[str(entry.fd)])
         for entry in shim.survey.files
-        if offsets.get(str(entry.fd), entry.position) != entry.position
+        if offsets.get(str(entry.fd), agreed := shim.logs.agreed_offset(entry)) != agreed
     }
     if not moved:
         return
     for number, fd in copies_of(shim.pid, list(moved)).items():
         try:
-            departed, body = moved[number]
-            os.lseek(fd, rightful_offset(departed, os.lseek(fd, 0, os.SEEK_CUR), body), os.SEEK_SET)
+            (agreed, body), home = moved[number], os.lseek(fd, 0, os.SEEK_CUR)
+            if (offset := rightful_offset(agreed, home, body)) != home:  # else it may be further by now
+                os.lseek(fd, offset, os.SEEK_SET)
         finally:
             os.close(fd)
 

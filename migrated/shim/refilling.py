@@ -79,10 +79,11 @@ def family_refill(
     refills = {}
     for state in states:
         if state.pid in hollows:
-            _keep_home_offsets(founds[state.pid], present[state.pid], state)
+            logs = shim.logs.gifts(state.files)
+            _keep_home_offsets(shim, founds[state.pid], present[state.pid], state)
             relays = _relays_at_home(shim, founds[state.pid], captured, state, kept)
             others = [file for file in state.files if file.link not in relays]
-            gifts = _gifts(shim, captured, others, state.pid, present[state.pid], own)
+            gifts = _gifts(shim, captured, others, state.pid, present[state.pid], own) | logs
             state.mappings, mapped = own.files.rename(state.mappings)
             own_locks = [one for one in locks if one.lock.pid == state.pid]
             refills[state.pid] = Refill(
@@ -96,14 +97,14 @@ def family_refill(
     return FamilyRefill(refills, ended), reasons
 
 
-def _keep_home_offsets(found: Survey, present: list[Descriptor], state: BodyState) -> None:
+def _keep_home_offsets(shim: HomeState, found: Survey, present: list[Descriptor], state: BodyState) -> None:
     """Where others at home share a file's offset, theirs counts unless the body moved it (see `put_offsets`)."""
     departed = {entry.fd: entry for entry in found.files}
     here = {entry.fd: entry for entry in present}
     for file in state.files:
         then, now = departed.get(file.fd), here.get(file.fd)
         if then is not None and now is not None and file.link == now.target:
-            file.offset = rightful_offset(then.position, now.position, file.offset)
+            file.offset = rightful_offset(shim.logs.agreed_offset(then), now.position, file.offset)
 
 
 def _relays_at_home(

@@ -175,9 +175,9 @@ def _serve_files(
     local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))  # most likely there as well
     foretold = (*NAMES_OF_A_JAIL, *dict.fromkeys(use.path for use in in_use if not use.path.startswith(local)))
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
-    effect = shim.claim.effect
+    effect, logs = shim.claim.effect, shim.logs.for_server()
     # All of the tree, also for a process with another root: its copy gets that from its images.
-    serve(stream, View(credentials=whose), options, effect, grants, locks.for_server(), doors, news)
+    serve(stream, View(credentials=whose), options, effect, grants, locks.for_server(), doors, news, logs)
     return 0
 
 

@@ -115,10 +115,16 @@ def has_directory_open(pids: Iterable[int]) -> bool:
 
 
 def external_name(key: str) -> str:
-    """What `--external` calls the terminal or socket that `--inherit-fd` calls `key`; empty for anything else."""
-    if key.startswith("tty["):
+    """What `--external` calls the terminal, file or socket that `--inherit-fd` calls `key`; empty for anything else."""
+    if key.startswith(("tty[", "file[")):
         return key
     return f"unix[{key[8:-1]}]" if key.startswith("socket:[") else ""
+
+
+def external_file(fd: int) -> str:
+    """CRIU's name for a regular file that we have open, when that stays behind.  Raises OSError."""
+    mount_id = int(Path(f"/proc/self/fdinfo/{fd}").read_text().split("mnt_id:")[1].split()[0])
+    return f"file[{mount_id:x}:{os.stat(fd).st_ino:x}]"
 
 
 def mount_ids(pid: int) -> set[int]:

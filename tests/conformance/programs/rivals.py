@@ -3,6 +3,8 @@
 import contextlib
 import os
 import select
+import socket
+import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -50,6 +52,55 @@ def lines_are_whole(flags: int) -> None:
 @row("lines that both append to a log are whole, and none is lost", "forks")
 def appended() -> None:
     lines_are_whole(os.O_APPEND)
+
+
+@row("the same when they share its offset, as after `make -j > log`", "forks")
+def one_offset() -> None:
+    lines_are_whole(0)
+
+
+@row("the same for children that are born away, and for what they copy there", "forks")
+def children_by_one_offset() -> None:
+    log = os.open("log", os.O_WRONLY | os.O_CREAT)
+    away, home = socket.socketpair()
+    Path("line").write_text("copied\n")
+
+    def mover() -> None:
+        children = []
+        for _ in turns():
+            children.append(subprocess.Popen("cat", stdin=subprocess.PIPE))  # it comes home behind its deputy
+            away.sendall(b"w")
+            away.recv(1)
+            subprocess.run("cat line; echo child", shell=True, stdout=log, check=True)
+        for child in children:
+            child.communicate()
+        away.sendall(b"e")
+
+    places = []
+
+    def peer() -> None:
+        while home.recv(1) == b"w":
+            places.append(os.write(log, b"home\n"))
+            home.sendall(b"g")
+
+    with_peer(mover, peer)
+    os.write(log, b"end\n")
+    equal(Path("log").read_text(), "home\ncopied\nchild\n" * len(places) + "end\n")
+
+
+@row("in such a file it may go back, and write at a place of its choice", "forks")
+def seeks_by_one_offset() -> None:
+    file = os.open("file", os.O_WRONLY | os.O_CREAT)
+
+    def mover() -> None:
+        for turn in turns():
+            equal(os.lseek(file, 0, os.SEEK_CUR), turn - 1, "the offset")
+            os.pwrite(file, b"later", turn - 1)
+            os.write(file, b"xy")
+            os.lseek(file, -1, os.SEEK_CUR)
+
+    with_peer(mover, lambda: None)
+    equal(Path("file").read_bytes(), b"x" * os.lseek(file, 0, os.SEEK_CUR) + b"yter")
 
 
 @row("a file that home replaces by rename is always there, and whole", "forks")

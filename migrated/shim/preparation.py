@@ -1,0 +1,47 @@
+"""What the other node is told of a family that leaves home, to build its jail while that is dumped."""
+
+from __future__ import annotations
+
+from migrated.deputy.semaphores import Undo
+from migrated.jail.attributes import read_attributes
+from migrated.network.refused_calls import refused_calls
+from migrated.shim.home_state import HomeState
+from migrated.shim.messages import Prepare, TerminalState
+from migrated.shim.packet_pipes import PacketPipe
+from migrated.shim.terminal import read_state
+from migrated.survey.descriptors import kernel_device
+from migrated.survey.mount_kinds import kinds_of_mounts, known_devices
+
+
+def preparation(shim: HomeState, packet_pipes: list[PacketPipe], undo: dict[int, Undo]) -> Prepare:
+    """The message for a frozen family; `shim` learns how that stands to its terminal.  Raises OSError."""
+    assert shim.survey is not None
+    facts = shim.survey.facts
+    terminal: TerminalState | None = None
+    if shim.relays.terminal is not None:
+        terminal = read_state(shim.relays.terminal.fd)
+        shim.foreground = facts.foreground_pgid == facts.pgid
+    shim.controls_terminal = _is_controlling(shim)
+    return Prepare(
+        jail=shim.jail_facts(),
+        relays=shim.relays.specs(),
+        tracked={str(entry.fd): entry.fd for entry in shim.survey.files},
+        terminal=terminal,
+        foreground=shim.foreground,
+        members=shim.family.pids,
+        addresses=shim.addresses,
+        attributes=read_attributes(one.facts.pid for one in shim.survey.everyone),
+        undo=undo,
+        packet_pipes=packet_pipes,
+        refused_calls=refused_calls({pid: pid for pid in (shim.pid, *shim.family.pids)}),
+        file_systems=kinds_of_mounts(shim.pid),
+        devices=known_devices(shim.survey),
+        used=shim.cpu_time.departs(),
+    )
+
+
+def _is_controlling(shim: HomeState) -> bool:
+    assert shim.survey is not None
+    relay = shim.relays.terminal
+    device = shim.survey.facts.tty_device
+    return relay is not None and device == kernel_device(relay.descriptor.special_device)
