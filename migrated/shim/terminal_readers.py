@@ -9,8 +9,9 @@ from __future__ import annotations
 import contextlib
 import os
 
+from migrated.processes import SHIM_NAMES
 from migrated.shim.reading import wanted_bytes
-from migrated.survey.facts import ProcessVanished, read_facts
+from migrated.survey.facts import ProcessFacts, ProcessVanished, read_facts
 from migrated.survey.quiet_stat import quiet_stat
 from migrated.survey.survey import Survey
 
@@ -24,8 +25,13 @@ def reader_elsewhere(found: Survey) -> int | None:
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
         with contextlib.suppress(OSError, ProcessVanished):
             numbers = [fd for fd in os.listdir(f"/proc/{pid}/fd") if os.readlink(f"/proc/{pid}/fd/{fd}") in terminals]
-            if numbers and read_facts(pid).sid not in sessions:
+            if numbers and _is_stranger(read_facts(pid), sessions):
                 status = quiet_stat(f"/proc/{pid}/fd/{numbers[0]}")
                 if wanted_bytes(pid, (status.st_dev, status.st_ino)):
                     return pid
     return None
+
+
+def _is_stranger(facts: ProcessFacts, sessions: set[int]) -> bool:
+    """A home shim is none: it reads for a job of that terminal that is away."""
+    return facts.sid not in sessions and (facts.uid, facts.comm) != (0, SHIM_NAMES["home"])
