@@ -11,13 +11,25 @@ import os
 import secrets
 from pathlib import Path
 
-from .images import fields, first_entry, numbers_of, read_entries, replace_bytes, rewrite, set_varints
+from .images import (
+    HEADER_BYTES,
+    entries,
+    fields,
+    filtered,
+    first_entry,
+    numbers_of,
+    read_entries,
+    replace_bytes,
+    rewrite,
+    set_varints,
+)
 
 _REMAPPED, _NUMBER, _KIND = 1, 2, 3
 _GHOST = 1
 _FILE_REGULAR = 3
 _FILE_ID, _FLAGS, _NAME, _BUILD_ID = 1, 2, 6, 11
-_OWNER = 1
+_OWNER, _INODE = 1, 5
+_REMAPS = "remap-fpath.img"
 _NUMBER_BITS = 30
 
 
@@ -36,7 +48,7 @@ def number_ghosts(images_dir: str) -> None:
             (directory / f"ghost-file-{old:x}.img").rename(directory / f"ghost-file-{new[old]:x}.img")
         return set_varints(entry, {_NUMBER: new[old]})
 
-    rewrite(directory / "remap-fpath.img", renumbered)
+    rewrite(directory / _REMAPS, renumbered)
 
 
 def shelter_ghosts(images_dir: str, uid: int) -> None:
@@ -47,9 +59,9 @@ def shelter_ghosts(images_dir: str, uid: int) -> None:
     since it may grow.
     """
     directory = Path(images_dir)
-    if not (directory / "remap-fpath.img").exists():
+    if not (directory / _REMAPS).exists():
         return
-    remaps = map(numbers_of, read_entries(str(directory / "remap-fpath.img")))
+    remaps = map(numbers_of, read_entries(str(directory / _REMAPS)))
     ghosts = {numbers[_REMAPPED]: numbers[_NUMBER] for numbers in remaps if numbers.get(_KIND) == _GHOST}
     files = [file for entry in read_entries(str(directory / "files.img")) for file in _regular(entry)]
     written = {ghosts.get(numbers[_FILE_ID]) for numbers in map(numbers_of, files) if numbers[_FLAGS] & os.O_ACCMODE}
@@ -66,6 +78,24 @@ def shelter_ghosts(images_dir: str, uid: int) -> None:
         return replace_bytes(file, _NAME, lambda name: os.path.join(os.fsencode(place), os.path.basename(name)))
 
     rewrite(directory / "files.img", lambda entry: replace_bytes(entry, _FILE_REGULAR, sheltered))
+
+
+def without_ghost(images: dict[str, bytes], descriptions: set[int], inode: int) -> tuple[dict[str, bytes], set[int]]:
+    """The images without the copy of the deleted file of this inode number, and those of the open files `descriptions`
+    that were to be opened from it.  Raises ValueError.
+    """
+    if _REMAPS not in images:
+        return images, set()
+    ghosts: dict[int, str] = {}
+    for numbers in map(numbers_of, entries(_REMAPS, images[_REMAPS])):
+        if numbers.get(_KIND) == _GHOST and numbers[_REMAPPED] in descriptions:
+            name, start = f"ghost-file-{numbers[_NUMBER]:x}.img", HEADER_BYTES + 4
+            length = int.from_bytes(images[name][HEADER_BYTES:start], "little")  # the contents follow the message
+            if numbers_of(images[name][start : start + length]).get(_INODE) == inode:
+                ghosts[numbers[_REMAPPED]] = name
+    rest = {name: raw for name, raw in images.items() if name not in ghosts.values()}
+    rest[_REMAPS] = filtered(_REMAPS, images[_REMAPS], lambda entry: numbers_of(entry)[_REMAPPED] not in ghosts)
+    return rest, set(ghosts)
 
 
 def _regular(entry: bytes) -> list[bytes]:

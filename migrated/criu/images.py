@@ -107,9 +107,13 @@ def rewrite(path: Path, change: Callable[[bytes], bytes]) -> None:
 
 def filter_entries(path: Path, is_kept: Callable[[bytes], bool]) -> None:
     """Leave out messages of an image that has nothing but messages."""
-    raw = path.read_bytes()
-    kept = [entry for entry in entries(path.name, raw) if is_kept(entry)]
-    path.write_bytes(raw[: _header_bytes(path.name)] + b"".join(struct.pack("<I", len(e)) + e for e in kept))
+    path.write_bytes(filtered(path.name, path.read_bytes(), is_kept))
+
+
+def filtered(name: str, raw: bytes, is_kept: Callable[[bytes], bool]) -> bytes:
+    """The same for the image `raw`, called `name`.  ValueError when it is cut short."""
+    kept = filter(is_kept, entries(name, raw))
+    return raw[: _header_bytes(name)] + b"".join(struct.pack("<I", len(entry)) + entry for entry in kept)
 
 
 def rewritten(name: str, raw: bytes, change: Callable[[bytes], bytes]) -> bytes:

@@ -9,7 +9,17 @@ import os
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from migrated.criu.images import HEADER_BYTES, entries, fields, numbers_of, replace_bytes, rewritten, without_field
+from migrated.criu.images import (
+    HEADER_BYTES,
+    entries,
+    fields,
+    filtered,
+    numbers_of,
+    replace_bytes,
+    rewritten,
+    set_varints,
+    without_field,
+)
 
 _FILES_ID = 2
 _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4
@@ -31,8 +41,8 @@ class Opened(NamedTuple):
     position: int = 0
 
 
-def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
-    """Of every process in the images, by number.  Raises ValueError."""
+def regular_files(images: Mapping[str, bytes]) -> dict[int, Opened]:
+    """All that are open or mapped, by description; `fd` is -1.  Raises ValueError."""
     files = {}
     for entry in entries(_FILES, images.get(_FILES, _NOTHING)):
         for number, _, value in fields(entry):
@@ -42,6 +52,12 @@ def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
                 files[description] = Opened(
                     -1, os.fsdecode(names[0]), description, facts.get(_FLAGS, 0), position=facts.get(_POSITION, 0)
                 )
+    return files
+
+
+def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
+    """Of every process in the images, by number.  Raises ValueError."""
+    files = regular_files(images)
     found: dict[int, list[Opened]] = {}
     for name, raw in images.items():
         if name.startswith("ids-"):
@@ -55,13 +71,27 @@ def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
     return found
 
 
-def with_path(images: dict[str, bytes], description: int, path: str) -> dict[str, bytes]:
-    """The images, in which one open file has another path, also if it was dumped as external.  Raises ValueError."""
+def with_path(images: dict[str, bytes], descriptions: set[int], path: str) -> dict[str, bytes]:
+    """The images, in which these open files have `path`, also if they were dumped as external.  Raises ValueError."""
 
     def named(file: bytes) -> bytes:
         return replace_bytes(without_field(file, _IS_EXTERNAL), _NAME, lambda _: os.fsencode(path))
 
     def changed(entry: bytes) -> bytes:
-        return replace_bytes(entry, _FILE_REGULAR, named) if numbers_of(entry)[_FILE_ID] == description else entry
+        return replace_bytes(entry, _FILE_REGULAR, named) if numbers_of(entry)[_FILE_ID] in descriptions else entry
 
-    return images | {_FILES: rewritten(_FILES, images[_FILES], changed)}
+    return images | {_FILES: rewritten(_FILES, images[_FILES], changed)} if descriptions else images
+
+
+def as_one(images: dict[str, bytes], description: int, others: set[int]) -> dict[str, bytes]:
+    """The images, in which the descriptors of the open files `others` lead to `description`.  Raises ValueError.
+
+    CRIU takes an open file for several when its offset changes between the looks at its descriptors.
+    """
+
+    def joined(entry: bytes) -> bytes:
+        return set_varints(entry, {_FD_ID: description}) if numbers_of(entry)[_FD_ID] in others else entry
+
+    tables = {name: rewritten(name, raw, joined) for name, raw in images.items() if name.startswith("fdinfo-")}
+    files = filtered(_FILES, images[_FILES], lambda entry: numbers_of(entry)[_FILE_ID] not in others)
+    return images | tables | {_FILES: files}

@@ -150,7 +150,7 @@ class Locks:
 
     def opened(self, file: OpenFile) -> None:
         """The guest has opened a file: perhaps one that the original has open, too."""
-        file.is_restored = self._is_arriving
+        file.is_restored = self.is_arriving
 
     def released(self, file: OpenFile) -> None:
         """The guest has closed the last descriptor of the open file, which is still open here."""
@@ -200,7 +200,7 @@ class Locks:
         kept, is_flock = self._originals.get(wish.place), bool(wish.lock.lock_flags & LK_FLOCK)
         if kept is not None:
             self._ask(wish, Asked.TEST if wish.tests else Asked.CHANGE, kept.original)
-        elif wish.file.is_restored and wish.lock.type != NONE and self._is_arriving:
+        elif wish.file.is_restored and wish.lock.type != NONE and self.is_arriving:
             self._ask(wish, Asked.HELD, None)
         elif wish.file.is_restored and wish.lock.type != NONE and is_flock and wish.file.node.handles == 1:
             self._ask(wish, Asked.SHARED, None)
@@ -222,7 +222,8 @@ class Locks:
             self._finish(wish, 0, body)
 
     @property
-    def _is_arriving(self) -> bool:
+    def is_arriving(self) -> bool:
+        """Whether the guest is still being restored."""
         return self._board is not None and self._board.arriving
 
     def _failed(self, wish: _Wish, error: int) -> None:

@@ -13,7 +13,6 @@ import time
 from typing import Final
 
 from migrated.mfs import syscalls
-from migrated.mfs.common_logs import writes_by_offset
 from migrated.mfs.fuse_constants import (
     FMODE_EXEC,
     FSYNC_FDATASYNC,
@@ -83,8 +82,8 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     session.files[handle] = file = OpenFile(fd, node)
     if session.locks is not None:
         session.locks.opened(file)
-    if file.is_restored and writes_by_offset(flags):
-        file.log = session.logs.get(node.key)
+    if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
+        file.log = common
     if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles:
         _send_along(session, fd, node)
     elif flags & os.O_ACCMODE != os.O_RDONLY and session.credits is not None:
@@ -259,9 +258,10 @@ def release(session: Session, header: Header, body: memoryview) -> bytes:
         if session.locks is not None:
             session.locks.released(file)
         os.close(file.fd)
-        if file.log is not None and all(other.log is not file.log for other in session.files.values()):
-            os.close(session.logs.pop(file.log.key).fd)
         file.node.handles -= 1
+        is_given_up = not file.node.handles and session.locks is not None and not session.locks.is_arriving
+        if is_given_up and (common := session.common.pop(file.node.key, None)):
+            os.close(common.fd)
         if file.node.used_fd == file.fd:
             others = session.files.values() if file.node.handles else ()
             file.node.used_fd = next((other.fd for other in others if other.node is file.node), -1)

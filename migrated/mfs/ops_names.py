@@ -10,6 +10,7 @@ from typing import Final
 
 from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs import syscalls
+from migrated.mfs.common_files import DELETED
 from migrated.mfs.doors import BOUND_NAME_MAX, DIRECTORY, SOCKET
 from migrated.mfs.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.fuse_structs import (
@@ -46,6 +47,9 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
     try:
         node, status = nodes.hold(parent, name) if is_contested else nodes.lookup(parent, name)
     except FileNotFoundError:
+        for file in session.common.values() if name.endswith(DELETED.encode()) else ():
+            if os.path.basename(os.readlink(b"%d" % file.fd)) == name:
+                return session.entry(*nodes.adopt_open(file.fd, parent, b""))
         if session.watch is not None and _is_settled(session, parent) and session.watch.awaits(parent, name):
             return session.missing()
         raise

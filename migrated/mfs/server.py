@@ -20,7 +20,7 @@ from typing import Final
 from migrated.buffers import buffer
 from migrated.mfs import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.asker import Asker
-from migrated.mfs.common_logs import CommonLog
+from migrated.mfs.common_files import CommonFile
 from migrated.mfs.doors import Doors
 from migrated.mfs.foretelling import foretell, tell_directory
 from migrated.mfs.fuse_constants import UNANSWERED, InitFlag, Opcode
@@ -249,14 +249,14 @@ def serve(
     locks: Locks | None = None,
     doors: socket.socket | None = None,
     news: NewsOrder | None = None,
-    logs: Iterable[CommonLog] = (),
+    common: Iterable[CommonFile] = (),
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks; needs a process of its own.
 
     The process becomes the user of `view` and enters its root for good, keeps /proc/self/fd as its working directory
     and must have no other thread. `stream` is blocking and stays open. `before_change` is called before each request
     that can change anything at home is carried out. `grants`: what the user may open beyond its rights; `locks`: those
-    of the guest, None leaves them to its kernel; `doors`, `news`, `logs`: see doors, news_order and common_logs.
+    of the guest, None leaves them to its kernel; `doors`, `news`, `common`: see doors, news_order and common_files.
     Raises OSError or MosixError when the view cannot be entered.
     """
     options = options or ServerOptions()
@@ -268,7 +268,7 @@ def serve(
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     flush = flush_matters if options.flush is None else options.flush
     session = Session(root_fd, options, flush=flush, asker=asker, locks=locks)
-    session.logs = {log.key: log for log in logs}
+    session.common = {file.key: file for file in common}
     if grants is not None:
         session.nodes.grants = grants
     if doors is not None:

@@ -17,7 +17,7 @@ from migrated.core.devices import told_apart
 from migrated.mfs import syscalls
 from migrated.mfs.access_lists import lacking
 from migrated.mfs.asker import Asker
-from migrated.mfs.common_logs import CommonLog
+from migrated.mfs.common_files import CommonFile
 from migrated.mfs.doors import SOCKET, Doors
 from migrated.mfs.fuse_constants import ROOT_ID
 from migrated.mfs.fuse_structs import Header, WireError
@@ -81,7 +81,7 @@ class ServerOptions:
 
 class OpenFile:
     """An open regular file of the guest.  `is_restored`: it may be one that the original has open as well;
-    `late_error`: that of a write which was answered ahead; `log`: see common_logs.
+    `late_error`: that of a write which was answered ahead; `log`: see common_files.
     """
 
     __slots__ = ("fd", "is_restored", "late_error", "log", "node")
@@ -91,11 +91,11 @@ class OpenFile:
         self.node = node
         self.is_restored = False
         self.late_error = 0
-        self.log: CommonLog | None = None
+        self.log: CommonFile | None = None
 
     def write(self, data: memoryview, offset: int, how: int) -> int:
         """Write what the guest's kernel has for `offset`; `how`: os.RWF_*.  The number of bytes; raises OSError."""
-        if self.log is None or not self.log.goes_on_at(offset):
+        if self.log is None or offset != self.log.next_offset or not self.log.is_at_end():
             return os.pwritev(self.fd, [data], offset, how)
         count = os.pwritev(self.log.fd, [data], -1, how)
         self.log.next_offset = offset + count
@@ -146,7 +146,7 @@ class Session:
         self.watch = watch(max(options.entry_timeout_s, options.attr_timeout_s)) if options.watch else None
         self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
         self.doors: Doors | None = None
-        self.logs: dict[tuple[int, int], CommonLog] = {}
+        self.common: dict[tuple[int, int], CommonFile] = {}
         self.files: dict[int, OpenFile] = {}
         self.directories: dict[int, OpenDirectory] = {}
         self._next_handle = 1

@@ -239,7 +239,7 @@ class AwayLife:
         if residence is not None and residence.locks is not None and not event.orphans:
             await residence.locks.none_taken_away(_LAST_OUTPUT_S)  # whoever waits for its end may want them
         put_offsets(self._shim, event.offsets)
-        self._shim.logs.close()  # or who waits for its end could not execute what it has written
+        self._shim.files.close()  # or who waits for its end could not execute what it has written
         self._shim.record.ending = Ending(event.how == "exit", event.status)
         self._shim.settle(State.DEAD)
         self._shim.cpu_time.ends(event.used)

@@ -184,7 +184,7 @@ async def _copy_and_commit(
     shim.objects = OwnObjects.of([one.facts for one in found.everyone])
     shim.record.freezer, shim.record.members = freezer.to_json(), shim.family.born
     shim.relays = HomeRelays.take(shim.survey, elsewhere)
-    shim.logs.take(shim.survey)
+    shim.files.take(shim.survey)
     shim.old_events = OldEvents.take(shim.survey)
     shim.network.keep(take_sockets(shim.survey))
     shim.addresses.shared = shim.network.shared
@@ -198,7 +198,7 @@ async def _copy_and_commit(
         with plain(packet_pipes, {pid: pid for pid in (shim.pid, *shim.family.pids)}):
             images, memory = await _dump(shim, residence, freezer, waits, report)
         left_in_process(memory)
-        shim.logs.departs(images)
+        images = shim.files.departs(images)
         await shim.at("home-dumped")
         await send_images(residence.link, images)
         await progress({"phase": "restore"})

@@ -42,7 +42,7 @@ class GuestRelay:
     is_filled: Callable[[], bool] | None = None
 
     @classmethod
-    def of_log(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
+    def of_file(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
         """Take an open file from the home shim.  Raises OSError; ValueError when that is another node's."""
         if not is_at_home:
             raise ValueError("open files are not handed to other nodes")

@@ -96,7 +96,7 @@ class GuestRelays:
                 made._add_pipe(spec, post)
             elif spec.kind == "fifo":
                 made._fifos.append((spec, post))
-            elif spec.kind in ("unix", "log"):
+            elif spec.kind in ("unix", "file"):
                 made._awaited.append(spec)
             else:
                 raise ValueError(f"no relay for a {spec.kind}")
@@ -200,7 +200,7 @@ class GuestRelays:
         self._fifos.clear()
 
     async def open_sockets(self, jail_pid: int, images_dir: str, post: Post, *, is_at_home: bool) -> None:
-        """Make the ends of the unix sockets in the jail's network, and take the logs.  Raises OSError, ValueError."""
+        """Make the ends of the unix sockets in the jail's network; take home's files.  Raises OSError, ValueError."""
         self._sockets = JailSockets(jail_pid)
         self._doors = GuestDoors(jail_pid, self._sockets, self._relays, post, is_at_home=is_at_home)
         self._listeners = GuestListeners(jail_pid, self._sockets, self._relays, post, is_at_home=is_at_home)
@@ -208,8 +208,8 @@ class GuestRelays:
         self.datagrams = GuestDatagrams(self._sockets, self._relays, names, post, self._doors)
         known = outer_sockets(images_dir) if self._awaited else {}
         for spec in self._awaited:
-            if spec.kind == "log":
-                self._relays[spec.relay] = GuestRelay.of_log(spec, is_at_home=is_at_home)
+            if spec.kind == "file":
+                self._relays[spec.relay] = GuestRelay.of_file(spec, is_at_home=is_at_home)
                 continue
             before = known.get(spec.key)
             ours: socket.socket | None = None

@@ -34,8 +34,8 @@ from migrated.shim.home_cpu_time import HomeCpuTime
 from migrated.shim.home_doors import HomeDoors
 from migrated.shim.home_family import HomeFamily
 from migrated.shim.home_fifos import HomeFifos
+from migrated.shim.home_files import HomeFiles
 from migrated.shim.home_locks import HomeLocks
-from migrated.shim.home_logs import HomeLogs
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_signals import HomeSignals
 from migrated.shim.link import Link
@@ -122,7 +122,7 @@ class HomeState:
     hollow: Hollow | None = None
     channel: DeputyChannel | None = None
     relays: HomeRelays = field(default_factory=HomeRelays)
-    logs: HomeLogs = field(default_factory=HomeLogs)
+    files: HomeFiles = field(init=False)
     family: HomeFamily = field(default_factory=HomeFamily)
     network: HomeNetwork = field(default_factory=HomeNetwork)
     new_fifos: HomeFifos | None = None
@@ -152,6 +152,7 @@ class HomeState:
 
     def __post_init__(self) -> None:
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
+        self.files = HomeFiles(self.pid)
         self.fifos = PrivateFifos(self.work_dir / "images")
         self.signals = HomeSignals(lambda: self.hollows, self.unused)
         self.cpu_time = HomeCpuTime(self.pid, self.work_dir.parent, is_carried=self.spec.carry_cpu_time)
@@ -209,7 +210,7 @@ class HomeState:
     def close_ends(self) -> None:
         """Nothing of the body has an effect at home any more."""
         self.relays.close()
-        self.logs.close()
+        self.files.close()
         self.network.close()
         self.old_events.close()
         if self.new_fifos is not None:

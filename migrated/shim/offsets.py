@@ -25,7 +25,7 @@ def put_offsets(shim: HomeState, offsets: dict[str, int]) -> None:
     moved = {
         entry.fd: (agreed, offsets[str(entry.fd)])
         for entry in shim.survey.files
-        if offsets.get(str(entry.fd), agreed := shim.logs.agreed_offset(entry)) != agreed
+        if offsets.get(str(entry.fd), agreed := shim.files.agreed_offset(entry)) != agreed
     }
     if not moved:
         return

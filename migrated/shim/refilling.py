@@ -79,7 +79,7 @@ def family_refill(
     refills = {}
     for state in states:
         if state.pid in hollows:
-            logs = shim.logs.gifts(state.files)
+            logs = shim.files.gifts(state.files)
             _keep_home_offsets(shim, founds[state.pid], present[state.pid], state)
             relays = _relays_at_home(shim, founds[state.pid], captured, state, kept)
             others = [file for file in state.files if file.link not in relays]
@@ -104,7 +104,7 @@ def _keep_home_offsets(shim: HomeState, found: Survey, present: list[Descriptor]
     for file in state.files:
         then, now = departed.get(file.fd), here.get(file.fd)
         if then is not None and now is not None and file.link == now.target:
-            file.offset = rightful_offset(shim.logs.agreed_offset(then), now.position, file.offset)
+            file.offset = rightful_offset(shim.files.agreed_offset(then), now.position, file.offset)
 
 
 def _relays_at_home(

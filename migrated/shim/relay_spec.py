@@ -12,8 +12,8 @@ FIRST_NEW, LAST_NEW = 1 << 32, 1 << 62
 
 class RelaySpec(msgspec.Struct):
     """One description that stays at home.  `key` is CRIU's name for it in the images now travelling; for a FIFO, which
-    CRIU opens by its path, a process that holds it and its descriptor there: "PID/NUMBER".  A "log" is not relayed,
-    but handed to a body behind its deputy: "proc/PID/fd/NUMBER" (see home_logs).
+    CRIU opens by its path, a process that holds it and its descriptor there: "PID/NUMBER".  A "file" is not relayed,
+    but handed to a body behind its deputy: "proc/PID/fd/NUMBER" (see home_files).
 
     `inward`: bytes flow from home to the body; `outward`: from the body to home; `packets`: each write is one.  A unix
     socket's type `socket_type` is as the socket module has it; `peer`: user and group at its other end; `listens`: it

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from migrated.cluster_files.identical import fingerprints
 from migrated.known import read_guests
+from migrated.mfs.common_files import DELETED
 from migrated.mfs.foretelling import NAMES_OF_A_JAIL
 from migrated.mfs.grants import Grants, uses_of
 from migrated.mfs.news_order import NewsOrder
@@ -173,11 +174,12 @@ def _serve_files(
     in_use = [use for pid in family for use in uses_of(pid)]
     grants = Grants.collect(in_use, whose.uid, whose.gid, whose.groups, file_server_of(shim))
     local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))  # most likely there as well
-    foretold = (*NAMES_OF_A_JAIL, *dict.fromkeys(use.path for use in in_use if not use.path.startswith(local)))
+    paths = [use.path for use in in_use if not (use.path.startswith(local) or use.path.endswith(DELETED))]
+    foretold = (*NAMES_OF_A_JAIL, *dict.fromkeys(paths))
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
-    effect, logs = shim.claim.effect, shim.logs.for_server()
+    effect, common = shim.claim.effect, shim.files.for_server()
     # All of the tree, also for a process with another root: its copy gets that from its images.
-    serve(stream, View(credentials=whose), options, effect, grants, locks.for_server(), doors, news, logs)
+    serve(stream, View(credentials=whose), options, effect, grants, locks.for_server(), doors, news, common)
     return 0
 
 

@@ -59,16 +59,43 @@ def one_offset() -> None:
     lines_are_whole(0)
 
 
-@row("the same for children that are born away, and for what they copy there", "forks")
-def children_by_one_offset() -> None:
-    log = os.open("log", os.O_WRONLY | os.O_CREAT)
+@row("the same by several descriptors, while its parent writes on during the moves", "forks")
+def one_offset_while_moving() -> None:
+    logs = [os.open("log", os.O_WRONLY | os.O_CREAT)]
+    logs += [os.dup(logs[0]) for _ in range(9)]
+    told, tell = os.pipe()
+    sizes = []
+
+    def mover() -> None:
+        os.close(told)
+        children = []
+        for _ in turns():
+            children.append(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=logs[0]))
+            sizes.extend(os.write(log, b"a") for log in logs)
+        for child in children:
+            child.communicate()
+        os.write(tell, bytes([sum(sizes)]))
+
+    def peer() -> None:
+        os.close(tell)
+        while not select.select([told], [], [], 0.00005)[0]:
+            sizes.append(os.write(logs[0], b"h"))
+
+    with_peer(mover, peer)
+    written = Path("log").read_bytes()
+    equal((written.count(b"a"), written.count(b"h")), (os.read(told, 1)[0], sum(sizes)), "the bytes of each")
+
+
+def take_turns(log: int, read: Callable[[], bytes], *, stays_behind: bool) -> None:
+    """Parent and children write to `log` in turn; `stays_behind`: it comes home behind its deputy."""
     away, home = socket.socketpair()
     Path("line").write_text("copied\n")
 
     def mover() -> None:
         children = []
         for _ in turns():
-            children.append(subprocess.Popen("cat", stdin=subprocess.PIPE))  # it comes home behind its deputy
+            if stays_behind:
+                children.append(subprocess.Popen("cat", stdin=subprocess.PIPE))
             away.sendall(b"w")
             away.recv(1)
             subprocess.run("cat line; echo child", shell=True, stdout=log, check=True)
@@ -85,7 +112,38 @@ def children_by_one_offset() -> None:
 
     with_peer(mover, peer)
     os.write(log, b"end\n")
-    equal(Path("log").read_text(), "home\ncopied\nchild\n" * len(places) + "end\n")
+    equal(read(), b"home\ncopied\nchild\n" * len(places) + b"end\n")
+
+
+@row("the same for children that are born away, and for what they copy there", "forks")
+def children_by_one_offset() -> None:
+    take_turns(os.open("log", os.O_WRONLY | os.O_CREAT), Path("log").read_bytes, stays_behind=True)
+
+
+@row("its errors go to a file without a name, which its parent reads", "forks")
+def nameless_output() -> None:
+    os.dup2(os.open(".", os.O_TMPFILE | os.O_RDWR), 2)
+    take_turns(2, lambda: os.pread(2, 4096, 0), stays_behind=False)
+
+
+@row("it appends to a deleted file that its parent reads, as jobs of GNU parallel and `make -O` do", "forks")
+def deleted_output() -> None:
+    log, reader = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND), os.open("log", os.O_RDONLY)
+    os.unlink("log")
+    take_turns(log, lambda: os.read(reader, 4096), stays_behind=True)
+
+
+@row("a file that home deletes meanwhile stays the same for both", "forks")
+def deleted_meanwhile() -> None:
+    file = os.open("file", os.O_RDWR | os.O_CREAT)
+
+    def mover() -> None:
+        for _ in turns("rm -f file"):
+            os.write(file, b"x")
+        os.write(file, b"end")
+
+    with_peer(mover, lambda: None)
+    equal(os.pread(file, 100, 0)[-4:], b"xend")
 
 
 @row("in such a file it may go back, and write at a place of its choice", "forks")

@@ -1,0 +1,89 @@
+"""Open files that a guest has in common with others at home, and that cannot simply be opened again by their paths.
+
+A *log* is one that all write to by one offset, as the jobs of `make -j > log` do.  The guest's kernel has an offset of
+its own, at which it would overwrite the others.  So a write that goes on where the guest's last one ended is made
+through the common open file.  FUSE does not tell write(2) from pwrite(2): that is done only while the common offset is
+at the end of the file.
+
+A *nameless* one, in which GNU parallel or `make -O` collect what a job prints, must not travel as a copy.  The guest
+finds it by what /proc calls it: "NAME (deleted)".
+"""
+
+from __future__ import annotations
+
+import fcntl
+import itertools
+import mmap
+import os
+from collections.abc import Iterator
+from typing import Final
+
+from migrated.jail.kernel import copy_descriptor
+
+DELETED: Final = " (deleted)"
+FILES_MAX: Final = 4096
+_NO_LOG: Final = -1
+_MODE: Final = os.O_ACCMODE | os.O_APPEND
+
+
+class CommonFile:
+    """One of them; `fd` is a descriptor of ours for it, `key` its device and inode number.  Methods raise OSError."""
+
+    def __init__(self, fd: int, cell: memoryview) -> None:
+        status = os.stat(fd)
+        self.fd = fd
+        self.key = status.st_dev, status.st_ino
+        self._cell = cell
+
+    @property
+    def next_offset(self) -> int | None:
+        """Where the guest's kernel takes its next write to be; None when it is no log."""
+        return None if self._cell[0] == _NO_LOG else self._cell[0]
+
+    @next_offset.setter
+    def next_offset(self, offset: int | None) -> None:
+        self._cell[0] = _NO_LOG if offset is None else offset
+
+    def is_log_with(self, flags: int) -> bool:
+        """Whether it is a log, and open as these flags of open(2) say."""
+        return self.next_offset is not None and not (flags ^ fcntl.fcntl(self.fd, fcntl.F_GETFL)) & _MODE
+
+    def is_at_end(self) -> bool:
+        """Whether the common offset is."""
+        size = os.stat(self.fd).st_size  # first: others write meanwhile
+        return os.lseek(self.fd, 0, os.SEEK_CUR) >= size
+
+    def is_nameless(self) -> bool:
+        """Whether it has been deleted by now."""
+        return not os.stat(self.fd).st_nlink
+
+
+class CommonFiles:
+    """Those of one family, in memory that the home shim, which makes this, shares with its file servers."""
+
+    def __init__(self) -> None:
+        cells = memoryview(mmap.mmap(-1, 2 * 8 * FILES_MAX)).cast("q")
+        self._fds, self._offsets = cells[:FILES_MAX], cells[FILES_MAX:]  # the shim's descriptors; 0 for none
+        self._shim_pid = os.getpid()
+        self._files: list[CommonFile] = []
+
+    def __iter__(self) -> Iterator[CommonFile]:
+        return iter(self._files)
+
+    def add(self, fd: int) -> CommonFile:
+        """In the shim: one more, of at most FILES_MAX.  Owns `fd`.  Raises OSError."""
+        index = len(self._files)
+        self._fds[index], self._offsets[index] = fd, _NO_LOG
+        self._files.append(CommonFile(fd, self._offsets[index:]))
+        return self._files[index]
+
+    def close(self) -> None:
+        """In the shim: there are none any more.  Idempotent."""
+        while self._files:
+            os.close(self._files.pop().fd)
+            self._fds[len(self._files)] = 0
+
+    def for_server(self) -> list[CommonFile]:
+        """In a file server that is still root: all, with descriptors of its own.  Raises OSError."""
+        used = enumerate(itertools.takewhile(bool, self._fds))
+        return [CommonFile(copy_descriptor(self._shim_pid, fd), self._offsets[index:]) for index, fd in used]

@@ -1,0 +1,171 @@
+"""The open files that a family has in common with others at home (see migrated.mfs.common_files), from move to move.
+
+Away it has them through its file server.  At home it gets them themselves: in place they stay or are gifts, behind its
+deputy CRIU hands them in.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from collections.abc import Iterable
+
+from migrated.criu.ghost_names import without_ghost
+from migrated.criu.opened import Opened, as_one, regular_files, with_path
+from migrated.deputy.body_state import OpenFile
+from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.open_files import is_same_open_file
+from migrated.deputy.revive import CREATION_FLAGS
+from migrated.jail.kernel import copy_descriptor
+from migrated.mfs.common_files import DELETED, FILES_MAX, CommonFile, CommonFiles
+from migrated.shim.own_memory import PREFIX
+from migrated.shim.relay_spec import LAST_NEW, RelaySpec
+from migrated.survey.descriptors import Descriptor, external_file
+from migrated.survey.survey import Survey, held_elsewhere
+from omprotocol.errors import MosixError
+
+Images = dict[str, bytes]
+_OF_ITS_NAME = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
+_OUTPUTS = (1, 2)
+
+
+class HomeFiles(CommonFiles):
+    """Those of the family of `pid`.  All methods raise OSError, those with images ValueError as well."""
+
+    def __init__(self, pid: int) -> None:
+        super().__init__()
+        self._pid = pid
+        self._handed: list[int] = []
+
+    def take(self, found: Survey) -> None:
+        """Find those of a frozen family.  Raises MosixError when they are too many."""
+        files = [(one.facts.pid, entry) for one in found.everyone for entry in one.descriptors]
+        wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
+        family = {one.facts.pid for one in found.everyone}
+        if not wanted or not (paths := held_elsewhere(family, {entry.target for _, entry in wanted})):
+            return
+        wanted.sort(key=lambda held: _is_like_a_log(held[1]))
+        common = {(entry.device, entry.inode): (pid, entry) for pid, entry in wanted if entry.target in paths}
+        if len(common) > FILES_MAX:
+            raise self._refusal(f"more than {FILES_MAX} files")
+        locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)}
+        locked = {entry.target for pid, entry in files if (pid, entry.fd) in locks}  # a gift would end that
+        for pid, entry in common.values():
+            file = self.add(copy_descriptor(pid, entry.fd))
+            if _is_like_a_log(entry) and file.is_at_end() and entry.target not in locked:
+                alike = [
+                    (holder, one.fd)
+                    for holder, one in files
+                    if (one.target, one.access) == (entry.target, entry.access)
+                ]
+                if all(is_same_open_file((pid, entry.fd), other) for other in alike):  # a server cannot tell two apart
+                    file.next_offset = entry.position
+
+    def close(self) -> None:
+        """As in CommonFiles."""
+        super().close()
+        self._close_handed()
+
+    def departs(self, images: Images) -> Images:
+        """As `goes_on`, from home."""
+        if not self._files:
+            return images
+        images = self.goes_on(images)
+        opened = _by_path(images)
+        for file in self:
+            images = _follow_log(images, file, opened[_path(file)])
+        return images
+
+    def goes_on(self, images: Images) -> Images:
+        """The images, in which each has the path by which a file server knows it.
+
+        Raises MosixError when that could not tell two of them apart.
+        """
+        names = [os.path.basename(_path(file)) for file in self if file.is_nameless()]
+        if len(set(names)) < len(names):
+            raise self._refusal("two deleted files of one name")
+        opened = _by_path(images)
+        for file in self:
+            handed = opened[external_file(file.fd)]
+            images = _follow_log(images, file, handed)
+            descriptions = {entry.description for entry in handed}
+            if file.is_nameless():
+                alike = {entry.description for entry in opened[_path(file).removesuffix(DELETED)]}
+                images, copied = without_ghost(images, alike, file.key[1])
+                descriptions |= copied
+            images = with_path(images, descriptions, _path(file))
+        return images
+
+    def hand_in(self, images: Images) -> tuple[Images, list[RelaySpec]]:
+        """For the way home behind the deputy: the images of `goes_on`, and what the guest shim is to take from us."""
+        self._close_handed()
+        opened = _by_path(images)
+        for file in self:
+            for entry in opened[_path(file)]:
+                if file.is_log_with(entry.flags) and entry.position == file.next_offset:
+                    self._handed.append(os.dup(file.fd))
+                elif file.is_nameless():
+                    self._handed.append(os.open(_link(file.fd), entry.flags & ~_OF_ITS_NAME))
+                    if entry.position:
+                        os.lseek(self._handed[-1], entry.position, os.SEEK_SET)
+                else:
+                    continue
+                images = with_path(images, {entry.description}, _link(self._handed[-1]))
+        specs = [RelaySpec(LAST_NEW + fd, _link(fd)[1:], "file", inward=False, outward=False) for fd in self._handed]
+        return images, specs
+
+    def gifts(self, files: Iterable[OpenFile]) -> dict[int, int]:
+        """For the way home in place: the body's number of each log that it writes on -> our descriptor."""
+        ours = {(_path(file), file.key[1], file.next_offset): file for file in self}
+        pairs = [(theirs, ours.get((theirs.link, theirs.inode, theirs.offset))) for theirs in files]
+        return {theirs.fd: file.fd for theirs, file in pairs if file is not None and file.is_log_with(theirs.flags)}
+
+    def agreed_offset(self, entry: Descriptor) -> int:
+        """The offset of a file of the survey as far as home knows what the body has done with it."""
+        for file in self:
+            if file.key == (entry.device, entry.inode) and file.is_log_with(entry.flags):
+                return file.next_offset or 0
+        return entry.position
+
+    def _close_handed(self) -> None:
+        while self._handed:
+            os.close(self._handed.pop())
+
+    def _refusal(self, what: str) -> MosixError:
+        return MosixError("unmovable", f"Process #{self._pid} is unmovable: it has {what} in common with others.", 255)
+
+
+def _may_change(pid: int, entry: Descriptor, uid: int) -> bool:
+    """Whether it is a file that the family writes to, or a deleted one of its user's."""
+    if entry.kind not in ("file", "deleted") or entry.target.startswith(PREFIX) or entry.flags & os.O_PATH:
+        return False
+    return entry.access != os.O_RDONLY or (entry.kind == "deleted" and os.stat(_link(entry.fd, pid)).st_uid == uid)
+
+
+def _is_like_a_log(entry: Descriptor) -> bool:
+    """Who can read a file as well is likely to write at places of his choice, unless it is his output."""
+    mode = entry.flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT)
+    return mode == os.O_WRONLY or (mode == os.O_RDWR and entry.fd in _OUTPUTS)
+
+
+def _link(fd: int, pid: int = 0) -> str:
+    return f"/proc/{pid or os.getpid()}/fd/{fd}"
+
+
+def _path(file: CommonFile) -> str:
+    return os.readlink(_link(file.fd))
+
+
+def _by_path(images: Images) -> defaultdict[str, list[Opened]]:
+    found = defaultdict(list)
+    for entry in regular_files(images).values():
+        found[entry.path].append(entry)
+    return found
+
+
+def _follow_log(images: Images, file: CommonFile, entries: list[Opened]) -> Images:
+    """The family was dumped with the common open file itself, as these `entries`, and others have written meanwhile."""
+    alike = [entry for entry in entries if file.is_log_with(entry.flags)]
+    if alike:
+        file.next_offset = alike[0].position
+    return as_one(images, alike[0].description, {entry.description for entry in alike[1:]}) if alike[1:] else images
