@@ -27,7 +27,7 @@ _MODE: Final = os.O_ACCMODE | os.O_APPEND
 
 
 class CommonFile:
-    """One of them; `fd` is a descriptor of ours for it, `key` its device and inode number.  Methods raise OSError."""
+    """One of them; `fd`: ours for it, O_PATH unless it may be a log; `key`: device and inode.  May raise OSError."""
 
     def __init__(self, fd: int, cell: memoryview) -> None:
         status = os.stat(fd)

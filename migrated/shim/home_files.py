@@ -21,7 +21,7 @@ from migrated.mfs.common_files import DELETED, FILES_MAX, CommonFile, CommonFile
 from migrated.shim.own_memory import PREFIX
 from migrated.shim.relay_spec import LAST_NEW, RelaySpec
 from migrated.survey.descriptors import Descriptor, external_file
-from migrated.survey.survey import Survey, held_elsewhere
+from migrated.survey.survey import Survey, descriptors_elsewhere
 from omprotocol.errors import MosixError
 
 Images = dict[str, bytes]
@@ -36,30 +36,31 @@ class HomeFiles(CommonFiles):
         super().__init__()
         self._pid = pid
         self._handed: list[int] = []
+        self.tracked: dict[str, int] = {}
+        """Descriptors whose last offset others need.  No more: the jail keeps these open, and with them their locks."""
 
     def take(self, found: Survey) -> None:
         """Find those of a frozen family.  Raises MosixError when they are too many."""
         files = [(one.facts.pid, entry) for one in found.everyone for entry in one.descriptors]
         wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
         family = {one.facts.pid for one in found.everyone}
-        if not wanted or not (paths := held_elsewhere(family, {entry.target for _, entry in wanted})):
-            return
-        wanted.sort(key=lambda held: _is_like_a_log(held[1]))
-        common = {(entry.device, entry.inode): (pid, entry) for pid, entry in wanted if entry.target in paths}
+        others = _others(family, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
+
+        def is_shared(pid: int, entry: Descriptor) -> bool:
+            return any(is_same_open_file((pid, entry.fd), other) for other in others.get(entry.target, ()))
+
+        self.tracked = {str(entry.fd): entry.fd for entry in found.files if is_shared(self._pid, entry)}
+        wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # of each file the last descriptor counts
+        common = {(entry.device, entry.inode): (pid, entry) for pid, entry in wanted if entry.target in others}
         if len(common) > FILES_MAX:
             raise self._refusal(f"more than {FILES_MAX} files")
-        locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)}
-        locked = {entry.target for pid, entry in files if (pid, entry.fd) in locks}  # a gift would end that
+        locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if common else set()
         for pid, entry in common.values():
-            file = self.add(copy_descriptor(pid, entry.fd))
-            if _is_like_a_log(entry) and file.is_at_end() and entry.target not in locked:
-                alike = [
-                    (holder, one.fd)
-                    for holder, one in files
-                    if (one.target, one.access) == (entry.target, entry.access)
-                ]
-                if all(is_same_open_file((pid, entry.fd), other) for other in alike):  # a server cannot tell two apart
-                    file.next_offset = entry.position
+            if _is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
+                file = self.add(copy_descriptor(pid, entry.fd))
+                file.next_offset = entry.position if file.is_at_end() else None
+            else:  # a copy would keep its locks when the family has closed it
+                self.add(os.open(_link(entry.fd, pid), os.O_PATH))
 
     def close(self) -> None:
         """As in CommonFiles."""
@@ -135,6 +136,14 @@ class HomeFiles(CommonFiles):
         return MosixError("unmovable", f"Process #{self._pid} is unmovable: it has {what} in common with others.", 255)
 
 
+def _others(family: set[int], paths: set[str]) -> dict[str, list[tuple[int, int]]]:
+    """PID and number of the descriptors that others have for these files."""
+    found: dict[str, list[tuple[int, int]]] = {}
+    for path, descriptor in descriptors_elsewhere(family, paths) if paths else ():
+        found.setdefault(path, []).append(descriptor)
+    return found
+
+
 def _may_change(pid: int, entry: Descriptor, uid: int) -> bool:
     """Whether it is a file that the family writes to, or a deleted one of its user's."""
     if entry.kind not in ("file", "deleted") or entry.target.startswith(PREFIX) or entry.flags & os.O_PATH:
@@ -146,6 +155,15 @@ def _is_like_a_log(entry: Descriptor) -> bool:
     """Who can read a file as well is likely to write at places of his choice, unless it is his output."""
     mode = entry.flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT)
     return mode == os.O_WRONLY or (mode == os.O_RDWR and entry.fd in _OUTPUTS)
+
+
+def _is_plain(pid: int, entry: Descriptor, files: list[tuple[int, Descriptor]], locks: set[tuple[int, int]]) -> bool:
+    """Whether the family, which has `files` and `locks` by PID, has no lock on it, which a gift would end, and has not
+    opened it twice alike, which a file server could not tell apart.
+    """
+    same = {(holder, one.fd): one.access for holder, one in files if one.target == entry.target}
+    alike = [other for other, access in same.items() if access == entry.access]
+    return locks.isdisjoint(same) and all(is_same_open_file((pid, entry.fd), other) for other in alike)
 
 
 def _link(fd: int, pid: int = 0) -> str:

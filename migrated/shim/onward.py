@@ -152,7 +152,7 @@ def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
     return Prepare(
         jail=shim.jail_facts() | {"personality": dumped.personality},
         relays=shim.relays.specs(dumped.keys),
-        tracked={str(entry.fd): entry.fd for entry in shim.survey.files if str(entry.fd) in dumped.offsets},
+        tracked={key: number for key, number in shim.files.tracked.items() if key in dumped.offsets},
         terminal=read_state(relay.fd) if relay is not None else None,
         foreground=shim.foreground,
         members=shim.family.pids,

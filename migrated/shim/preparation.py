@@ -25,7 +25,7 @@ def preparation(shim: HomeState, packet_pipes: list[PacketPipe], undo: dict[int,
     return Prepare(
         jail=shim.jail_facts(),
         relays=shim.relays.specs(),
-        tracked={str(entry.fd): entry.fd for entry in shim.survey.files},
+        tracked=shim.files.tracked,
         terminal=terminal,
         foreground=shim.foreground,
         members=shim.family.pids,

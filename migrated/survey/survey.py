@@ -365,15 +365,18 @@ def _held_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, in
     """Whether a process outside the family has a descriptor that leads to one of `wanted`, and to one of `files`, by
     device and inode, if names are not enough.
     """
-    return any(_held(family, wanted, files))
+    return any(descriptors_elsewhere(family, wanted, files))
 
 
 def held_elsewhere(family: set[int], wanted: set[str]) -> set[str]:
     """Those of `wanted`, links of descriptors, that a process outside the family has, too."""
-    return set(_held(family, wanted, None))
+    return {link for link, _ in descriptors_elsewhere(family, wanted)}
 
 
-def _held(family: set[int], wanted: set[str], files: set[tuple[int, int]] | None) -> Iterator[str]:
+def descriptors_elsewhere(
+    family: set[int], wanted: set[str], files: set[tuple[int, int]] | None = None
+) -> Iterator[tuple[str, tuple[int, int]]]:
+    """Link, and PID with number, of each descriptor outside the family that leads to one of `wanted` and `files`."""
     for name in os.listdir("/proc"):
         if not name.isdigit() or int(name) in family:
             continue
@@ -386,4 +389,4 @@ def _held(family: set[int], wanted: set[str], files: set[tuple[int, int]] | None
             with contextlib.suppress(OSError):
                 link = os.readlink(path)
                 if link in wanted and (files is None or _identity(path) in files):
-                    yield link
+                    yield link, (int(name), int(number))

@@ -60,6 +60,7 @@ ROWS = [
     ("plumbing/both_ends", "away, on, home"),
     ("plumbing/jobserver", "away"),
     ("rivals/appended", "away"),
+    ("rivals/lock_closed", "away"),
     ("rivals/replaced", "away"),
     ("rivals/one_offset_while_moving", "away, home, away, home"),
     ("rivals/seeks_by_one_offset", "away, home"),

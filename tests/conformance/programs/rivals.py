@@ -1,6 +1,7 @@
 """Files that a program uses at the very time at which its parent, which stays at home, does."""
 
 import contextlib
+import fcntl
 import os
 import select
 import socket
@@ -159,6 +160,30 @@ def seeks_by_one_offset() -> None:
 
     with_peer(mover, lambda: None)
     equal(Path("file").read_bytes(), b"x" * os.lseek(file, 0, os.SEEK_CUR) + b"yter")
+
+
+@row("a lock that its parent waits for ends when it closes the file", "forks")
+def lock_closed() -> None:
+    away, home = socket.socketpair()
+    away.settimeout(20)
+
+    def mover() -> None:
+        with open("lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            away.sendall(b"locked")
+            away.recv(1)
+            for _ in turns():
+                pass
+        away.recv(1)
+
+    def peer() -> None:
+        home.recv(10)
+        with open("lock", "w") as lock:
+            home.sendall(b"w")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        home.sendall(b"g")
+
+    with_peer(mover, peer)
 
 
 @row("a file that home replaces by rename is always there, and whole", "forks")
