@@ -64,7 +64,8 @@ def cluster_server(base: Path) -> contextlib.AbstractContextManager[None]:
 
 @contextlib.contextmanager
 def _running(module: str, spec: msgspec.Struct) -> Iterator[None]:
-    words = [sys.executable, "-c", f"from migrated.cluster_files.{module} import main; main()"]
+    quiet = "import logging; logging.disable(logging.INFO)"
+    words = [sys.executable, "-c", f"{quiet}; from migrated.cluster_files.{module} import main; main()"]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=_SOURCES) as process:
         assert process.stdin is not None
         assert process.stdout is not None
