@@ -122,8 +122,8 @@ def test_a_failure_is_told_later(tmp_path: Path) -> None:
         (node,) = struct.unpack_from("=Q", ask(Opcode.LOOKUP, 1, b"file\0")[1])
         (handle,) = struct.unpack_from("=Q", ask(Opcode.OPEN, node, struct.pack("=II", os.O_RDONLY, 0))[1])
         ahead = WRITE_IN.pack(handle, 0, 4, ANSWERED, 0, 0) + b"data"  # which the disk refuses
-        assert ask(Opcode.WRITE, node, ahead) == (0, b"")
-        assert connection.late() == done(4)
+        connection.answer(memoryview(request(Opcode.WRITE, 2, node, ahead)))
+        assert connection.take() == done(4)  # and no answer
         assert ask(Opcode.FSYNC, node, struct.pack("=QI4x", handle, 0))[0] == -errno.EBADF
         assert ask(Opcode.FSYNC, node, struct.pack("=QI4x", handle, 0))[0] == 0
         session.close()
