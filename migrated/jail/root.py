@@ -95,7 +95,9 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
     for path, fd in own.items():
         os.mkdir(path, 0o711)
         # Also takes away the noexec that /run usually has: CRIU and deleted libraries are executed from there.
-        _bind(fd, path, _GUARD | kernel.MS_RDONLY if path == f"{JAIL_DIR}/criu" else _GUARD)
+        guard = _GUARD | kernel.MS_RDONLY if path == f"{JAIL_DIR}/criu" else _GUARD
+        # Below WORK_DIR is the FUSE mount that the root was bound from: CRIU would name watched files by that.
+        _bind(fd, path, guard, with_mounts=path != WORK_DIR)
     _bind_cache(cache)
     os.fchdir(old_root)
     kernel.unmount(".", kernel.MNT_DETACH)
@@ -107,8 +109,8 @@ def _hold(path: str) -> int:
     return os.open(path, os.O_PATH | os.O_CLOEXEC)
 
 
-def _bind(fd: int, target: str, guard: int) -> None:
-    kernel.mount(f"/proc/self/fd/{fd}", target, None, kernel.MS_BIND | kernel.MS_REC)
+def _bind(fd: int, target: str, guard: int, *, with_mounts: bool = True) -> None:
+    kernel.mount(f"/proc/self/fd/{fd}", target, None, kernel.MS_BIND | (kernel.MS_REC if with_mounts else 0))
     if guard:
         kernel.mount("none", target, None, kernel.MS_REMOUNT | kernel.MS_BIND | guard)
     os.close(fd)
