@@ -82,6 +82,8 @@ class HomeFiles(CommonFiles):
 
         Raises MosixError when that could not tell two of them apart.
         """
+        if not self._files:
+            return images
         names = [os.path.basename(_path(file)) for file in self if file.is_nameless()]
         if len(set(names)) < len(names):
             raise self._refusal("two deleted files of one name")

@@ -17,6 +17,7 @@ from migrated.criu.dump import DumpRequest, run_dump
 from migrated.criu.pagemap import Run, take_memory_left, without
 from migrated.deputy.mappings import read_mappings
 from migrated.deputy.own_pages import own_pages
+from migrated.mfs.common_files import DELETED
 from migrated.shim.children import Child, fork_child
 from migrated.shim.fault_points import fault_point, fault_point_blocking
 from migrated.shim.home_state import HomeState, Residence
@@ -30,8 +31,6 @@ PAGES_TIMEOUT_S = 120.0
 _IMAGED_LIMIT_BYTES = 16 << 20
 _PART_BYTES = 64 << 10
 _LARGE_BYTES = 4 << 20
-_NAMELESS = " (deleted)"
-"""What only looks like a file, huge pages for one, has pages of its own kind."""
 
 
 def can_be_streamed(facts: ProcessFacts) -> bool:
@@ -54,7 +53,8 @@ async def dump_leaving_memory(shim: HomeState, residence: Residence, request: Du
     changed = [
         (one.start, one.end - one.start)
         for one in read_mappings(request.pid)
-        if one.is_file and not one.is_shared and one.flags[1] == "w" and not one.name.endswith(_NAMELESS)
+        # What only looks like a file, huge pages for one, has pages of its own kind.
+        if one.is_file and not one.is_shared and one.flags[1] == "w" and not one.name.endswith(DELETED)
     ]
     memory = take_memory_left(request.images_dir, request.pid, changed)
     for path in Path(request.images_dir).glob("pages-*.img"):

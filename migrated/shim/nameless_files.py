@@ -17,11 +17,10 @@ from migrated.deputy.body_state import BodyState, OpenFile
 from migrated.deputy.mappings import Mapping
 from migrated.deputy.revive import CREATION_FLAGS
 from migrated.jail.kernel import open_same
+from migrated.mfs.common_files import DELETED
 from migrated.mfs.grants import nameless_files
 from migrated.shim.channel_state import OwnMemory
 from migrated.shim.own_memory import PREFIX, made_memory
-
-_DELETED = " (deleted)"
 
 
 class NamelessFiles:
@@ -35,7 +34,7 @@ class NamelessFiles:
         self._opened: dict[tuple[int, int, int], int] = {}
         names = [one.name for state in states for one in state.mappings]
         names += [one.link for state in states for one in state.files]
-        are_there_any = any(name.endswith(_DELETED) for name in names)
+        are_there_any = any(name.endswith(DELETED) for name in names)
         self._served = nameless_files(server) if server is not None and are_there_any else {}
         self._memories = {one.inode: made_memory(one) for one in memories}
         for memory in self._memories.values():
@@ -43,7 +42,7 @@ class NamelessFiles:
 
     def end_of(self, file: OpenFile) -> int | None:
         """Our descriptor for what the body has as `file`, at its offset; None when it is no such file."""
-        if file.kind != "file" or not file.link.endswith(_DELETED):
+        if file.kind != "file" or not file.link.endswith(DELETED):
             return None
         ours = self._open(file.link, file.inode, file.flags & ~CREATION_FLAGS)
         if ours is not None:
@@ -54,7 +53,7 @@ class NamelessFiles:
         """The same mappings, but those of such files by names that tell them apart; and our descriptor for each."""
         renamed, files = [], {}
         for one in mappings:
-            if one.name.endswith(_DELETED) and not one.is_shared_anonymous:
+            if one.name.endswith(DELETED) and not one.is_shared_anonymous:
                 writes = one.is_shared and "w" in one.flags
                 ours = self._open(one.name, one.inode, os.O_RDWR if writes else os.O_RDONLY)
                 if ours is not None:

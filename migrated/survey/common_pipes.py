@@ -21,7 +21,8 @@ _JOBSERVER = re.compile(rb"--jobserver-(?:auth|fds)=(\d+),")
 def with_parted_pipes(tables: dict[int, list[Descriptor]], common: set[str]) -> dict[int, list[Descriptor]]:
     """The descriptors of a family by PID, with those of the `common` pipes (by key) marked that can be parted."""
     ends = [(pid, entry) for pid, table in tables.items() for entry in table if entry.key in common]
-    tokens = {entry.key for pid, entry in ends if entry.fd in _jobservers(pid)}
+    jobservers = {pid: _jobservers(pid) for pid in dict(ends)}
+    tokens = {entry.key for pid, entry in ends if entry.fd in jobservers[pid]}
     parted = common - {entry.key for _, entry in ends if _stays_whole(entry, entry.key in tokens)}
 
     def marked(entry: Descriptor) -> Descriptor:
