@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.ledger import State
+from migrated.survey.waits import Wait
 
 _SUFFIX = ".json"
 
@@ -29,7 +30,8 @@ class Ending(msgspec.Struct, frozen=True):
 class Record(msgspec.Struct):
     """What must survive a crash about one process.  `freezer` and `hollow` are the deputy room's own records.
 
-    `members`: its descendants that live away as well, PID -> start time in ticks.
+    `members`: its descendants that live away as well, PID -> start time in ticks; `waits`: those of the
+    originals while they are frozen.
     """
 
     pid: int
@@ -46,6 +48,7 @@ class Record(msgspec.Struct):
     freezer: dict[str, Any] | None = None
     hollow: dict[str, Any] | None = None
     members: dict[int, int] = {}
+    waits: list[Wait] = []
     moves: int = 0
     ending: Ending | None = None
 

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from migrated.core.ledger import Recovery, recovery
 from migrated.deputy.channel import DeputyChannel
+from migrated.deputy.cut_short import go_on
 from migrated.deputy.freezer import Freezer
 from migrated.deputy.hollow import Hollow
 from migrated.journal import Ending, Journal, Record
@@ -110,6 +111,8 @@ def _thaw(record: Record) -> str:
     deadline = time.monotonic() + _CRIU_LIMIT_S
     while time.monotonic() < deadline and _is_traced(record.pid):
         time.sleep(_POLL_S)
+    if record.freezer is not None and (freezer := Freezer.from_json(record.freezer)).frozen:
+        go_on(freezer.family, freezer, record.waits)
     _release(record)
     return "it runs at home"
 

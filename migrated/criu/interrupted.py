@@ -37,9 +37,9 @@ ENDED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIME
 """semop, rt_sigtimedwait, io_getevents, semtimedop, epoll_wait, epoll_pwait, fallocate (on a tmpfs), io_pgetevents,
 epoll_pwait2: even a stop or a freezing ends them with EINTR, and those on sockets with SO_RCVTIMEO or SO_SNDTIMEO
 (signal(7))."""
-_ALWAYS_INTERRUPTED = frozenset({23, 34, 130, 270, 271})
-"""select, pause, rt_sigsuspend, pselect6, ppoll: whatever the handler's flags say."""
-_NEVER_INTERRUPTED = frozenset({56, 57, 58, 435})
+ALWAYS_INTERRUPTED = frozenset({7, 23, 34, 35, 65, 69, 70, 128, 130, 220, 230, 232, 270, 271, 281, 441})
+"""Sleeping, and waiting for descriptors, signals or System V objects: whatever the handler's flags say (signal(7))."""
+NEVER_INTERRUPTED = frozenset({56, 57, 58, 435})
 """clone, fork, vfork, clone3."""
 _SA_RESTART = 0x10000000
 _TASK, _ACTIONS = 3, 15
@@ -111,7 +111,7 @@ def interrupt_calls(images_dir: str, fired: Mapping[int, set[int]]) -> None:
 def _interrupted(registers: bytes, *, restarts: bool) -> bytes:
     values = numbers_of(registers)
     call = values.get(_AX)
-    if call != values.get(_ORIG_AX) or call in _NEVER_INTERRUPTED or (restarts and call not in _ALWAYS_INTERRUPTED):
+    if call != values.get(_ORIG_AX) or call in NEVER_INTERRUPTED or (restarts and call not in ALWAYS_INTERRUPTED):
         return registers
     return set_varints(registers, {_AX: _EINTR, _IP: values[_IP] + _SYSCALL_BYTES})
 

@@ -14,21 +14,21 @@ import stat
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from migrated.criu.interrupted import ENDED_BY_STOPS
 from migrated.deputy.continuation import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, Part, continue_call
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.held import Freezing, release_all, seize_all, seize_family
+from migrated.deputy.left_calls import take_up_call
 from migrated.deputy.mappings import read_text, read_threads
 from migrated.deputy.ptrace import SYSCALL_INSTRUCTION, Tracee
 from migrated.deputy.x86 import PAGE_BYTES, Registers
 from migrated.survey.descriptors import PTY_MAJORS, open_flags
 from migrated.survey.kinship import waits_in_vfork
 from migrated.survey.quiet_stat import FileStatus, quiet_stat
+from migrated.survey.waits import WORDS_IN_CALL, Wait
 
 _READ, _WRITE, _SENDTO, _RECVFROM, _GETRANDOM = 0, 1, 44, 45, 318
 _CALLS: Final = frozenset({_READ, _WRITE, WRITEV, _SENDTO, _RECVFROM, SENDMSG, _GETRANDOM})
 _ENDLESS: Final = {os.makedev(1, 5): bytes, os.makedev(1, 8): os.urandom, os.makedev(1, 9): os.urandom}
-_WORDS_IN_CALL: Final = 9  # proc_pid_syscall(5); fewer for who runs, or is in none
 _PARTS_MAX: Final = 1024
 _CHUNK_BYTES: Final = 1 << 20
 
@@ -43,15 +43,20 @@ def finish_transfers(pids: Sequence[int], freezer: Freezing) -> bool:
     return is_cut
 
 
-def go_on(pids: Sequence[int], freezer: Freezing) -> None:
-    """Thaw a frozen family.  Calls that the freezing has ended go on, where a plain thaw would show EINTR or a part.
+def go_on(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = ()) -> None:
+    """Thaw a frozen family.  Calls that the freezing or a dump has ended go on, those of `waits` until their time.
 
     Never raises for what the processes do.
     """
-    with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # then it is only thawed
-        if any(call[0] in ENDED_BY_STOPS or _may_be_cut(pid, call) for pid, call in _calls(pids)):
-            _mend_calls(pids, freezer)
+    make_ready(pids, freezer, waits)
     freezer.thaw()
+
+
+def make_ready(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait]) -> None:
+    """All of `go_on` but the thawing."""
+    with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # it must go on all the same
+        if any(_calls(pids)):
+            _mend_calls(pids, freezer, waits)
 
 
 @contextlib.contextmanager
@@ -62,30 +67,33 @@ def held_unnoticed(pid: int) -> Iterator[Tracee]:
     """
     tracees = seize_all(pid)
     try:
-        _mend_threads(pid, [tracee for tracee in tracees if tracee.is_64_bit])
+        _mend_threads(pid, tracees)
         yield tracees[0]
     finally:
         release_all(tracees)
 
 
-def _mend_threads(pid: int, tracees: Sequence[Tracee]) -> None:
+def _mend_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = ()) -> None:
     for tracee in tracees:
         with contextlib.suppress(ProcessGone):
+            if not tracee.is_64_bit:
+                continue
             try:
                 tracee.prepare()
+                take_up_call(tracee, waits)
                 _finish(pid, tracee)
             finally:
                 tracee.put_back()
 
 
-def _mend_calls(pids: Sequence[int], freezer: Freezing) -> None:
+def _mend_calls(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = ()) -> None:
     """What a frozen family is in goes on as if nobody had stopped it; it is being frozen again at the end."""
     # Who waits in a vfork cannot be held, and does not run while its child is.
     family = seize_family([pid for pid in pids if not waits_in_vfork(pid)], freezer)
     everyone = [tracee for tracees in family.values() for tracee in tracees]
     try:
         for pid, tracees in family.items():
-            _mend_threads(pid, tracees)
+            _mend_threads(pid, tracees, waits)
     finally:
         freezer.refreeze()
         release_all(everyone)
@@ -98,7 +106,7 @@ def _calls(pids: Sequence[int]) -> Iterator[tuple[int, list[int]]]:
             for tid in read_threads(pid):
                 with contextlib.suppress(ProcessGone, OSError):
                     words = read_text(tid, "syscall").split()
-                    if len(words) == _WORDS_IN_CALL:
+                    if len(words) == WORDS_IN_CALL:
                         yield pid, [int(words[0]), *(int(word, 16) for word in words[1:7])]
 
 

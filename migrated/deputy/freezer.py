@@ -108,6 +108,11 @@ class Freezer:
         """Whether all of its processes stand still."""
         return self.path_exists() and self._is_frozen()
 
+    @property
+    def family(self) -> list[int]:
+        """Who is in the group, also by birth; the first process first."""
+        return sorted(self._members(), key=lambda pid: pid != self.pids[0])
+
     def refreeze(self) -> None:
         """Freeze again what is still in the group, without waiting."""
         if self.path_exists():

@@ -8,7 +8,7 @@ from migrated.deputy.x86 import ERESTARTNOHAND, WORD, Registers
 from migrated.survey.waits import RESTARTED, Wait
 
 _ERESTART_RESTARTBLOCK, _EINTR = 516, 4
-_STOPPED = (WORD + 1 - _ERESTART_RESTARTBLOCK, WORD + 1 - _EINTR)
+_STOPPED = (WORD + 1 - _ERESTART_RESTARTBLOCK, WORD + 1 - _EINTR, WORD + 1 - ERESTARTNOHAND)
 
 
 def resumable(thread: ThreadState) -> Registers:

@@ -6,6 +6,7 @@ scratch memory in the body, which is unmapped again before the mappings are list
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import struct
@@ -17,6 +18,7 @@ from migrated.deputy.confinement import read_confinement
 from migrated.deputy.error import CaptureFailed, ProcessGone
 from migrated.deputy.file_data import CHUNK_BYTES, data_in
 from migrated.deputy.held import Freezing, release_all, seize_family
+from migrated.deputy.left_calls import take_up_call
 from migrated.deputy.mappings import (
     Mapping,
     read_layout,
@@ -34,6 +36,7 @@ from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rights import read_rights
 from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
+from migrated.survey.waits import Wait
 from omprotocol.errors import MosixError
 
 __all__ = ["BodySnapshot", "BodyState", "decode_state", "encode_state"]
@@ -56,6 +59,8 @@ class BodySnapshot:
         `held`: its threads, when they are stopped already.
         """
         self.pid = pid
+        self.waits: list[Wait] = []
+        """What `release` lets go on until its time."""
         self._tracees = held if held is not None else _seized([pid], freezer)[pid]
         try:
             kernels = vdso_of(read_layout(pid))
@@ -118,10 +123,11 @@ class BodySnapshot:
             except ProcessLookupError:
                 pass
         for tracee in tracees:
-            try:
-                tracee.put_back()
-            except (OSError, MosixError):
-                pass
+            with contextlib.suppress(OSError, MosixError):
+                try:
+                    take_up_call(tracee, self.waits)
+                finally:
+                    tracee.put_back()
         release_all(tracees)
         if kill:
             _reap(self.pid, [tracee.tid for tracee in tracees])

@@ -171,10 +171,11 @@ async def _copy_and_commit(
     progress: Progress,
 ) -> MoveReport:
     report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=residence.destination.node)
-    shim.step(State.FROZEN)
     frozen_at = time.monotonic()
     await progress({"phase": "freeze"})
-    waits = await _freeze(shim.pid, freezer)
+    shim.record.waits = await _freeze(shim.pid, freezer)
+    shim.record.freezer = freezer.to_json()
+    shim.step(State.FROZEN)
     await shim.at("home-frozen")
     found = survey(shim.pid)
     if found.reasons == [IN_VFORK] or (found.members and residence.streamed):
@@ -182,7 +183,7 @@ async def _copy_and_commit(
     shim.survey = _movable(shim.pid, found)
     shim.family = _take_family(shim, shim.survey)
     shim.objects = OwnObjects.of([one.facts for one in found.everyone])
-    shim.record.freezer, shim.record.members = freezer.to_json(), shim.family.born
+    shim.record.members = shim.family.born
     shim.relays = HomeRelays.take(shim.survey, elsewhere)
     shim.files.take(shim.survey)
     shim.old_events = OldEvents.take(shim.survey)
@@ -196,7 +197,7 @@ async def _copy_and_commit(
     await residence.link.send(preparation(shim, packet_pipes, undo))
     async with carried(residence, shim.survey.facts) as left_in_process:
         with plain(packet_pipes, {pid: pid for pid in (shim.pid, *shim.family.pids)}):
-            images, memory = await _dump(shim, residence, freezer, waits, report)
+            images, memory = await _dump(shim, residence, freezer, report)
         left_in_process(memory)
         images = shim.files.departs(images)
         await shim.at("home-dumped")
@@ -242,7 +243,7 @@ async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
         passing = passing_reason(family)
         if not passing and (time.monotonic() > soon_s or not is_unsettled(family)):
             return waits
-        go_on(family, freezer)
+        go_on(family, freezer, waits)
         await until_settled(is_unsettled, family)
     raise CannotMove(pid, [passing])
 
@@ -268,7 +269,7 @@ def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
     shim.objects.give_up()
     at_hollowing = zip(shim.hollow.pending, shim.hollow.pending_codes, strict=True)
     shim.pending = PendingFilter(shim.signals_in_image, at_hollowing)
-    shim.record.freezer = None
+    shim.record.freezer, shim.record.waits = None, []
     shim.record.hollow = shim.hollow.to_json()
     shim.record.moves += 1
     shim.settle(State.AWAY)
@@ -277,7 +278,7 @@ def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
 
 
 async def _dump(
-    shim: HomeState, residence: Residence, freezer: Freezer, waits: list[Wait], report: MoveReport
+    shim: HomeState, residence: Residence, freezer: Freezer, report: MoveReport
 ) -> tuple[dict[str, bytes], list[Run]]:
     """The small images, and the memory that is still to be carried."""
     assert shim.survey is not None
@@ -302,7 +303,7 @@ async def _dump(
             memory = []
             await dump_with_memory(shim, residence, request)
         report.bytes += sum(one.facts.rss_bytes for one in shim.survey.everyone)
-        bring_up_to_date(images, [one.facts.pid for one in shim.survey.everyone], waits)
+        bring_up_to_date(images, [one.facts.pid for one in shim.survey.everyone], shim.record.waits)
         shim.family.read_images(images)
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
         return read_images(images), memory
@@ -353,11 +354,11 @@ def _undo(shim: HomeState, residence: Residence | None, freezer: Freezer) -> Non
     if residence is not None:
         close_residence(residence)
     if freezer.frozen:
-        go_on([shim.pid, *shim.family.pids], freezer)
+        go_on(freezer.family, freezer, shim.record.waits)
     freezer.release()
     shim.close_ends()
     shim.family.close()
-    shim.record.freezer, shim.record.members = None, {}
+    shim.record.freezer, shim.record.members, shim.record.waits = None, {}, []
     if shim.state is not State.LOCAL:
         shim.settle(State.LOCAL)
 

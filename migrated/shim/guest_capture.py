@@ -62,7 +62,7 @@ class GuestCapture:
         for _ in range(_CALL_TRIES):
             if not network.is_unsettled(jail.family()):
                 break
-            go_on(jail.family(), jail)
+            go_on(jail.family(), jail, waits)
             await until_settled(network.is_unsettled, jail.family())
             waits = await freeze_settled(jail, body)
         is_called = has_callers(jail.family(), network.asking)
@@ -148,9 +148,10 @@ class GuestCapture:
 
 
 def _go_on_waiting(snapshots: dict[int, BodySnapshot], waits: list[Wait]) -> None:
-    """Give calls that are begun again at home the time they have left."""
+    """Give calls that are begun again, at home or here, the time they have left."""
     by_thread = {(wait.pid, wait.own_tid): wait for wait in waits}
     for pid, snapshot in snapshots.items():
+        snapshot.waits = waits
         for thread in snapshot.state.threads:
             if (wait := by_thread.get((pid, thread.tid))) is not None:
                 thread.registers = with_time_left(thread.registers, wait)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from migrated.criu.questions import restricted_ids
-from migrated.deputy.cut_short import finish_transfers, go_on
+from migrated.deputy.cut_short import finish_transfers, go_on, make_ready
 from migrated.deputy.semaphores import Undo, family_undo
 from migrated.jail.attributes import read_attributes
 from migrated.jail.jail import Jail
@@ -73,13 +73,14 @@ class Departing:
         # Its own, so that what is late of an earlier attempt is not taken for this one's.
         self._images = directory / "jail" / f"onward-{secrets.token_hex(4)}"
         self._events = events
+        self._waits: list[Wait] | None = None
 
     async def send(self, order: SendOn, identity: Identity, body: int, home: Link) -> Dumped:
         """Freeze, dump and send; what home is to be told when it has the images.  `body` is its PID on this machine.
 
         Raises MosixError, OSError, TimeoutError.
         """
-        waits = await self._freeze(body)
+        waits = self._waits = await self._freeze(body)
         if why := self._relays.reason_to_stay():
             raise Stays(why)
         await asyncio.to_thread(write_back, self._jail.family())
@@ -163,13 +164,15 @@ class Departing:
             is_unsettled = loop.time() < soon_s and self._network.is_unsettled(family)
             if not (passing or self._network.calls_itself or is_unsettled):
                 return waits
-            go_on(family, self._jail)
+            go_on(family, self._jail, waits)
             await until_settled(self._network.is_unsettled, family)
         raise Stays(passing or "it does not accept a connection that it has made with itself")
 
     def undo(self) -> None:
         """The body goes on here, as soon as it is thawed."""
         self._relays.give_back()
+        if self._waits is not None:
+            make_ready(self._jail.family(), self._jail, self._waits)
         shutil.rmtree(self._images, ignore_errors=True)
 
 
@@ -185,12 +188,12 @@ async def freeze_settled(jail: Jail, body: int) -> list[Wait]:
         if not (why := _why_not_now(jail.family(), body)):
             waits = read_waits(jail.family())
             await _stand_still(jail)
+            waits = put_down(waits)
             if not (why := _why_not_now(jail.family(), body)):
-                waits = put_down(waits)
                 if finish_transfers([body, *(pid for pid in jail.family() if pid != body)], jail):
                     await _stand_still(jail)
                 return waits
-            go_on(jail.family(), jail)
+            go_on(jail.family(), jail, waits)
         await asyncio.sleep(_PAUSE_S)
     raise Stays(why)
 

@@ -21,6 +21,8 @@ from migrated.survey.facts import ProcessVanished
 Register = Literal["rdi", "rdx", "r10"]
 RESTARTED: Final = 219
 """restart_syscall: what a call is called after its thread was stopped and went on."""
+WORDS_IN_CALL: Final = 9
+"""Of proc_pid_syscall(5); fewer for who runs, or is in none."""
 _MILLISECONDS: Final[dict[int, Register]] = {7: "rdx", 232: "r10", 281: "r10"}
 """poll, epoll_wait, epoll_pwait: the argument is the time."""
 _TIMESPECS: Final[dict[int, Register]] = {35: "rdi", 128: "rdx", 202: "r10", 230: "rdx", 441: "r10"}
@@ -69,6 +71,20 @@ class Wait(NamedTuple):
             or _time_ns(self.pid, int(self.place[_ARGUMENTS.index(self.register)], 16)) == self.asked_ns
         )
 
+    def from_now(self) -> Wait:
+        """The same with the time that is left by now."""
+        if self.over_ns is None:
+            return self
+        left_ns = max(0, self.over_ns - time.monotonic_ns())
+        return self._replace(value=-(-left_ns // 10**6)) if self.left_ns is None else self._replace(left_ns=left_ns)
+
+    def write_time(self) -> None:
+        """Put `left_ns`, if any, in its place.  Raises OSError."""
+        if self.left_ns is not None:
+            with open(f"/proc/{self.pid}/mem", "r+b", buffering=0) as memory:
+                memory.seek(self.value)
+                memory.write(_TIMESPEC.pack(*divmod(self.left_ns, _SECOND)))
+
 
 def read_waits(pids: Iterable[int]) -> list[Wait]:
     """The threads of these processes that wait for a relative time; who cannot be read is left out.  Never blocks."""
@@ -89,10 +105,7 @@ def put_down(waits: Iterable[Wait]) -> list[Wait]:
         with contextlib.suppress(OSError):
             if not wait.lasts:
                 continue  # it went on before it was stopped
-            if wait.left_ns is not None:
-                with open(f"/proc/{wait.pid}/mem", "r+b", buffering=0) as memory:
-                    memory.seek(wait.value)
-                    memory.write(_TIMESPEC.pack(*divmod(wait.left_ns, _SECOND)))
+            wait.write_time()
             done.append(wait)
     return done
 
@@ -111,7 +124,7 @@ def _read_undisturbed(pid: int, tid: int, clocks: dict[int, int | None]) -> list
 def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None]) -> list[Wait]:
     task = f"/proc/{pid}/task/{tid}"
     words = _read(f"{task}/syscall").split()
-    if len(words) != 9:
+    if len(words) != WORDS_IN_CALL:
         return []  # it runs, or is in no call
     call = int(words[0])
     if call != RESTARTED and call not in _MILLISECONDS and call not in _TIMESPECS:

@@ -51,20 +51,19 @@ WORDS = ("pass", "refused", "fail")
 
 
 def run(rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = False) -> dict[Row, dict[str, Verdict]]:
-    """Run every row along every way on a cluster of three nodes.  Blocks."""
+    """Run every row along every way on a cluster of four nodes.  Blocks."""
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
-    with Cluster(3, name=name) as cluster:
-        home = cluster.nodes[1]
+    with Cluster(4, name=name) as cluster:
         for node in cluster.nodes.values():
             node.wait_for(
-                lambda node=node: node.run(["showmap"], check=False).stdout.count("10.77.0.") == 3, "three nodes"
+                lambda node=node: node.run(["showmap"], check=False).stdout.count("10.77.0.") == 4, "four nodes"
             )
             node.run(["mosctl", "stay"])  # only what the runner asks for is moved
-        install(home, BUILD)
+        install(cluster.nodes[1], BUILD)
 
         def one(row: Row) -> Row:
             for way in ways:
-                verdicts[row][way] = Run(home, row, way).verdict()
+                verdicts[row][way] = Run(cluster, row, way).verdict()
             return row
 
         began = time.monotonic()

@@ -17,16 +17,20 @@ import json
 import os
 import re
 import select
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from subprocess import TimeoutExpired
+from subprocess import CompletedProcess, TimeoutExpired
 from typing import IO
 
 import msgspec
 
+from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, TERMINAL, NodeProcess
 from tests.conformance.rows import Row, command_of
+from tests.support.fault_lab import held
 
 WAYS: dict[str, tuple[str, ...]] = {
     "never moved": ("stay", "stay"),
@@ -34,13 +38,16 @@ WAYS: dict[str, tuple[str, ...]] = {
     "away, home": ("2", "home"),
     "away, on, home": ("2", "3", "home"),
     "away, home, away, home": ("2", "home", "3", "home"),
+    "after failed moves": ("fail", "2", "fail", "home"),
 }
+"""Where it goes at each point.  "fail": to a node whose shim is killed when the copy is complete."""
 HOME_DIRECTORY = "/home/conformance"
 REFUSALS = ("unmovable", "cannot come home in place")
 LINE_TIMEOUT_S = 30.0
 MOVE_TIMEOUT_S = 90.0
 # Long enough for a program that said "during" to be in the call it spoke of.
 _SETTLE_S = 0.15
+_failing = threading.Lock()
 
 
 class Verdict(msgspec.Struct):
@@ -56,10 +63,10 @@ class Failed(Exception):
 
 
 class Run:
-    """One program on its way."""
+    """One program on its way.  Moves that are to fail go to the cluster's last node, and no others may meanwhile."""
 
-    def __init__(self, home: Node, row: Row, way: str) -> None:
-        self.home = home
+    def __init__(self, cluster: Cluster, row: Row, way: str) -> None:
+        self.home, self._faulty = cluster.nodes[1], cluster.nodes[len(cluster.nodes)]
         self.row = row
         self.moves = list(WAYS[way])
         self.refusals: list[str] = []
@@ -150,9 +157,9 @@ class Run:
         to = self.moves.pop(0)
         if to == "stay":
             return True
-        done = self.home.run(
-            ["migrate", str(self.pid), to, "--json"], user=self.row.user, check=False, timeout_s=MOVE_TIMEOUT_S
-        )
+        done = self._migrate_in_vain() if to == "fail" else self._migrate(to)
+        if done is None:
+            return True
         if done.returncode == 0:
             facts = json.loads(done.stdout)["data"]
             self.behind = self.behind or (to == "home" and not facts.get("in_place", True))
@@ -167,8 +174,23 @@ class Run:
         code = "refused" if done.returncode == 255 or "unmovable" in said else "error"
         if code == "error" or _is_breakdown(said):
             raise Failed(f"migrate {to}: {said}")
-        self.refusals.append(f"{to}: {said}" if to != "2" else said)
+        self.refusals.append(f"{to}: {said}" if to not in ("2", "fail") else said)
         return True
+
+    def _migrate(self, to: str) -> CompletedProcess[str]:
+        command = ["migrate", str(self.pid), to, "--json"]
+        return self.home.run(command, user=self.row.user, check=False, timeout_s=MOVE_TIMEOUT_S)
+
+    def _migrate_in_vain(self) -> CompletedProcess[str] | None:
+        """None when the move has failed where it was to; else how it has ended before that."""
+        with _failing, held(self._faulty, "guest-gate") as reached, ThreadPoolExecutor(1) as pool:
+            moving = pool.submit(self._migrate, str(self._faulty.number))
+            if not (shim := reached(moving.done)):
+                return moving.result()
+            self._faulty.run(["bash", "-c", f"kill -9 {shim}"])
+            if moving.result().returncode == 0:
+                raise Failed("a move to a shim that was killed is said to have succeeded")
+            return None
 
     def _execute(self, command: str) -> None:
         if not command:

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from omlab.cluster import Cluster
 from omlab.node import Node
-from tests.support.fault_lab import FaultLab, Program
+from tests.support.fault_lab import FaultLab, Program, held
 
 HOME, AWAY, KILLED, CLEAN = "at home", "away", "killed", "the host is clean"
 BEFORE = ("home-offered", "home-accepted", "home-frozen", "home-dumped", "home-prepared", "home-ready")
@@ -91,7 +91,7 @@ def run(lab: FaultLab, case: Case, *, family: bool = False) -> str:
         if returns:
             moved = program.move().result()
             assert moved.returncode == 0, moved.stderr
-        with lab.held(node, case.step) as reached:
+        with held(node, case.step) as reached:
             mover = program.move("home" if returns else 2)
             at = reached()
             mend = make(lab, case, program, at)
@@ -172,7 +172,7 @@ def node_dies(name: str, which: str, *, step: str = "", cut: bool) -> str:
         dead, left = (lab.host, lab.home) if which == "host" else (lab.home, lab.host)
         program = Program(lab, "sequence")
         if step:
-            with lab.held(lab.home, step) as reached:
+            with held(lab.home, step) as reached:
                 mover = program.move()
                 reached()
                 _switch_off(dead, cut=cut)

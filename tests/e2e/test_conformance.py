@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from omlab.cluster import Cluster
-from omlab.node import Node
 from tests.conformance.conversation import Run, install
 from tests.conformance.rows import Row, all_rows, build, chosen
 
@@ -17,6 +16,8 @@ ROWS = [
     ("registers/avx", "away, home"),
     ("signals/realtime", "away, home"),
     ("clocks/posix_timer", "away, home"),
+    ("clocks/poll_timeout", "after failed moves"),
+    ("signals/alarm_during_move", "after failed moves"),
     ("usage/own", "away, on, home"),
     ("usage/never_back", "away, home, away, home"),
     ("usage/children", "away, home"),
@@ -90,13 +91,13 @@ def rows(whole_run_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -
 
 
 @pytest.mark.parametrize(("title", "way"), ROWS, ids=[title for title, _ in ROWS])
-def test_it_holds(home: Node, rows: dict[str, Row], title: str, way: str) -> None:
-    verdict = Run(home, rows[title], way).verdict()
+def test_it_holds(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
+    verdict = Run(cluster, rows[title], way).verdict()
     assert (verdict.result, verdict.text) == ("pass", "")
 
 
-def test_what_is_refused_goes_on_at_home(home: Node, rows: dict[str, Row]) -> None:
+def test_what_is_refused_goes_on_at_home(cluster: Cluster, rows: dict[str, Row]) -> None:
     refused = Row("families", "traced", (), "")
-    verdict = Run(home, refused, "away").verdict()
+    verdict = Run(cluster, refused, "away").verdict()
     assert verdict.result == "refused"
     assert "traced by process" in verdict.text

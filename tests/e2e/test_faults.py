@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from omlab.cluster import Cluster
-from tests.support.fault_lab import GRACE_S, LEASE_S, FaultLab, Mover, Program
+from tests.support.fault_lab import GRACE_S, LEASE_S, FaultLab, Mover, Program, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -32,7 +32,7 @@ def lab(cluster_of_faults: FaultLab) -> Iterator[FaultLab]:
 @pytest.mark.parametrize("step", ["home-accepted", "home-frozen", "home-ready", "home-committed"])
 def test_a_home_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
-        with lab.held(lab.home, step) as reached:
+        with held(lab.home, step) as reached:
             mover = program.move()
             lab.kill(lab.home, reached())
         assert "it runs at home" in mover.result().stderr
@@ -44,7 +44,7 @@ def test_a_home_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab
 def test_a_family_is_left_whole_at_home(lab: FaultLab, node: str, step: str) -> None:
     there = lab.home if node == "home" else lab.host
     with Program(lab, step, family=True) as program:
-        with lab.held(there, step) as reached:
+        with held(there, step) as reached:
             mover = program.move()
             lab.kill(there, reached())
         assert mover.result().returncode == 255
@@ -55,7 +55,7 @@ def test_a_family_is_left_whole_at_home(lab: FaultLab, node: str, step: str) -> 
 @pytest.mark.parametrize("step", ["home-hollow-pages", "home-away"])
 def test_a_home_shim_killed_afterwards_is_a_death_that_is_reported(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
-        with lab.held(lab.home, step) as reached:
+        with held(lab.home, step) as reached:
             mover = program.move()
             lab.kill(lab.home, reached())
         program.was_killed()
@@ -65,7 +65,7 @@ def test_a_home_shim_killed_afterwards_is_a_death_that_is_reported(lab: FaultLab
 @pytest.mark.parametrize("step", ["guest-prepare", "guest-gate", "guest-go"])
 def test_a_guest_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
-        with lab.held(lab.host, step) as reached:
+        with held(lab.host, step) as reached:
             mover = program.move()
             lab.kill(lab.host, reached())
         assert mover.result().returncode == 255
@@ -75,7 +75,7 @@ def test_a_guest_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLa
 
 def test_a_copy_without_effect_at_home_is_as_if_it_had_not_been(lab: FaultLab) -> None:
     with Program(lab, "effectless", quiet=True) as program:
-        with lab.held(lab.host, "guest-running") as reached:
+        with held(lab.host, "guest-running") as reached:
             mover = program.move()
             lab.kill(lab.host, reached())
         assert mover.result().returncode == 255
@@ -87,7 +87,7 @@ def test_a_copy_without_effect_at_home_is_as_if_it_had_not_been(lab: FaultLab) -
 def test_criu_killed_leaves_it_at_home(lab: FaultLab, node: str, step: str) -> None:
     there = lab.home if node == "home" else lab.host
     with Program(lab, step, user="om") as program:
-        with lab.held(there, step) as reached:
+        with held(there, step) as reached:
             mover = program.move()
             reached()
             for pid in lab.resting_criu(there, step):
@@ -100,7 +100,7 @@ def test_criu_killed_leaves_it_at_home(lab: FaultLab, node: str, step: str) -> N
 @pytest.mark.parametrize("step", ["home-frozen", "home-committed"])
 def test_a_daemon_killed_in_the_middle_of_a_move_is_not_needed_for_it(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
-        with lab.held(lab.home, step) as reached:
+        with held(lab.home, step) as reached:
             mover = program.move()
             reached()
             lab.home.kill_daemon()
@@ -120,7 +120,7 @@ def test_a_daemon_killed_in_the_middle_of_a_move_is_not_needed_for_it(lab: Fault
 )
 def test_a_process_killed_during_its_move_is_dead_once(lab: FaultLab, node: str, step: str) -> None:
     with Program(lab, step) as program:
-        with lab.held(lab.home if node == "home" else lab.host, step) as reached:
+        with held(lab.home if node == "home" else lab.host, step) as reached:
             mover = program.move()
             reached()
             program.process.send_signal(signal.SIGKILL)
@@ -132,7 +132,7 @@ def test_a_process_killed_during_its_move_is_dead_once(lab: FaultLab, node: str,
 def test_a_shim_killed_on_the_way_home_is_a_death_that_is_reported(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         assert program.move().result().returncode == 0
-        with lab.held(lab.home, step) as reached:
+        with held(lab.home, step) as reached:
             mover = program.move("home")
             lab.kill(lab.home, reached())
         program.was_killed()
@@ -143,7 +143,7 @@ def test_a_shim_killed_on_the_way_home_is_a_death_that_is_reported(lab: FaultLab
 def test_a_process_killed_on_its_way_home_is_dead_once(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         assert program.move().result().returncode == 0
-        with lab.held(lab.home, step) as reached:
+        with held(lab.home, step) as reached:
             mover = program.move("home")
             reached()
             program.process.send_signal(signal.SIGKILL)
@@ -153,7 +153,7 @@ def test_a_process_killed_on_its_way_home_is_dead_once(lab: FaultLab, step: str)
 
 def test_two_moves_of_one_process_at_once_are_one_move(lab: FaultLab) -> None:
     with Program(lab, "twice") as program:
-        with lab.held(lab.home, "home-frozen") as reached:
+        with held(lab.home, "home-frozen") as reached:
             first = program.move(2)
             reached()
             second = Mover(lab.home, program.process, 3).result()
@@ -168,7 +168,7 @@ def test_two_moves_of_one_process_at_once_are_one_move(lab: FaultLab) -> None:
 def test_a_move_that_meets_the_end_of_a_homecoming_begins_at_home(lab: FaultLab) -> None:
     with Program(lab, "met") as program:
         assert program.move().result().returncode == 0
-        with lab.held(lab.home, "home-over") as reached:
+        with held(lab.home, "home-over") as reached:
             first = program.move("home")
             reached()
             second = program.move()
@@ -181,7 +181,7 @@ def test_a_move_that_meets_the_end_of_a_homecoming_begins_at_home(lab: FaultLab)
 
 def test_a_host_that_cannot_restore_a_process_says_why(lab: FaultLab) -> None:
     with Program(lab, "why") as program:
-        with lab.held(lab.host, "guest-prepare") as reached:
+        with held(lab.host, "guest-prepare") as reached:
             mover = program.move()
             reached()
             (guest,) = [path for path in lab.host.path_of("/run/openmosix/guests").iterdir() if path.is_dir()]
@@ -251,7 +251,7 @@ def test_a_move_may_take_longer_than_lease_and_grace_time(lab: FaultLab) -> None
     with Program(brief, "on", family=True) as going_on, Program(brief, "back") as coming_home:
         for program in (going_on, coming_home):
             assert program.move().result().returncode == 0
-        with lab.held(lab.host, "guest-dumping") as dumping, lab.held(lab.host, "guest-captured") as captured:
+        with held(lab.host, "guest-dumping") as dumping, lab.held(lab.host, "guest-captured") as captured:
             movers = [going_on.move(1), coming_home.move("home")]
             dumping()
             captured()
@@ -282,7 +282,7 @@ def test_a_guest_out_of_reach_for_too_long_ends_on_both_sides(lab: FaultLab) -> 
 def test_a_cable_cut_after_the_order_to_go_brings_it_back(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     with Program(brief, "generals", quiet=True) as program:
-        with brief.held(brief.home, "home-committed") as reached:
+        with held(brief.home, "home-committed") as reached:
             mover = program.move()
             reached()
             lab.host.link("down")

@@ -10,7 +10,7 @@ import pytest
 from migrated.shim.guest_files import CLOSING_PATIENCE_S
 from omlab.cluster import Cluster
 from omlab.process import PIPE
-from tests.support.fault_lab import FaultLab, Program
+from tests.support.fault_lab import FaultLab, Program, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -95,7 +95,7 @@ def test_what_was_written_last_arrives_when_home_takes_its_time(lab: FaultLab) -
 
 def test_a_file_server_that_dies_at_its_start_is_noticed(lab: FaultLab) -> None:
     with Program(lab, "server") as program:
-        with lab.held(lab.home, "home-accepted") as reached:
+        with held(lab.home, "home-accepted") as reached:
             mover = program.move()
             lab.kill(lab.home, lab.file_server(reached()))
         assert mover.result().returncode == 255

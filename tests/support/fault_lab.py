@@ -27,6 +27,28 @@ _HOOKS = "/run/openmosix/fault-points"
 _CONFIG = f"[migration]\nlease_s = {LEASE_S}\ngrace_s = {GRACE_S}\naccept_root = false\n"
 
 
+@contextlib.contextmanager
+def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
+    """Hold whoever reaches `step` on `node`; call what is given to wait until it is there and get its PID.
+
+    That may be given a test of whether nobody will come any more, and returns 0 then.
+    """
+    order = node.path_of(f"{_HOOKS}/{step}")
+    order.parent.mkdir(exist_ok=True)
+    reached = order.with_suffix(".reached")
+    reached.unlink(missing_ok=True)
+    order.touch()
+
+    def wait(is_in_vain: Callable[[], bool] = bool) -> int:
+        return int(node.wait_for(lambda: "0" if is_in_vain() else reached.read_text(), f"step {step}"))
+
+    try:
+        yield wait
+    finally:
+        order.unlink(missing_ok=True)
+        reached.unlink(missing_ok=True)
+
+
 class FaultLab:
     """A home node and a host.  The nodes in `brief` give short leases, and take no processes of root."""
 
@@ -45,33 +67,19 @@ class FaultLab:
         return other
 
     def prepare(self, node: Node) -> None:
-        """Configuration, program and hooks; then the daemon."""
+        """Configuration and program; then the daemon."""
         node.path_of("/etc/openmosix").mkdir(parents=True, exist_ok=True)
         if node.number in self._brief:
             node.path_of("/etc/openmosix/openmosix.toml").write_text(_CONFIG)
         node.path_of("/tmp/sequence.py").write_bytes(PROGRAM.read_bytes())
         node.start_daemon()
         node.run(["mosctl", "stay"])  # what moves here, moves because a test says so
-        node.path_of(_HOOKS).mkdir(exist_ok=True)
 
     def wait_for_map(self) -> None:
         """Every node sees every other one."""
         wanted = len(self.cluster.nodes)
         for node in self.cluster.nodes.values():
             node.wait_for(lambda node=node: _up(node) == wanted, f"{wanted} nodes in the map")
-
-    @contextlib.contextmanager
-    def held(self, node: Node, step: str) -> Iterator[Callable[[], int]]:
-        """Hold whoever reaches `step` on `node`; call what is given to wait until it is there and get its PID."""
-        order = node.path_of(f"{_HOOKS}/{step}")
-        reached = order.with_suffix(".reached")
-        reached.unlink(missing_ok=True)
-        order.touch()
-        try:
-            yield lambda: int(node.wait_for(reached.read_text, f"step {step}"))
-        finally:
-            order.unlink(missing_ok=True)
-            reached.unlink(missing_ok=True)
 
     def kill(self, node: Node, pid: int) -> None:
         """SIGKILL to a process of the node."""

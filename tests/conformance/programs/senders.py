@@ -176,6 +176,7 @@ def ping_pong() -> None:
                 os.kill(parent, signal.SIGUSR1)
                 eventually(lambda number=number: len(got) > number, f"answer {number}")
                 equal(len(got), number + 1, "answers")
+            calm()  # the last move may not be over yet
             status = 0
         except BaseException as error:
             say_failure(error)
