@@ -55,7 +55,6 @@ class GuestNetwork:
         self._waiting: asyncio.TimerHandle | None = None
         self._carries = False
         self._unread: list[bytes] = []
-        self._given_up: list[socket.socket] = []
         self._loop = asyncio.get_running_loop()
 
     async def furnish(self, jail_pid: int, addresses: Addresses) -> None:
@@ -76,9 +75,7 @@ class GuestNetwork:
         if self._network is None:
             return
         self._carries = True
-        for sock in self._given_up:
-            sock.close()
-        unread, self._unread, self._given_up = self._unread, [], []
+        unread, self._unread = self._unread, []
         for frame in unread:
             self.frame(frame)
         self._loop.add_reader(self._network.tunnel, self._read)
@@ -98,8 +95,6 @@ class GuestNetwork:
         """End it."""
         self.stop()
         if self._network is not None:
-            for sock in self._given_up:
-                sock.close()
             self._network.diag.close()
             self._network.counts.close()
             self._network.loopback.close()
@@ -135,8 +130,7 @@ class GuestNetwork:
 
     def give_up_calls(self, family: Iterable[int]) -> None:
         """The (stopped) body goes on elsewhere: home is to make the calls again that it has not accepted."""
-        for call, sock in take_calls(family):
-            self._given_up.append(sock)  # closed when nothing is carried any more: the caller must not hear of it
+        for call in take_calls(family):
             self._link.post(NotAccepted(call=call))
 
     @property

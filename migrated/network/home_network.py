@@ -25,6 +25,7 @@ from migrated.network.incoming import Call, IncomingCalls
 from migrated.network.kept import KeptSocket
 from migrated.network.places import Places
 from migrated.network.stream import Stream, ends_of
+from migrated.network.unread import forget_last_words
 from migrated.network.user import acting_as, calling
 from migrated.network.world import World, plain
 from migrated.shim.link import Link
@@ -200,6 +201,8 @@ class HomeNetwork:
                 stream = next((stream for stream in self._streams if stream.kept is kept), None)
                 if stream is not None and not stream.has_passed_on:
                     return None
+                if found.protocol == TCP and kept.found.state == CLOSED:
+                    forget_last_words(kept.sock)
                 os.set_blocking(kept.sock.fileno(), not file.flags & os.O_NONBLOCK)
                 return file.fd if file.fd in numbers else numbers[0]
         return None

@@ -14,9 +14,9 @@ from collections.abc import Iterable, Iterator
 
 from migrated.core.addresses import UnacceptedCall
 from migrated.core.packets import TCP, UDP, datagram
-from migrated.network.stream import break_off, unread_bytes
+from migrated.network.stream import unread_bytes
 from migrated.network.user import arrived_at, tell_arrivals
-from migrated.network.world import plain
+from migrated.network.world import TCP_REPAIR, plain
 from migrated.readiness import readable
 from migrated.survey.open_sockets import CLOSED, polled, sockets_of, tcp_state, was_connected
 
@@ -35,15 +35,15 @@ def take_datagrams(family: Iterable[int]) -> list[bytes]:
     return frames
 
 
-def take_calls(family: Iterable[int]) -> list[tuple[UnacceptedCall, socket.socket]]:
-    """The calls that wait at listening sockets of these processes, and their sockets, which are the caller's now."""
+def take_calls(family: Iterable[int]) -> list[UnacceptedCall]:
+    """The calls that wait at listening sockets of these processes are forgotten here, without a word to anybody."""
     taken = []
     for listener in sockets_of(family, TCP):
         while listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and readable([listener], 0):
             end, remote = listener.accept()
-            data, has_ended = _said_in(end)
-            taken.append((UnacceptedCall(plain(end.getsockname()), plain(remote), data, has_ended), end))
-            break_off(end)
+            with end:
+                taken.append(UnacceptedCall(plain(end.getsockname()), plain(remote), *_said_in(end)))
+                end.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
     return taken
 
 
@@ -51,11 +51,21 @@ def last_words(family: Iterable[int]) -> dict[int, bytes]:
     """What waits in the TCP sockets whose connections have ended in order, by inode.  It stays there."""
     found = {}
     for sock in sockets_of(family, TCP):
-        if tcp_state(sock) == CLOSED and was_connected(sock) and not polled(sock, 0) & select.POLLERR:
+        if _has_ended_in_order(sock):
             with contextlib.suppress(OSError):
                 words = sock.recv(unread_bytes(sock) + 1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
                 found[os.fstat(sock.fileno()).st_ino] = words
     return found
+
+
+def forget_last_words(sock: socket.socket) -> None:
+    """The body has read its copy of them, if this TCP socket of the original has any.  Raises OSError."""
+    if _has_ended_in_order(sock):
+        _said_in(sock)
+
+
+def _has_ended_in_order(sock: socket.socket) -> bool:
+    return tcp_state(sock) == CLOSED and was_connected(sock) and not polled(sock, 0) & select.POLLERR
 
 
 def _datagrams_in(sock: socket.socket) -> Iterator[bytes]:

@@ -15,7 +15,7 @@ from migrated.network.spaces import inside, make_world
 
 _TRANSPARENT = {socket.AF_INET: (socket.SOL_IP, 19), socket.AF_INET6: (socket.IPPROTO_IPV6, 75)}
 _BATCH = 64
-_TCP_REPAIR, _TCP_REPAIR_QUEUE, _TCP_QUEUE_SEQ, _TCP_REPAIR_OPTIONS = 19, 20, 21, 22
+TCP_REPAIR, _TCP_REPAIR_QUEUE, _TCP_QUEUE_SEQ, _TCP_REPAIR_OPTIONS = 19, 20, 21, 22
 _RECEIVE_QUEUE, _SEND_QUEUE = 1, 2
 _MAXIMUM_SEGMENT, _WINDOW, _SELECTIVE_ACKS = 2, 3, 4
 _BUSY_S = 0.002
@@ -74,7 +74,7 @@ class World:
         scales = WINDOW_SCALE | WINDOW_SCALE << 16
         options = struct.pack("6I", _MAXIMUM_SEGMENT, SEGMENT_BYTES, _WINDOW, scales, _SELECTIVE_ACKS, 0)
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR_OPTIONS, options)
-        sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 0)
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
         # That has ended with the repair; without it the body could not call the same peer once more.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return sock
@@ -91,7 +91,7 @@ class World:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if repaired:
-                sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
+                sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
             sock.bind(address)
         except OSError:
             sock.close()
