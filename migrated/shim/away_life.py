@@ -41,6 +41,7 @@ from migrated.shim.messages import (
 from migrated.shim.offsets import put_offsets
 from migrated.shim.socket_messages import Closed
 from migrated.shim.terminal import read_size, write_modes
+from migrated.shim.typed_input import HomeTerminalSource
 from migrated.survey.facts import ProcessVanished, read_facts, state_of
 from omprotocol.errors import MosixError
 
@@ -148,6 +149,8 @@ class AwayLife:
             if is_ours(forwarded) or not self._shim.pending.passes(forwarded.signo, forwarded.code):
                 continue
             for_group = is_from_key(forwarded)
+            if for_group and (relay := self._shim.relays.terminal) and isinstance(relay.source, HomeTerminalSource):
+                relay.source.interrupted()
             if for_group and not self._shim.family.speaks_for_group(self._shim.pid):
                 continue
             is_resize = forwarded.signo == signal.SIGWINCH and forwarded.code == _SI_KERNEL

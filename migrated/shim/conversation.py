@@ -14,6 +14,11 @@ from typing import TypeVar
 
 from migrated.shim.fifo_messages import FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.home_state import HomeState, now
+from migrated.shim.input_messages import (
+    InputWanted,
+    KeysLeft,
+    ShownRead,
+)
 from migrated.shim.link import Link, LinkLost
 from migrated.shim.messages import (
     AnyMessage,
@@ -25,7 +30,6 @@ from migrated.shim.messages import (
     Data,
     EndOfInput,
     Failed,
-    InputWanted,
     LeaseAsked,
     LeaseGranted,
     MemberGone,
@@ -148,7 +152,7 @@ class Conversation:
 
     async def _take(self, message: AnyMessage) -> None:
         match message:
-            case Data() | Taken() | InputWanted() | EndOfInput() | Broken() | Closed():
+            case Data() | Taken() | InputWanted() | ShownRead() | KeysLeft() | EndOfInput() | Broken() | Closed():
                 self._shim.claim.effect()
                 self._shim.relays.handle(message)
                 if isinstance(message, EndOfInput | Broken | Closed):

@@ -58,7 +58,7 @@ from migrated.shim.terminal_readers import reader_elsewhere
 from migrated.shim.while_frozen import bring_up_to_date
 from migrated.survey.facts import descendants
 from migrated.survey.kinship import IN_VFORK
-from migrated.survey.other_ends import flags_elsewhere
+from migrated.survey.other_ends import OtherEnds, flags_elsewhere
 from migrated.survey.passing import is_unsettled, passing_reason
 from migrated.survey.patience import SETTLING_S, survey_patiently, until_settled
 from migrated.survey.survey import Survey, survey
@@ -166,7 +166,7 @@ async def _copy_and_commit(
     shim: HomeState,
     residence: Residence,
     freezer: Freezer,
-    elsewhere: dict[str, list[int]],
+    elsewhere: dict[str, OtherEnds],
     conversation: Conversation,
     progress: Progress,
 ) -> MoveReport:

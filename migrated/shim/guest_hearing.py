@@ -13,8 +13,9 @@ from collections.abc import Callable
 from migrated.network.guest_network import GuestNetwork
 from migrated.shim.fifo_messages import FifoReady
 from migrated.shim.guest_relays import GuestRelays
+from migrated.shim.input_messages import InputShown, InputWaits
 from migrated.shim.link import Link
-from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, InputWaits, LeaseGranted, Taken
+from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, LeaseGranted, Resume, Taken
 from migrated.shim.network_messages import Frame, InputThere
 from migrated.shim.sent_signals import SentSignals
 from migrated.shim.signal_messages import SignalAnswered
@@ -45,6 +46,8 @@ class Hearing:
         self._on_lease = on_lease
         self._waiting: asyncio.Queue[AnyMessage | Exception] = asyncio.Queue(_WAITING_MAX)
         self._is_free = True
+        self._is_resuming = False
+        """Packets that follow a Resume must not overtake it: the network of a stopped body drops them."""
 
     async def run(self) -> None:
         """Hear until the link is lost, which `order` tells in its turn.  Cancel to stop."""
@@ -58,6 +61,7 @@ class Hearing:
         """The next thing to do; to ask for it says that the last one is done.  Raises what ended the hearing."""
         while True:
             self._is_free = self._waiting.empty()
+            self._is_resuming &= not self._is_free
             message = await self._waiting.get()
             if isinstance(message, Exception):
                 raise message
@@ -70,7 +74,7 @@ class Hearing:
         elif isinstance(message, SignalAnswered):
             self._signals.answered(message)
         # These two also while an order is carried out, which may wait for what home answers.
-        elif isinstance(message, Frame):
+        elif isinstance(message, Frame) and not self._is_resuming:
             self._network.frame(message.data)
         elif isinstance(message, InputThere):
             if (awaited := self._network.awaited(message)) is not None:
@@ -79,14 +83,17 @@ class Hearing:
             self._relays.handle(message)
         elif not (self._is_free and self._carried(message)):
             self._is_free = False
+            self._is_resuming |= isinstance(message, Resume)
             await self._waiting.put(message)
 
     def _carried(self, message: AnyMessage) -> bool:
         match message:
-            case Data() | Taken() | InputWaits() | EndOfInput() | Broken():
+            case Data() | Taken() | InputWaits() | InputShown() | EndOfInput() | Broken():
                 self._relays.handle(message)
             case Answered() | Incoming() | FifoReady():
                 self._relays.handle(message)
+            case Frame(data=data):
+                self._network.frame(data)
             case _:
                 return False
         return True

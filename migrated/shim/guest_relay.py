@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
+import termios
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -11,11 +13,13 @@ from functools import partial
 from migrated.jail.kernel import copy_descriptor
 from migrated.network.stream import unread_bytes, unsent_bytes
 from migrated.shim.guest_sockets import JailSockets, body_end
-from migrated.shim.messages import InputWanted
+from migrated.shim.input_messages import InputWanted, KeysLeft
+from migrated.shim.messages import Data
 from migrated.shim.own_pipes import own_description, read_back
 from migrated.shim.relay_ends import Post, Sink, Source
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import Awaited, file_of_socket
+from migrated.shim.shown_input import ShownCopy
 from migrated.shim.socket_ends import SocketSink, SocketSource, refuse_descriptors, timeouts_of, unread_in
 from migrated.shim.terminal import take_input
 from migrated.survey.descriptors import Descriptor, external_file
@@ -40,6 +44,7 @@ class GuestRelay:
     timeouts: bytes = b""
     withheld: bytes = b""
     is_filled: Callable[[], bool] | None = None
+    shown: ShownCopy | None = None
 
     @classmethod
     def of_file(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
@@ -70,13 +75,31 @@ class GuestRelay:
             is_filled = self.is_filled or (lambda: unsent_bytes(sink.fd) > 0)
             return Awaited(file, is_filled, lambda: sink.fd < 0, answer)
         assert sink is not None
+        if self.spec.kind == "tty":
+            slave = os.fstat(self.body_fd)
+            return Awaited((slave.st_dev, slave.st_ino), lambda: False, lambda: sink.fd < 0, answer, is_terminal=True)
         status = quiet_stat(f"/proc/self/fd/{sink.fd}")  # a FIFO is a file of home, which may not answer
         return Awaited((status.st_dev, status.st_ino), lambda: unread_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer)
+
+    def show(self, data: bytes) -> None:
+        """Let the body see this copy of what lies at home, or none, instead of the last.  Raises OSError."""
+        if self.shown is not None:
+            self.shown.withdraw()
+        self.shown = ShownCopy(self.sink, data) if data and self.sink is not None else None
+
+    def return_lent(self, post: Post) -> None:
+        """The family has ended: post what it has left of input that others at home read, too."""
+        if self.spec.kind == "tty":
+            with contextlib.suppress(OSError, termios.error):  # it was hung up with the end of its session
+                post(KeysLeft(self.spec.relay, len(self.take_unread((), self.body_fd))))
+        elif self.spec.is_lent and (left := read_back(self.body_fd)):
+            post(Data(relay=self.spec.relay, data=left))
 
     def take_unread(self, family: Iterable[int], slave: int) -> bytes:
         """What the body, whose processes are stopped, has not read; `slave`: its terminal."""
         if self.sink is None:
             return b""
+        self.show(b"")
         waiting = self.sink.unwritten()
         if self.spec.kind == "unix":
             in_kernel = self._look_into_socket(family)

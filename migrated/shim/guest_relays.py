@@ -11,7 +11,7 @@ import contextlib
 import fcntl
 import os
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 
 from migrated.criu.outer_sockets import outer_sockets
@@ -24,28 +24,16 @@ from migrated.shim.guest_fifos import GuestFifos
 from migrated.shim.guest_listeners import GuestListeners
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.guest_sockets import JailSockets
-from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, InputWaits, ModesChanged, Taken, TerminalState
+from migrated.shim.input_messages import InputShown, InputWaits
+from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, ModesChanged, Taken, TerminalState
 from migrated.shim.own_pipes import read_back
 from migrated.shim.packet_ends import PacketSink, PacketSource
-from migrated.shim.relay_ends import (
-    GuestTerminalSink,
-    GuestTerminalSource,
-    Post,
-    Sink,
-)
+from migrated.shim.relay_ends import GuestTerminalSink, GuestTerminalSource, Post, Sink
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import SharedInput
 from migrated.shim.socket_ends import SocketSink, SocketSource
 from migrated.shim.socket_messages import Answered, Claimed, Door, Incoming, Renamed
-from migrated.shim.terminal import (
-    adds_returns,
-    as_relay,
-    home_state,
-    open_relay,
-    read_state,
-    write_modes,
-    write_size,
-)
+from migrated.shim.terminal import adds_returns, as_relay, home_state, open_relay, read_state, write_modes, write_size
 from migrated.survey.descriptors import read_descriptors
 from migrated.survey.unix_sockets import UnixSocket
 
@@ -71,6 +59,9 @@ class GuestRelays:
         self.new_fifos = GuestFifos(self._relays)
         self.slave = -1
         self.master = -1
+
+    def __iter__(self) -> Iterator[GuestRelay]:
+        return iter(self._relays.values())
 
     @classmethod
     def build(
@@ -262,6 +253,7 @@ class GuestRelays:
             case Data(relay=number, data=data):
                 relay = self._relays.get(number)
                 if relay is not None and relay.sink is not None:
+                    self.shared_input.served(number)
                     relay.sink.data(data)
             case Taken(relay=number, count=count):
                 relay = self._relays.get(number)
@@ -271,6 +263,10 @@ class GuestRelays:
                 relay = self._relays.get(number)
                 if relay is not None and (relay.sink is not None or relay.spec.listens):
                     self.shared_input.told(number, relay.awaited(relay.sink))
+            case InputShown(relay=number, data=data) if number in self._relays:
+                if data:
+                    self.shared_input.served(number)
+                self._relays[number].show(data)
             case EndOfInput(relay=number):
                 relay = self._relays.get(number)
                 if relay is not None and relay.sink is not None:
@@ -317,11 +313,11 @@ class GuestRelays:
             if relay.source is not None:
                 relay.source.drain()
 
-    def return_lent(self, post: Post) -> None:
-        """The family has ended: post what it has left in pipes that others at home read, too."""
-        for number, relay in self._relays.items():
-            if relay.spec.is_lent and (left := read_back(relay.body_fd)):
-                post(Data(relay=number, data=left))
+    def tell_shown_read(self) -> None:
+        """Post what the body has read of the copies that it is shown."""
+        for relay in self:
+            if relay.shown is not None:
+                relay.shown.look()
 
     def take_unread(self, family: Iterable[int]) -> dict[int, bytes]:
         """Take back all input that the (stopped) body has not read, by relay; `family`: its processes."""

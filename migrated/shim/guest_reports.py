@@ -32,8 +32,10 @@ async def report(
             await link.send(BodyContinued())
         case "exit" | "signaled" as how:
             relays.drain_output()
-            if not event["others"]:
-                relays.return_lent(link.post)
+            for relay in relays:
+                relay.show(b"")
+                if not event["others"]:
+                    relay.return_lent(link.post)
             await network.written()
             await files.all_closed()
             await link.send(

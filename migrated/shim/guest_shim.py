@@ -21,14 +21,7 @@ from migrated.jail.jail import Jail
 from migrated.known import write_guest
 from migrated.network.guest_network import GuestNetwork
 from migrated.shim.fault_points import fault_point
-from migrated.shim.guest_arrival import (
-    beside,
-    finish_channels,
-    next_order,
-    show_life,
-    until_hung_up,
-    while_linked,
-)
+from migrated.shim.guest_arrival import beside, finish_channels, next_order, show_life, until_hung_up, while_linked
 from migrated.shim.guest_calls import GuestCalls
 from migrated.shim.guest_capture import GuestCapture
 from migrated.shim.guest_cpu_time import GuestCpuTime
@@ -218,9 +211,10 @@ class GuestShim:
             self._relays.set_modes(prepare.terminal)
 
     def _say(self, message: AnyMessage) -> None:
-        """What the body says may be that it listens now: home must know that first."""
+        """What the body says may be that it listens now, or has read something: home must know that first."""
         if isinstance(message, Data):
             self._network.look()
+            self._relays.tell_shown_read()
         self._link.post(message)
 
     async def _expect(self, wanted: str) -> None:

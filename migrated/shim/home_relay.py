@@ -13,8 +13,11 @@ from migrated.shim.addressed_datagrams import name_if_addressed
 from migrated.shim.own_pipes import own_description, put_in_front
 from migrated.shim.packet_ends import PacketSource
 from migrated.shim.relay_ends import Post, Sink, Source
-from migrated.shim.shared_input import PartedSource, SharedSource, TokenSource
+from migrated.shim.shared_input import PartedSource, TokenSource
+from migrated.shim.shown_input import ShowingSource
 from migrated.survey.descriptors import Descriptor
+from migrated.survey.kinship import waits_for_end
+from migrated.survey.other_ends import OtherEnds
 
 _log = logging.getLogger(__name__)
 NEW_SOCKET = Descriptor(-1, "unix", "", 0, 0, 0, os.O_RDWR, 0, 0)
@@ -46,6 +49,8 @@ class HomeRelay:
     listener: int = -1
     place: tuple[str, bytes] = ("", b"")
     address: int | bytes = b""
+    _readers: set[int] = field(default_factory=set)
+    _writers: set[int] = field(default_factory=set)
 
     def close(self) -> None:
         """Drop our copy of the description.  Idempotent."""
@@ -56,15 +61,16 @@ class HomeRelay:
             os.close(self.address)
             self.address = b""
 
-    def know_pipe(self, others: list[int]) -> None:
-        """Find out what kind of pipe or FIFO it is; `others`: the flags with which others at home have it open."""
+    def know_pipe(self, others: OtherEnds) -> None:
+        """Find out what kind of pipe or FIFO it is, which `others` at home have open."""
         descriptor = self.descriptor
-        self.packets = any(flags & os.O_DIRECT for flags in (descriptor.flags, *others))
+        self.packets = any(flags & os.O_DIRECT for flags in (descriptor.flags, *(flags for _, flags in others)))
         # Who does not wait for its input cannot be seen wanting it.
         waits = descriptor.has_tokens or not (self.packets or descriptor.flags & os.O_NONBLOCK)
-        is_read = any(flags & os.O_ACCMODE != os.O_WRONLY for flags in others)
+        self._readers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_WRONLY}
+        self._writers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_RDONLY}
         # What is left in a FIFO is for whoever opens it next.
-        self.is_shared = waits and (is_read or descriptor.kind == "fifo")
+        self.is_shared = waits and (bool(self._readers) or descriptor.kind == "fifo")
 
     def pipe_source(self, post: Post, call_home: Callable[[], None] | None) -> Source:
         """What reads the pipe or FIFO for the body, paused.  Raises OSError."""
@@ -73,9 +79,13 @@ class HomeRelay:
             return (PacketSource if self.packets else Source)(self.number, fd, post, paused=True)
         if self.descriptor.has_tokens:
             return TokenSource(self.number, fd, post, paused=True)
-        if self.descriptor.is_parted and call_home is not None:
+        has_both_ends = self.descriptor.is_parted or (self.is_lent and self._readers <= self._writers)
+        if has_both_ends and call_home is not None:
             return PartedSource(self.number, fd, post, call_home)
-        return SharedSource(self.number, fd, post, paused=True)
+        return ShowingSource(self.number, fd, post, self._is_left_to_body)
+
+    def _is_left_to_body(self) -> bool:
+        return all(waits_for_end(pid, self.numbers) for pid in self._readers)
 
     def take_back(self, data: bytes) -> None:
         """The body has ended and not read this of what was lent to it."""

@@ -19,24 +19,26 @@ from functools import partial
 
 from migrated.deputy.body_state import OpenFile
 from migrated.jail.kernel import copy_descriptor
-from migrated.shim.addressed_datagrams import (
-    AddressedSink,
-    AddressedSource,
-    SharedAddressedSource,
-    name_if_addressed,
-)
+from migrated.shim.addressed_datagrams import AddressedSink, AddressedSource, SharedAddressedSource, name_if_addressed
 from migrated.shim.home_listener import HomeListener, SharedListener
 from migrated.shim.home_relay import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
-from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, InputWanted, Taken
+from migrated.shim.input_messages import (
+    InputWanted,
+    KeysLeft,
+    ShownRead,
+)
+from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
 from migrated.shim.own_pipes import own_description
 from migrated.shim.packet_ends import PacketSink
-from migrated.shim.relay_ends import HomeTerminalSource, Post, Sink
+from migrated.shim.relay_ends import Post, Sink
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.shared_input import OnDemand, SharedSocketSource, SharedSource
 from migrated.shim.socket_ends import SocketSink, SocketSource, set_timeouts
 from migrated.shim.socket_messages import Answered, CalledByName, Closed, Incoming
+from migrated.shim.typed_input import HomeTerminalSource
 from migrated.shim.waiting_datagrams import fits
 from migrated.survey.descriptors import Descriptor
+from migrated.survey.other_ends import OtherEnds
 from migrated.survey.survey import PIPES, Survey
 from migrated.survey.unix_sockets import place_of, unix_sockets
 
@@ -52,11 +54,8 @@ class HomeRelays:
     _call_home: Callable[[], None] | None = None
 
     @classmethod
-    def take(cls, found: Survey, elsewhere: dict[str, list[int]]) -> HomeRelays:
-        """Copy what is relayed out of the family.  Raises OSError when a process is gone.
-
-        `elsewhere`: see `flags_elsewhere`.
-        """
+    def take(cls, found: Survey, elsewhere: dict[str, OtherEnds]) -> HomeRelays:
+        """Copy what is relayed out of the family.  Raises OSError when a process is gone."""
         taken = cls()
         try:
             for number, (pid, descriptor) in enumerate(found.relayed):
@@ -135,7 +134,7 @@ class HomeRelays:
                 continue
             if relay.is_terminal:
                 fd = own_description(relay.fd, os.O_RDONLY)
-                relay.source = HomeTerminalSource(relay.number, fd, post, in_foreground)
+                relay.source = HomeTerminalSource(relay.number, fd, post, in_foreground, relay.numbers)
             elif relay.inward:
                 relay.source = relay.pipe_source(post, call_home)
 
@@ -214,10 +213,10 @@ class HomeRelays:
                 relay = self.find(number)
                 if relay is not None and relay.source is not None:
                     relay.source.taken(count)
-            case InputWanted(relay=number, count=count):
-                relay = self.find(number)
+            case InputWanted() | ShownRead() | KeysLeft():
+                relay = self.find(message.relay)
                 if relay is not None and isinstance(relay.source, OnDemand):
-                    relay.source.want(count)
+                    relay.source.hear(message)
             case EndOfInput(relay=number):
                 relay = self.find(number)
                 if relay is not None and relay.sink is not None and not relay.is_terminal:

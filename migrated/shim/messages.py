@@ -19,6 +19,7 @@ from migrated.jail.attributes import Attributes
 from migrated.network.options import Option
 from migrated.shim.channel_state import OwnMemory, OwnPipe, OwnSocket
 from migrated.shim.fifo_messages import FifoMessage
+from migrated.shim.input_messages import InputAnswer, InputOffer
 from migrated.shim.network_messages import NetworkMessage
 from migrated.shim.packet_pipes import PacketPipe
 from migrated.shim.relay_spec import RelaySpec
@@ -144,19 +145,6 @@ class Taken(Message):
 
     A negative count: so many of another sender's are still to be written before its own.
     """
-
-    relay: int
-    count: int
-
-
-class InputWaits(Message):
-    """Home has something for a relay whose pipe others may read, too; it is not taken before it is wanted."""
-
-    relay: int
-
-
-class InputWanted(Message):
-    """Somebody waits for so many bytes of such a relay."""
 
     relay: int
     count: int
@@ -366,8 +354,8 @@ AnyMessage = (
     | Orphaned
     | Data
     | Taken
-    | InputWaits
-    | InputWanted
+    | InputOffer
+    | InputAnswer
     | EndOfInput
     | Broken
     | SocketMessage

@@ -26,10 +26,12 @@ _MOST_BYTES = 64 << 10
 _ONCE_READABLE_BYTES = 4096
 """What who waits for a pipe to become readable is likely to read then."""
 _LIMIT = 1024
+OWN_TERMINAL = os.makedev(5, 0)
+"""/dev/tty."""
 
 
-def wanted_bytes(pid: int, pipe: tuple[int, int]) -> int:
-    """The most that a thread of `pid` waits for at the pipe of this device and inode; 0 when none does."""
+def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = False) -> int:
+    """The most that a thread of `pid` waits for at the pipe of this device and inode, or at /dev/tty; 0 for none."""
     most = 0
     with contextlib.suppress(OSError):  # it has just ended
         for name in os.listdir(f"/proc/{pid}/task"):
@@ -38,7 +40,7 @@ def wanted_bytes(pid: int, pipe: tuple[int, int]) -> int:
                 number, *arguments = int(words[0]), *(int(word, 16) for word in words[1:7])
                 for descriptor, count in _asked(pid, number, arguments):
                     status = quiet_stat(f"/proc/{pid}/fd/{descriptor}")
-                    if (status.st_dev, status.st_ino) == pipe:
+                    if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
                         most = max(most, min(count, _MOST_BYTES))
     return most
 

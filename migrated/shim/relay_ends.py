@@ -157,6 +157,10 @@ class Sink:
         """The source was closed: as `end`, but that it has said all is not to be said."""
         self.end()
 
+    def post(self, message: AnyMessage) -> None:
+        """Say something to the side of the source."""
+        self._post(message)
+
     @property
     def is_written(self) -> bool:
         """Whether nothing is queued."""
@@ -269,34 +273,6 @@ class Sink:
         elif self._watched and not wanted:
             self._loop.remove_writer(self.fd)
         self._watched = wanted
-
-
-class HomeTerminalSource(Source):
-    """The home terminal: an empty read of a line is a Ctrl-D, after which the terminal goes on.
-
-    What is typed belongs to the foreground group, so `in_foreground` is asked before every read; it pauses
-    itself when the answer is no.
-    """
-
-    def __init__(self, relay: int, fd: int, post: Post, in_foreground: Callable[[], bool]) -> None:
-        self._in_foreground = in_foreground
-        super().__init__(relay, fd, post, terminal=True, paused=True)
-
-    def _readable(self) -> None:
-        if self._in_foreground():
-            super()._readable()
-        else:
-            self.pause()
-
-    def _at_end(self) -> None:
-        if hung_up(self.fd):
-            super()._at_end()
-            return
-        modes = termios.tcgetattr(self.fd)
-        if not modes[3] & termios.ICANON:
-            return  # with VMIN 0 that is how a terminal says that there is nothing
-        end_of_file = modes[6][termios.VEOF]
-        self._deliver(end_of_file if isinstance(end_of_file, bytes) else bytes([end_of_file]))
 
 
 class GuestTerminalSink(Sink):

@@ -8,14 +8,17 @@ the guest's node looks who waits, and asks.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import select
 import socket
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 from migrated.network.stream import unread_bytes
-from migrated.shim.messages import AnyMessage, InputWaits
+from migrated.shim.input_messages import InputAnswer, InputWaits, InputWanted
+from migrated.shim.messages import AnyMessage
 from migrated.shim.reading import wanted_bytes
 from migrated.shim.relay_ends import Post, Source, hung_up
 from migrated.shim.socket_ends import SocketSource, read_socket
@@ -32,10 +35,32 @@ class OnDemand(Source):
 
     _is_told = False
     _wanted_bytes = 0
+    _timer: asyncio.TimerHandle | None = None
 
-    def want(self, count: int) -> None:
-        """Somebody of the guest waits for `count` bytes."""
-        self._wanted_bytes = count
+    def hear(self, answer: InputAnswer) -> None:
+        """Take what the guest says about this input."""
+        if isinstance(answer, InputWanted):
+            self._wanted_bytes = answer.count
+            self._update()
+
+    def close(self) -> None:
+        """As in Source."""
+        if self._timer is not None:
+            self._timer.cancel()
+        super().close()
+
+    def _later(self, delay_s: float, look: Callable[[], None]) -> None:
+        """Instead of what was to be done later."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(delay_s, look)
+
+    def _tell(self) -> None:
+        self._is_told = True
+        self._post(InputWaits(relay=self.relay))
+
+    def _tell_anew(self) -> None:
+        self._is_told = False
         self._update()
 
     def _may_read(self) -> bool:
@@ -45,8 +70,7 @@ class OnDemand(Source):
         if self._wanted_bytes > 0:
             super()._readable()
         elif self._has_input():
-            self._is_told = True
-            self._post(InputWaits(relay=self.relay))
+            self._tell()
         elif self._is_over():
             self._at_end()
         self._update()
@@ -77,19 +101,14 @@ class TokenSource(SharedSource):
 
 
 class PartedSource(SharedSource):
-    """For a pipe of which the guest has both ends; paused at first.  What nobody takes from it may be meant for a guest
-    that looks without waiting, and so would never get it: `call_home` is called then, once.
+    """For a pipe of which the guest, or each other reader, has both ends; paused at first.  What nobody takes from it
+    may be meant for a guest that looks without waiting, and so would never get it: `call_home` is called then, once.
     """
 
     def __init__(self, relay: int, fd: int, post: Post, call_home: Callable[[], None]) -> None:
         super().__init__(relay, fd, post, paused=True)
         self._call_home = call_home
-        self._looking = self._loop.call_later(_LOOK_S, self._look, unread_bytes(fd), _QUEUED_S)
-
-    def close(self) -> None:
-        """As in Source."""
-        self._looking.cancel()
-        super().close()
+        self._later(_LOOK_S, partial(self._look, unread_bytes(fd), _QUEUED_S))
 
     def _look(self, before_bytes: int, left_s: float) -> None:
         lying_bytes = unread_bytes(self.fd)
@@ -98,7 +117,7 @@ class PartedSource(SharedSource):
         elif lying_bytes < before_bytes:
             left_s = _QUEUED_S
         if left_s > 0:
-            self._looking = self._loop.call_later(_LOOK_S, self._look, lying_bytes, left_s - _LOOK_S)
+            self._later(_LOOK_S, partial(self._look, lying_bytes, left_s - _LOOK_S))
         else:
             self._call_home()
 
@@ -125,6 +144,11 @@ class Awaited(NamedTuple):
     is_filled: Callable[[], bool]
     is_over: Callable[[], bool]
     answer: Callable[[int], AnyMessage]
+    is_terminal: bool = False
+
+    def wanted_bytes(self, family: Iterable[int]) -> int:
+        """The most that one of these processes waits for."""
+        return max((wanted_bytes(pid, self.file, or_own_terminal=self.is_terminal) for pid in family), default=0)
 
 
 class SharedInput:
@@ -139,23 +163,29 @@ class SharedInput:
         self._waiting[key] = awaited
         self._is_told.set()
 
+    def served(self, key: object) -> None:
+        """It has come without being asked for."""
+        self._waiting.pop(key, None)
+
     async def run(self, family: Callable[[], Iterable[int]], post: Post) -> None:
         """Look who waits while home has something.  Until cancelled.  `family`: PIDs on this machine."""
         while True:
             await self._is_told.wait()
             self._is_told.clear()
             pause_s = _FIRST_PAUSE_S
-            while self._waiting:
+            while self._waiting and not self._is_told.is_set():
                 self._ask(family, post)
                 if self._waiting:
-                    await asyncio.sleep(pause_s)
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(pause_s):
+                            await self._is_told.wait()
                     pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
     def _ask(self, family: Callable[[], Iterable[int]], post: Post) -> None:
         for key, one in list(self._waiting.items()):
             if one.is_over():
                 del self._waiting[key]
-            elif not one.is_filled() and (count := max((wanted_bytes(pid, one.file) for pid in family()), default=0)):
+            elif not one.is_filled() and (count := one.wanted_bytes(family())):
                 del self._waiting[key]
                 post(one.answer(count))
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+from collections.abc import Container
+from pathlib import Path
 
 from migrated.survey.facts import ProcessFacts, ProcessVanished, children
 
@@ -11,6 +13,8 @@ IN_VFORK = "clone_vm"
 """openMosix's word: here, that a child has not yet begun its own program."""
 _SYS_KCMP = 312
 _KCMP_VM = 1
+_WAITING = (["61"], ["130"], ["247"])
+"""wait4, rt_sigsuspend or waitid, of an only thread."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -27,6 +31,17 @@ def family_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]
         if one.ppid in parents and in_vfork(one.ppid, one.pid):
             reasons.append(IN_VFORK)
     return reasons
+
+
+def waits_for_end(pid: int, family: Container[int]) -> bool:
+    """Whether the process does nothing but wait for its only child, which is one of `family` or does the same."""
+    with contextlib.suppress(OSError, ProcessVanished):
+        while [path.read_text().split()[0] for path in Path(f"/proc/{pid}/task").glob("*/syscall")] in _WAITING:
+            if len(found := children(pid)) != 1:
+                break
+            if (pid := found[0]) in family:
+                return True
+    return False
 
 
 def waits_in_vfork(pid: int) -> bool:

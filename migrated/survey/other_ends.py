@@ -12,9 +12,12 @@ from migrated.survey.descriptors import open_flags
 from migrated.survey.quiet_stat import quiet_stat
 from migrated.survey.survey import PIPES, Survey
 
+OtherEnds = list[tuple[int, int]]
+"""PID and flags of each descriptor."""
 
-def flags_elsewhere(found: Survey) -> dict[str, list[int]]:
-    """Flags of the descriptors that others have, by the key of each pipe, FIFO or socket that the family reads from."""
+
+def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
+    """The descriptors that others have, by the key of each pipe, FIFO or socket that the family reads from."""
     read = [
         entry
         for _, entry in found.relayed
@@ -22,7 +25,7 @@ def flags_elsewhere(found: Survey) -> dict[str, list[int]]:
     ]
     keys = {entry.target: entry for entry in read}
     family = {one.facts.pid for one in found.everyone}
-    flags: dict[str, list[int]] = {entry.key: [] for entry in read}
+    flags: dict[str, OtherEnds] = {entry.key: [] for entry in read}
     for name in os.listdir("/proc") if keys else ():
         if not name.isdigit() or int(name) in family:
             continue
@@ -31,5 +34,5 @@ def flags_elsewhere(found: Survey) -> dict[str, list[int]]:
                 with contextlib.suppress(OSError):
                     entry = keys.get(os.readlink(f"/proc/{name}/fd/{number}"))
                     if entry is not None and quiet_stat(f"/proc/{name}/fd/{number}").st_ino == entry.inode:
-                        flags[entry.key].append(open_flags(int(name), number))
+                        flags[entry.key].append((int(name), open_flags(int(name), number)))
     return flags

@@ -270,3 +270,43 @@ def test_an_interactive_shell_moves_with_its_job(home: Node, screen: Screen) -> 
     screen.type("check\n")
     screen.expect("ok")
     home.wait_for(lambda: state(home, pid) == "S", "a program that waits for the next word")
+
+
+def deaf_job(screen: Screen, rest_of_line: str = "") -> int:
+    """Start one that reads nothing, says when keys have come to it and ends at SIGUSR1; it is away."""
+    screen.type(f"/usr/bin/python3 /tmp/deaf.py {rest_of_line}\n")
+    pid = int(re.findall(r"(\d+) is ready", screen.expect(" is ready"))[-1])
+    screen.node.run(["migrate", str(pid), "2"])
+    return pid
+
+
+@pytest.mark.parametrize("goes_on", [False, True])
+def test_what_is_typed_ahead_is_for_the_shell(home: Node, screen: Screen, goes_on: bool) -> None:
+    pid = deaf_job(screen)
+    screen.type("echo $((6 * 7))\necho $((7 *")
+    screen.expect("keys have come")
+    if goes_on:
+        home.run(["migrate", str(pid), "3"])
+    home.run(["bash", "-c", f"kill -USR1 {pid}"])
+    screen.expect("42\r\n")
+    screen.type(" 8))\n")
+    screen.expect("56\r\n")
+
+
+def test_ctrl_c_takes_back_what_was_typed_ahead(screen: Screen) -> None:
+    screen.type("stty -noflsh\n")
+    deaf_job(screen)
+    screen.type("word=regretted\n")
+    screen.expect("keys have come")
+    screen.type("\x03")
+    screen.expect(_PROMPT)
+    screen.type('echo "<$word>" $((6 * 7))\n')
+    assert screen.expect(" 42").endswith("<> 42")
+
+
+def test_keys_wait_for_a_pager_that_is_busy(home: Node, screen: Screen) -> None:
+    pid = deaf_job(screen, "| bash -c 'exec 3</dev/tty; read; read -u 3 key; echo pager has $key'")
+    screen.type("q\n")
+    home.run(["migrate", str(pid), "3"])  # far longer than keys lie
+    home.run(["bash", "-c", f"kill -USR1 {pid}"])
+    assert "keys have come" not in screen.expect("pager has q")

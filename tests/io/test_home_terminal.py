@@ -7,7 +7,7 @@ import os
 import termios
 
 from migrated.shim.messages import AnyMessage, Data
-from migrated.shim.relay_ends import HomeTerminalSource
+from migrated.shim.typed_input import HomeTerminalSource
 
 
 def test_nothing_to_read_is_the_end_of_a_line_only() -> None:
@@ -15,7 +15,7 @@ def test_nothing_to_read_is_the_end_of_a_line_only() -> None:
         master, slave = os.openpty()
         os.set_blocking(slave, False)
         posted: list[AnyMessage] = []
-        source = HomeTerminalSource(7, os.dup(slave), posted.append, lambda: True)
+        source = HomeTerminalSource(7, os.dup(slave), posted.append, lambda: True, ())
         try:
             modes = termios.tcgetattr(slave)
             modes[3] &= ~termios.ICANON

@@ -6,6 +6,7 @@ import socket
 import sys
 import threading
 import time
+from pathlib import Path
 
 from steps import calm, during, equal, eventually, main, row, turns, with_peer
 
@@ -106,6 +107,51 @@ def only_looks() -> None:
         eventually(lambda: select.select([reader], [], [], 0)[0], "something to read")
 
     with_peer(mover, lambda: None)
+
+
+def looks_for_input(reader: int) -> None:
+    """The child reads a byte a turn, and its parent, who waits for it meanwhile, the rest."""
+
+    def mover() -> None:
+        for turn in turns():
+            eventually(lambda: select.select([reader], [], [], 0)[0], "something to read")
+            equal(os.read(reader, 1)[0], turn - 1)
+            Path("turns").write_text(str(turn))
+
+    with_peer(mover, lambda: None)
+    equal(os.read(reader, 100), bytes(range(int(Path("turns").read_text()), 100)), "the rest")
+
+
+@row("so it is with its input under `su -c` or `time`, which keep what it does not read", "forks")
+def looks_under_a_wrapper() -> None:
+    reader, writer = os.pipe()
+    os.write(writer, bytes(range(100)))
+    os.close(writer)
+    looks_for_input(reader)
+
+
+@row("and with a FIFO", "forks")
+def looks_at_a_fifo() -> None:
+    os.mkfifo("fifo")
+    reader = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK)
+    os.set_blocking(reader, True)
+    Path("fifo").write_bytes(bytes(range(100)))
+    looks_for_input(reader)
+
+
+@row("and when the writer has not closed the reading end", "forks")
+def looks_beside_the_writer() -> None:
+    reader, writer = os.pipe()
+    away, home = socket.socketpair()
+
+    def mover() -> None:
+        os.close(writer)
+        for _ in turns():
+            pass
+        away.sendall(b"x")
+        eventually(lambda: select.select([reader], [], [], 0)[0], "something to read")
+
+    with_peer(mover, lambda: equal(os.write(writer, home.recv(1)), 1))
 
 
 @row("it takes tokens of make's jobserver one at a time, and none is lost", "forks")
