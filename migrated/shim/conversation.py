@@ -35,6 +35,7 @@ from migrated.shim.messages import (
     MemberGone,
     MemberStopped,
     ModesChanged,
+    OffsetMoved,
     Resume,
     Resumed,
     Taken,
@@ -161,6 +162,9 @@ class Conversation:
                 self._shim.claim.effect()
                 if self._shim.new_fifos is not None:
                     self._shim.new_fifos.handle(message)
+            case OffsetMoved():
+                self._shim.claim.effect()
+                self._shim.files.offsets.hear(message)
             case SignalSent():
                 self._shim.claim.effect()
                 self._shim.signals.handle(message, self._link.post)

@@ -7,10 +7,11 @@ import contextlib
 import os
 import signal
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from migrated.jail.jail import Jail
 from migrated.shim.children import Child
+from migrated.shim.common_offsets import GuestOffsets
 from migrated.shim.guest_watches import Family, teller_when_needed
 
 KILL_PATIENCE_S = 1.0
@@ -30,6 +31,7 @@ class Files:
     killed_since_s: float | None = None
     teller: Child | None = None
     root: str = ""
+    offsets: GuestOffsets = field(default_factory=GuestOffsets)
 
     def mounted(self, jail: Jail) -> None:
         """The file system is mounted: requests will come.  Idempotent."""
@@ -80,6 +82,7 @@ class Files:
         if self.carrier is not None:
             self.carrier.kill(after_s=STOPPING_PATIENCE_S if self.root else 0.0)
         self.close_device()
+        self.offsets.close()
         if self.teller is not None:  # not before: it may wait for home
             self.teller.kill()
             self.teller = None

@@ -15,7 +15,18 @@ from migrated.shim.fifo_messages import FifoReady
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.input_messages import InputShown, InputWaits
 from migrated.shim.link import Link
-from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, LeaseGranted, Resume, Taken
+from migrated.shim.messages import (
+    AnyMessage,
+    Broken,
+    Capture,
+    Data,
+    EndOfInput,
+    LeaseGranted,
+    OffsetMoved,
+    Resume,
+    SendOn,
+    Taken,
+)
 from migrated.shim.network_messages import Frame, InputThere
 from migrated.shim.sent_signals import SentSignals
 from migrated.shim.signal_messages import SignalAnswered
@@ -46,8 +57,8 @@ class Hearing:
         self._on_lease = on_lease
         self._waiting: asyncio.Queue[AnyMessage | Exception] = asyncio.Queue(_WAITING_MAX)
         self._is_free = True
-        self._is_resuming = False
-        """Packets that follow a Resume must not overtake it: the network of a stopped body drops them."""
+        self._holds_packets = False
+        """They must not overtake a new offset, nor a Resume: the network of a stopped body drops them."""
 
     async def run(self) -> None:
         """Hear until the link is lost, which `order` tells in its turn.  Cancel to stop."""
@@ -61,10 +72,12 @@ class Hearing:
         """The next thing to do; to ask for it says that the last one is done.  Raises what ended the hearing."""
         while True:
             self._is_free = self._waiting.empty()
-            self._is_resuming &= not self._is_free
+            self._holds_packets &= not self._is_free
             message = await self._waiting.get()
             if isinstance(message, Exception):
                 raise message
+            if isinstance(message, Capture | SendOn):
+                self._holds_packets = False  # that waits for home's answers
             if not self._carried(message):
                 return message
 
@@ -74,7 +87,7 @@ class Hearing:
         elif isinstance(message, SignalAnswered):
             self._signals.answered(message)
         # These two also while an order is carried out, which may wait for what home answers.
-        elif isinstance(message, Frame) and not self._is_resuming:
+        elif isinstance(message, Frame) and not self._holds_packets:
             self._network.frame(message.data)
         elif isinstance(message, InputThere):
             if (awaited := self._network.awaited(message)) is not None:
@@ -83,7 +96,7 @@ class Hearing:
             self._relays.handle(message)
         elif not (self._is_free and self._carried(message)):
             self._is_free = False
-            self._is_resuming |= isinstance(message, Resume)
+            self._holds_packets |= isinstance(message, Resume | OffsetMoved)
             await self._waiting.put(message)
 
     def _carried(self, message: AnyMessage) -> bool:

@@ -52,6 +52,7 @@ from migrated.shim.messages import (
     Go,
     Images,
     LeaseGranted,
+    OffsetMoved,
     Orphaned,
     Prepare,
     Refuse,
@@ -207,6 +208,8 @@ class GuestShim:
         self._family.take(prepare.members, present)
         finish_channels(prepare, self._relays, self._present)
         await asyncio.gather(self._expect("gate"), self._memory.at_gate(self._body))  # home says when it takes too long
+        self._files.offsets.take(self._body, prepare.followed)
+        self._link.before_words = self._files.offsets.changes
         if prepare.terminal is not None:
             self._relays.set_modes(prepare.terminal)
 
@@ -294,6 +297,8 @@ class GuestShim:
                 if self._family.goes_on(message) and self._jail.family():
                     self._hold()  # nobody before all of the job may: a reader in the background stops all of it again
                 pass_signal(self._jail, message, self._body, self._relays.master)
+            case OffsetMoved():
+                await self._files.offsets.hear(message, self._link.post)
             case Orphaned():
                 self._jail.send("leave")
             case TerminalSet(size=size, foreground=foreground):

@@ -18,6 +18,7 @@ from migrated.deputy.open_files import is_same_open_file
 from migrated.deputy.revive import CREATION_FLAGS
 from migrated.jail.kernel import copy_descriptor
 from migrated.mfs.common_files import DELETED, FILES_MAX, CommonFile, CommonFiles
+from migrated.shim.common_offsets import HomeOffsets
 from migrated.shim.own_memory import PREFIX
 from migrated.shim.relay_spec import LAST_NEW, RelaySpec
 from migrated.survey.descriptors import Descriptor, external_file
@@ -36,6 +37,7 @@ class HomeFiles(CommonFiles):
         super().__init__()
         self._pid = pid
         self._handed: list[int] = []
+        self.offsets = HomeOffsets()
         self.tracked: dict[str, int] = {}
         """Descriptors whose last offset others need.  No more: the jail keeps these open, and with them their locks."""
 
@@ -61,10 +63,13 @@ class HomeFiles(CommonFiles):
                 file.next_offset = entry.position if file.is_at_end() else None
             else:  # a copy would keep its locks when the family has closed it
                 self.add(os.open(_link(entry.fd, pid), os.O_PATH))
+        shared = [entry for entry in found.files if str(entry.fd) in self.tracked and not entry.flags & os.O_APPEND]
+        self.offsets.take(self._pid, [entry for entry in shared if self._log_of(entry) is None])
 
     def close(self) -> None:
         """As in CommonFiles."""
         super().close()
+        self.offsets.close()
         self._close_handed()
 
     def departs(self, images: Images) -> Images:
@@ -125,10 +130,12 @@ class HomeFiles(CommonFiles):
 
     def agreed_offset(self, entry: Descriptor) -> int:
         """The offset of a file of the survey as far as home knows what the body has done with it."""
-        for file in self:
-            if file.key == (entry.device, entry.inode) and file.is_log_with(entry.flags):
-                return file.next_offset or 0
-        return entry.position
+        log = self._log_of(entry)
+        return self.offsets.agreed(entry) if log is None else log.next_offset or 0
+
+    def _log_of(self, entry: Descriptor) -> CommonFile | None:
+        key = entry.device, entry.inode
+        return next((file for file in self if file.key == key and file.is_log_with(entry.flags)), None)
 
     def _close_handed(self) -> None:
         while self._handed:

@@ -184,6 +184,7 @@ class HomeState:
         facts = self.survey.facts
         call_home = self.called_home.set if residence.destination.node != self.spec.node else None
         self.relays.attach(residence.link.post, self.is_in_foreground, (self.pid, facts.uid, facts.gid), call_home)
+        residence.link.before_words = lambda: self.files.offsets.changes() if self.state is State.AWAY else ()
         self.network.attach(self.user, residence.link)
         self.doors = residence.doors
         if self.doors is not None:

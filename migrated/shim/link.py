@@ -9,11 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+from collections.abc import Callable, Iterable
 
 from migrated.mfs.order import Order
 from migrated.shim.behind_files import BehindFiles
+from migrated.shim.input_messages import InputShown
 from migrated.shim.message_frames import frame_length, pack, unpack
-from migrated.shim.messages import AnyMessage, BadMessage, Hello, LeaseAsked, LeaseGranted
+from migrated.shim.messages import AnyMessage, BadMessage, Data, EndOfInput, Hello, LeaseAsked, LeaseGranted, Signal
+from migrated.shim.network_messages import Frame
+from migrated.shim.signal_messages import SignalSent
 from migrated.shim.streams import tune
 from omprotocol.certificates import Identity, client_context, node_name, peer_node
 from omprotocol.errors import MosixError, PeerRefused, PeerUnreachable
@@ -23,6 +27,8 @@ SEND_TIMEOUT_S = 30.0
 """How long the other side may take nothing before the connection counts as lost."""
 _HEAD_BYTES = 4
 _FULL_BYTES = 1 << 20
+_WORDS = (Data, InputShown, EndOfInput, Frame, Signal, SignalSent)
+"""By which a program tells another something."""
 
 
 class LinkLost(MosixError):
@@ -42,6 +48,8 @@ class Link:
         self._reader = reader
         self._writer = writer
         self._behind = BehindFiles(order, writer.write) if order is not None else None
+        self.before_words: Callable[[], Iterable[AnyMessage]] = tuple
+        """What is to go ahead of everything by which a program tells another something."""
         self.bytes_sent = 0
         self.bytes_received = 0
 
@@ -79,6 +87,8 @@ class Link:
         """
         if self._writer.is_closing():
             return
+        for first in self.before_words() if isinstance(message, _WORDS) else ():
+            self.post(first)
         frame = pack(message)
         if self._behind is not None and not isinstance(message, LeaseAsked | LeaseGranted):
             self._behind.post(frame)

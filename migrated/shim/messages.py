@@ -78,12 +78,13 @@ class Prepare(Message):
     """Make a jail for this process, while home dumps it.  `members`: descendants with deputies of their own;
     `attributes`: by thread, what no image holds (see migrated.jail.attributes); `undo`: by process, on semaphores;
     `file_systems`: kinds by mount point; `devices`: None for a family that does not walk through directories;
-    `used`: CPU time by process, empty when that is not carried.
+    `used`: CPU time by process, empty when that is not carried; `followed`: see common_offsets.
     """
 
     jail: dict[str, Any]
     relays: list[RelaySpec]
     tracked: dict[str, int]
+    followed: dict[int, tuple[int, int]] = {}
     terminal: TerminalState | None = None
     foreground: bool = False
     stopped: bool = False
@@ -148,6 +149,14 @@ class Taken(Message):
 
     relay: int
     count: int
+
+
+class OffsetMoved(Message):
+    """The file that was descriptor `fd` at departure has this offset here; `as_told`: since the other side said so."""
+
+    fd: int
+    offset: int
+    as_told: bool = False
 
 
 class EndOfInput(Message):
@@ -356,6 +365,7 @@ AnyMessage = (
     | Taken
     | InputOffer
     | InputAnswer
+    | OffsetMoved
     | EndOfInput
     | Broken
     | SocketMessage

@@ -153,6 +153,7 @@ def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
         jail=shim.jail_facts() | {"personality": dumped.personality},
         relays=shim.relays.specs(dumped.keys),
         tracked={key: number for key, number in shim.files.tracked.items() if key in dumped.offsets},
+        followed=shim.files.offsets.followed,
         terminal=read_state(relay.fd) if relay is not None else None,
         foreground=shim.foreground,
         members=shim.family.pids,

@@ -91,7 +91,7 @@ class Survey(msgspec.Struct, frozen=True):
     @property
     def files(self) -> list[Descriptor]:
         """Regular files, whose offset may be shared with others at home."""
-        return [entry for entry in self.descriptors if entry.kind == "file" and not entry.flags & os.O_PATH]
+        return [one for one in self.descriptors if one.kind in ("file", "deleted") and not one.flags & os.O_PATH]
 
 
 def survey(pid: int) -> Survey:

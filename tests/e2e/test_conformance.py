@@ -65,6 +65,7 @@ ROWS = [
     ("plumbing/jobserver", "away"),
     ("rivals/appended", "away"),
     ("rivals/lock_closed", "away"),
+    ("rivals/written_in_turns", "away, on, home"),
     ("rivals/replaced", "away"),
     ("rivals/one_offset_while_moving", "away, home, away, home"),
     ("rivals/seeks_by_one_offset", "away, home"),

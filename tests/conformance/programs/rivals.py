@@ -162,6 +162,63 @@ def seeks_by_one_offset() -> None:
     equal(Path("file").read_bytes(), b"x" * os.lseek(file, 0, os.SEEK_CUR) + b"yter")
 
 
+def in_turns(use: Callable[[], object], away: socket.socket, home: socket.socket) -> int:
+    """Child and parent `use` something in turns, the child first and last; how often together."""
+    count = 1
+
+    def mover() -> None:
+        use()
+        for _ in turns():
+            for _ in range(3):
+                away.sendall(b"w")
+                away.recv(1)
+                use()
+        away.sendall(b"e")
+
+    def peer() -> None:
+        nonlocal count
+        while home.recv(1) == b"w":
+            use()
+            count += 2
+            home.sendall(b"g")
+
+    with_peer(mover, peer)
+    return count
+
+
+@row("both read a file in turns by one offset, and tell each other over TCP", "forks")
+def read_in_turns() -> None:
+    Path("file").write_bytes(bytes(range(100)))
+    file, seen = os.open("file", os.O_RDONLY), os.open("seen", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    os.dup(file)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        ends = socket.create_connection(server.getsockname()), server.accept()[0]
+    count = in_turns(lambda: os.write(seen, os.read(file, 1)), *ends)
+    equal((Path("seen").read_bytes(), os.lseek(file, 0, os.SEEK_CUR)), (bytes(range(count)), count))
+
+
+@row("both write in turns to a file of tmpfile(3), and know where they are", "forks")
+def written_in_turns() -> None:
+    file = os.open(".", os.O_TMPFILE | os.O_RDWR)
+    count = in_turns(lambda: os.write(file, bytes([os.lseek(file, 0, os.SEEK_CUR)])), *socket.socketpair())
+    equal((os.pread(file, 100, 0), os.lseek(file, 0, os.SEEK_CUR)), (bytes(range(count)), count))
+
+
+@row("both seek and count in a file by one offset, under a lock", "forks")
+def seeks_under_a_lock() -> None:
+    file = os.open("file", os.O_RDWR | os.O_CREAT)
+
+    def count() -> None:
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        os.lseek(file, 0, os.SEEK_SET)
+        number = int.from_bytes(os.read(file, 8))
+        os.lseek(file, 0, os.SEEK_SET)
+        os.write(file, (number + 1).to_bytes(8))
+        fcntl.lockf(file, fcntl.LOCK_UN)
+
+    equal(sum(at_once(count, count)).to_bytes(8), os.pread(file, 100, 0))
+
+
 @row("a lock that its parent waits for ends when it closes the file", "forks")
 def lock_closed() -> None:
     away, home = socket.socketpair()
