@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from migrated.criu.interrupted import ALWAYS_INTERRUPTED, BEGUN_AGAIN, NEVER_INTERRUPTED
 from migrated.deputy.ptrace import SYSCALL_INSTRUCTION, Tracee
+from migrated.deputy.resumed import STOPPED
 from migrated.deputy.x86 import ERESTARTNOHAND, ERESTARTSYS, WORD
 from migrated.survey.waits import RESTARTED, Wait
 
@@ -30,7 +31,8 @@ def take_up_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
     elif registers.rax == _FAILED and call in BEGUN_AGAIN:
         registers.rax = _UNLESS_HANDLED
     wait = next((wait.from_now() for wait in waits if wait.tid == tracee.tid), None)
-    if wait is not None and call in (wait.call, RESTARTED) and registers.rax in (_FAILED, _UNLESS_HANDLED):
+    if wait is not None and call in (wait.call, RESTARTED) and registers.rax in STOPPED:
+        # Also where the kernel knows the time left: it would not tell that to the next move.
         wait.write_time()
         registers.orig_rax, registers.rax = wait.call, _UNLESS_HANDLED
         setattr(registers, wait.register, wait.value)

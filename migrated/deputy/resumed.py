@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from migrated.criu.interrupted import BEGUN_AGAIN, ENDED_BY_STOPS
 from migrated.deputy.body_state import ThreadState
-from migrated.deputy.x86 import ERESTARTNOHAND, WORD, Registers
+from migrated.deputy.x86 import ERESTART_RESTARTBLOCK, ERESTARTNOHAND, WORD, Registers
 from migrated.survey.waits import RESTARTED, Wait
 
-_ERESTART_RESTARTBLOCK, _EINTR = 516, 4
-_STOPPED = (WORD + 1 - _ERESTART_RESTARTBLOCK, WORD + 1 - _EINTR, WORD + 1 - ERESTARTNOHAND)
+_EINTR = 4
+STOPPED = (WORD + 1 - ERESTART_RESTARTBLOCK, WORD + 1 - _EINTR, WORD + 1 - ERESTARTNOHAND)
+"""What stands in the place of the result of a wait that a stop has ended."""
 
 
 def resumable(thread: ThreadState) -> Registers:
@@ -18,9 +19,9 @@ def resumable(thread: ThreadState) -> Registers:
     """
     registers = Registers.from_buffer_copy(thread.registers)
     call, result = registers.orig_rax, registers.rax
-    if result == WORD + 1 - _ERESTART_RESTARTBLOCK and call not in BEGUN_AGAIN and call < 1 << 63:
+    if result == WORD + 1 - ERESTART_RESTARTBLOCK and call not in BEGUN_AGAIN and call < 1 << 63:
         registers.rax, registers.orig_rax = WORD + 1 - _EINTR, WORD
-    elif (call in BEGUN_AGAIN and result == WORD + 1 - _ERESTART_RESTARTBLOCK) or (
+    elif (call in BEGUN_AGAIN and result == WORD + 1 - ERESTART_RESTARTBLOCK) or (
         call in ENDED_BY_STOPS and result == WORD + 1 - _EINTR
     ):
         registers.rax = WORD + 1 - ERESTARTNOHAND
@@ -30,7 +31,7 @@ def resumable(thread: ThreadState) -> Registers:
 def with_time_left(registers: bytes, wait: Wait) -> bytes:
     """The same registers, but the call in which the thread waits begins again with the time it has left."""
     changed = Registers.from_buffer_copy(registers)
-    if changed.orig_rax not in (wait.call, RESTARTED) or changed.rax not in _STOPPED:
+    if changed.orig_rax not in (wait.call, RESTARTED) or changed.rax not in STOPPED:
         return registers
     changed.orig_rax = wait.call
     setattr(changed, wait.register, wait.value)

@@ -13,7 +13,7 @@ import contextlib
 import os
 import struct
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
 from migrated.survey.facts import ProcessVanished
@@ -27,6 +27,8 @@ _MILLISECONDS: Final[dict[int, Register]] = {7: "rdx", 232: "r10", 281: "r10"}
 """poll, epoll_wait, epoll_pwait: the argument is the time."""
 _TIMESPECS: Final[dict[int, Register]] = {35: "rdi", 128: "rdx", 202: "r10", 230: "rdx", 441: "r10"}
 """nanosleep, rt_sigtimedwait, futex, clock_nanosleep, epoll_pwait2: it points to the time."""
+_RESTS: Final = {35: "rsi", 230: "r10"}
+"""Where a sleep that is interrupted leaves the rest of its time."""
 _GO_ON: Final = (7, 35, 202, 230)
 _ARGUMENTS: Final = ("rdi", "rsi", "rdx", "r10", "r8", "r9")
 _TIMER_ABSTIME, _FUTEX_COMMAND = 1, 0x7F
@@ -129,7 +131,7 @@ def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None])
     call = int(words[0])
     if call != RESTARTED and call not in _MILLISECONDS and call not in _TIMESPECS:
         return []
-    values = dict(zip(_ARGUMENTS, (int(word, 16) for word in words[1:7]), strict=True))
+    values: dict[str, int] = dict(zip(_ARGUMENTS, (int(word, 16) for word in words[1:7]), strict=True))
     place = tuple(words[1:])
     stack, after = int(words[7], 16), int(words[8], 16)
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
@@ -140,9 +142,11 @@ def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None])
             time_ns = (values[register] & 0xFFFF_FFFF) * 10**6
             if time_ns >= (1 << 31) * 10**6:  # for ever, but to be begun again like the others
                 return [Wait(pid, own_number(task), call, register, values[register], None, tid, place, time_ns, None)]
-        elif call in _TIMESPECS and not _is_absolute(call, values["rsi"]) and values[_TIMESPECS[call]]:
+        elif call in _TIMESPECS and _needs_time_left(call, values):
             register = _TIMESPECS[call]
             time_ns = _time_ns(pid, values[register])
+        elif call in _TIMESPECS and int(words[0]) == RESTARTED:  # only its number is needed
+            return [Wait(pid, own_number(task), call, "rdi", values["rdi"], None, tid, place, 0, None)]
         else:
             return []
     waited_ns = _waited_ns(task, slept_at, clocks)
@@ -164,6 +168,13 @@ def _time_ns(pid: int, address: int) -> int:
 def own_number(task: str) -> int:
     """A thread id as the thread itself knows it."""
     return int(_read(f"{task}/status").split("NSpid:")[1].split("\n")[0].split()[-1])
+
+
+def _needs_time_left(call: int, values: Mapping[str, int]) -> bool:
+    """Not without a relative time, nor when the kernel writes the rest over that itself, as for sleep(3)."""
+    address = values[_TIMESPECS[call]]
+    is_overwritten = call in _RESTS and values[_RESTS[call]] == address
+    return bool(address) and not is_overwritten and not _is_absolute(call, values["rsi"])
 
 
 def _is_absolute(call: int, second: int) -> bool:

@@ -18,6 +18,7 @@ ROWS = [
     ("clocks/posix_timer", "away, home"),
     ("clocks/poll_timeout", "after failed moves"),
     ("signals/alarm_during_move", "after failed moves"),
+    ("clocks/sleep_with_child", "away, home"),
     ("usage/own", "away, on, home"),
     ("usage/never_back", "away, home, away, home"),
     ("usage/children", "away, home"),

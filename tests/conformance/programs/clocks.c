@@ -226,6 +226,14 @@ static int by_epoll(void) {
     int fd = epoll_create1(0), got = epoll_wait(fd, &event, 1, 3000);
     return close(fd), got;
 }
+static int by_sleep_with_child(void) { /* born away, it makes the way home one behind the deputy */
+    pid_t child = fork();
+    if (!child) _exit(pause());
+    int got = by_sleep();
+    kill(child, SIGKILL);
+    return waitpid(child, NULL, 0) == child ? got : -1;
+}
+ROW(sleep_with_child, "", "sleep(3) of a parent ends at its time") { sleeps(by_sleep_with_child, 4.5); }
 ROW(nanosleep, "", "nanosleep in progress ends at its time") { sleeps(by_nanosleep, 4.5); }
 ROW(sleep, "", "sleep(3) in progress ends at its time") { sleeps(by_sleep, 4.5); }
 ROW(poll_timeout, "", "poll with a timeout, in progress, ends at its time") { sleeps(by_poll, 4.5); }
