@@ -110,9 +110,9 @@ def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shephe
     for signo in _QUIET:
         signal.signal(signo, signal.SIG_IGN)
     root.build(spec, fuse_fd, runtime_dir, lambda: wire.send(chain.sock, {"ev": "mounted"}))
+    if spec.tty_index is not None:
+        chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
     if spec.root != "local":
-        if spec.tty_index is not None:
-            chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
         _forget_host_python()
         if spec.hostname:
             socket.sethostname(spec.hostname)

@@ -44,6 +44,8 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
         kernel.mount("none", "/", None, kernel.MS_REC | kernel.MS_SLAVE)
         kernel.mount("proc", "/proc", "proc", _GUARD | kernel.MS_NOEXEC)
         _bind(_hold(spec.images_dir), spec.images_dir, _GUARD)
+        if spec.tty_index is not None:  # its number is taken here, by the true one
+            _own_terminals()
         return
     if runtime_dir is None:
         raise ValueError("a jail with another root needs the gathered CRIU")
@@ -154,6 +156,12 @@ def _make_dev() -> None:
         os.mkdir("/dev/shm", 0o1777)
     finally:
         os.umask(previous)
+    _own_terminals()
+    kernel.mount("tmpfs", "/dev/shm", "tmpfs", _GUARD, "mode=1777")
+
+
+def _own_terminals() -> None:
     guard = kernel.MS_NOSUID | kernel.MS_NOEXEC
     kernel.mount("devpts", "/dev/pts", "devpts", guard, f"newinstance,ptmxmode=0666,mode=620,gid={_TTY_GROUP}")
-    kernel.mount("tmpfs", "/dev/shm", "tmpfs", _GUARD, "mode=1777")
+    if os.path.ismount("/dev/ptmx"):  # as in some containers: it would lead to the old ones
+        kernel.mount("/dev/pts/ptmx", "/dev/ptmx", None, kernel.MS_BIND)

@@ -65,7 +65,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
             raise ValueError("the id of the migration is not hexadecimal")
         if self.pid < 2 or min(self.ppid, self.pgid, self.sid, self.uid, self.gid) < 0:
             raise ValueError("a process id of the guest is out of range")
-        if self.tty_index is not None and (self.tty_index < 0 or self.root == "local"):
-            raise ValueError("a terminal of the jail's own is not possible here")
+        if self.tty_index is not None and self.tty_index < 0:
+            raise ValueError("the number of its terminal is out of range")
         if any(not path.startswith("/") or ".." in path.split("/") or path == "/" for path in self.dfsa):
             raise ValueError("a DFSA directory is not an absolute path")

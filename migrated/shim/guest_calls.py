@@ -39,7 +39,6 @@ class GuestCalls:
         self.devices = ToldDevices()
         self.bindings = ToldBindings()
         self._family: Callable[[], list[int]] = list
-        self._is_at_home = False
         self.relays = GuestRelays()
         self._network = network
 
@@ -47,7 +46,7 @@ class GuestCalls:
         """Own the listener, and deal with what is heard."""
         self._listener = listener
         self._family = jail.family
-        self._is_at_home = jail.spec.root == "local"
+        self.bindings.is_at_home = jail.spec.root == "local"
         self.signals.begin(listener, jail)
         self.go_on()
 
@@ -93,10 +92,7 @@ class GuestCalls:
             if call.number == FSTATFS:
                 self.file_systems.take(self._listener, call)
             elif call.number == BIND:
-                # At home the kernel does what is wanted: others find the name there.
-                self.bindings.take(
-                    self._listener, call, [] if self._is_at_home else self._family(), self.relays.datagrams
-                )
+                self.bindings.take(self._listener, call, self._family(), self.relays.datagrams)
             elif call.number == LISTEN:
                 tell_listening(self._family, self.relays, self._network, call)
                 answer(self._listener, call, None)

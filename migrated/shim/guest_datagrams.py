@@ -51,7 +51,7 @@ class GuestDatagrams:
         self._relays = relays
         self._post = post
         self._doors = doors
-        self._names = HiddenNames(directory)
+        self.hidden = HiddenNames(directory)
         self._senders: OrderedDict[bytes, socket.socket] = OrderedDict()
         self._inodes: dict[int, int] = {}
         self._claims: dict[bytes, asyncio.Future[int]] = {}
@@ -146,7 +146,7 @@ class GuestDatagrams:
 
     def close(self) -> None:
         """Send no more."""
-        self._names.close()
+        self.hidden.close()
         while self._senders:
             self._senders.popitem()[1].close()
 
@@ -184,4 +184,4 @@ class GuestDatagrams:
         if name.startswith(b"\0"):
             sock.bind(name)
         else:
-            self._names.bind(sock, name)
+            self.hidden.bind(sock, name)

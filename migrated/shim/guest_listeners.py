@@ -18,6 +18,7 @@ from migrated.mfs.doors import DIRECTORY
 from migrated.mfs.session import Credentials
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.guest_sockets import JailSockets
+from migrated.shim.hidden_names import HiddenNames
 from migrated.shim.relay_ends import Post
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.socket_messages import Answered, Closed, Incoming, Listens
@@ -43,12 +44,16 @@ class GuestListeners:
         self._calls: dict[int, asyncio.Task[None]] = {}
         self._waiting: dict[int, tuple[Incoming, socket.socket]] = {}
 
-    async def make(self, spec: RelaySpec, backlog: int) -> socket.socket:
+    async def make(self, spec: RelaySpec, backlog: int, hidden: HiddenNames) -> socket.socket:
         """The socket at which the body is to listen, where it did at home if that can be.  Raises OSError."""
         sock = self._sockets.one(spec.socket_type)
         file = -1
         if spec.name and spec.directory:
             file = await bind_at_home(sock, self._root, spec.directory, spec.name)
+            if file < 0:  # it is called by way of home then, also by its family
+                hidden.bind(sock, spec.name)
+                file = fcntl.ioctl(sock, _OPEN_FILE)
+                os.chmod(f"/proc/self/fd/{file}", 0o666)  # home has checked the caller
         if file >= 0:
             self._files.append(file)
         else:

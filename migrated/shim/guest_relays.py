@@ -205,7 +205,9 @@ class GuestRelays:
             before = known.get(spec.key)
             ours: socket.socket | None = None
             if spec.listens:
-                body = await self._listeners.make(spec, before.backlog if before is not None else 0)
+                body = await self._listeners.make(
+                    spec, before.backlog if before is not None else 0, self.datagrams.hidden
+                )
             elif spec.is_addressed:
                 body = self.datagrams.make(spec)
             else:

@@ -115,8 +115,6 @@ def jail_spec(spec: GuestSpec, facts: dict[str, Any], work_dir: str, images_dir:
         run_dir = Path(spec.run_dir)
         own |= {"mfs": mounted_here(run_dir), "dfsa": identical(theirs, fingerprints(run_dir))}
     built = msgspec.convert({name: facts[name] for name in _FROM_HOME if name in facts} | own, JailSpec)
-    if spec.root == "local":
-        built.tty_index = None
     built.check()
     if built.pid != spec.pid or built.uid != spec.uid:
         raise ValueError("the process is not the one that was offered")

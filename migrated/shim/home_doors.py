@@ -29,11 +29,13 @@ _BUSY_S = 0.01
 
 
 class HomeDoors:
-    """Those of one residence.  `channel`, which is owned, leads to its file server, `post` to the guest's shim."""
+    """Those of one residence.  `channel`, which is owned, leads to its file server, `post` to the guest's shim.
 
-    def __init__(self, channel: socket.socket, post: Post) -> None:
+    Behind its deputy a body has no file server, and only its abstract names are dealt with here.
+    """
+
+    def __init__(self, channel: socket.socket | None, post: Post) -> None:
         self._channel = channel
-        self._channel.setblocking(False)
         self._files: dict[int, int] = {}
         self._bound: dict[int, socket.socket] = {}
         self._kinds: dict[int, int] = {}
@@ -45,7 +47,9 @@ class HomeDoors:
         self._relays = HomeRelays()
         self._user = Credentials(0, 0)
         self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(channel.fileno(), self._asked)
+        if channel is not None:
+            channel.setblocking(False)
+            self._loop.add_reader(channel.fileno(), self._asked)
 
     def expect(self) -> None:
         """The body is about to run.  Whoever has found a socket before that only restores it, and needs no door."""
@@ -80,10 +84,10 @@ class HomeDoors:
 
     def close(self) -> None:
         """Let nobody call any more."""
-        if self._channel.fileno() < 0:
-            return
-        self._loop.remove_reader(self._channel.fileno())
-        self._channel.close()
+        if self._channel is not None:
+            self._loop.remove_reader(self._channel.fileno())
+            self._channel.close()
+            self._channel = None
         for timer in self._waiting.values():
             timer.cancel()
         for file in self._files.values():
@@ -96,6 +100,7 @@ class HomeDoors:
         self._files.clear()
 
     def _asked(self) -> None:
+        assert self._channel is not None
         try:
             request, files, _, _ = socket.recv_fds(self._channel, REQUEST.size, 1)
         except BlockingIOError:
@@ -131,7 +136,7 @@ class HomeDoors:
 
     def _listen(self, message: Listens) -> None:
         if message.file:
-            while message.file not in self._bound and self._channel.fileno() >= 0 and readable([self._channel], 0):
+            while message.file not in self._bound and self._channel is not None and readable([self._channel], 0):
                 self._asked()  # the file server has said it before
             sock = self._bound.pop(message.file, None)
             if sock is None:
@@ -163,7 +168,7 @@ class HomeDoors:
 
     def _made(self, number: int, kind: int) -> None:
         timer = self._waiting.pop(number, None)
-        if timer is None:
+        if timer is None or self._channel is None:
             return
         timer.cancel()
         if not kind:

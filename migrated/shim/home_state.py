@@ -100,12 +100,12 @@ class Residence:
     token: str
     link: Link
     news: NewsOrder
+    doors: HomeDoors
     file_server: Child | None
     locks: HomeLocks | None
     pages_port: int
     files_port: int
     streamed: bool = False
-    doors: HomeDoors | None = None
 
 
 @dataclass
@@ -187,8 +187,7 @@ class HomeState:
         residence.link.before_words = lambda: self.files.offsets.changes() if self.state is State.AWAY else ()
         self.network.attach(self.user, residence.link)
         self.doors = residence.doors
-        if self.doors is not None:
-            self.doors.expect()
+        self.doors.expect()
         if self.new_fifos is not None:
             self.new_fifos.close()
         self.new_fifos = HomeFifos(self.relays, self.user, residence.link.post)

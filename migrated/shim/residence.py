@@ -84,7 +84,7 @@ async def open_residence(
         raise
     server: Child | None = None
     locks: HomeLocks | None = None
-    doors: HomeDoors | None = None
+    ours: socket.socket | None = None
     if root == "mfs":
         locks = HomeLocks(lambda: shim.hollows, shim.claim.effect)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -94,7 +94,6 @@ async def open_residence(
         news.server_pid = server.pid
         locks.server_end.close()
         theirs.close()
-        doors = HomeDoors(ours, link.post)
     os.close(news.tell)
     return Residence(
         destination=destination,
@@ -107,7 +106,7 @@ async def open_residence(
         pages_port=ports["pages"],
         files_port=ports["files"],
         streamed=streamed,
-        doors=doors,
+        doors=HomeDoors(ours, link.post),
     )
 
 
@@ -136,8 +135,7 @@ def close_residence(residence: Residence) -> None:
         residence.file_server.kill()
     if residence.locks is not None:
         residence.locks.close()
-    if residence.doors is not None:
-        residence.doors.close()
+    residence.doors.close()
     residence.link.close()
     residence.news.close()
 

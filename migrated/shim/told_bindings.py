@@ -34,6 +34,7 @@ class ToldBindings:
 
     def __init__(self) -> None:
         self._asked: set[asyncio.Task[None]] = set()
+        self.is_at_home = False
 
     @property
     def is_busy(self) -> bool:
@@ -62,6 +63,8 @@ class ToldBindings:
                 name = _name(call)
                 if name.startswith(b"\0"):
                     await datagrams.claim(name)
+                elif name and self.is_at_home:
+                    return  # the kernel does what is wanted: others find the file
                 await asyncio.get_running_loop().run_in_executor(thread, _bind_as, pid, sock, name)
                 datagrams.begins(sock)
                 error = 0

@@ -46,6 +46,7 @@ ORDER = (
     "plumbing",
     "rivals",
     "families",
+    "behind",
     "identity",
     "rights",
     "exits",

@@ -1,0 +1,44 @@
+"""Rows of other groups for a program that has a child at each place, and so comes home behind its deputy."""
+
+import importlib
+import subprocess
+
+import steps
+from steps import main, row
+
+
+def with_children(group: str, name: str) -> None:
+    children = []
+    go_on = steps.go_on
+
+    def go_on_with_another() -> bool:
+        is_wanted = go_on()
+        children.append(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
+        return is_wanted
+
+    steps.go_on = go_on_with_another
+    getattr(importlib.import_module(group), name)()
+
+
+@row("its terminal keeps its name", "terminal shell")
+def terminal() -> None:
+    with_children("terminals", "canonical")
+
+
+@row("a listening unix socket keeps its name")
+def listening() -> None:
+    with_children("sockets", "unix_listening")
+
+
+@row("it is called where it begins to listen, also by an abstract name")
+def begins_to_listen() -> None:
+    with_children("sockets", "unix_listening_away")
+
+
+@row("abstract names for datagrams are home's", "forks")
+def abstract_names() -> None:
+    with_children("named", "taken")
+
+
+if __name__ == "__main__":
+    main()
