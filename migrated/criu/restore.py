@@ -28,6 +28,7 @@ from migrated.jail.guest_cgroup import GuestCgroup
 
 from . import libcriu
 from .clocks import go_on
+from .early_terminal import take_with_session
 from .error import CriuError
 from .place import CriuPlace
 from .worker import start_worker, worker_socketpair
@@ -45,6 +46,7 @@ class RestoreRequest(msgspec.Struct, kw_only=True):
     fds: list[int] = []  # the descriptor handed in for each key
     process_group: int | None = None  # joined by CRIU, and so by a root that does not lead its own group
     foreground_tty_fd: int | None = None  # its foreground group is set to the root's before anything runs
+    session_tty_fd: int | None = None  # taken by the root, which leads its session, before it has children
     foreground_pgid: int = 0
     personality: int = 0  # of all of the tree, which no image gives back
     freeze_dir: str | None = None  # the cgroup of the restored processes: they are left frozen before they run
@@ -80,18 +82,22 @@ def start_restore(
     images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
     ours, theirs = worker_socketpair()
     options = ["--restore-sibling"]
+    terminal = [] if request.session_tty_fd is None else [os.dup(request.session_tty_fd)]  # CRIU closes those in `fds`
     choose_pid()
     worker = started_by(
         lambda: start_worker(
             place,
             theirs,
-            request.fds,
+            [*request.fds, *terminal],
             options,
             process_group=request.process_group,
             personality=request.personality,
         )
     )
     theirs.close()
+    for fd in terminal:
+        os.close(fd)
+        request = msgspec.structs.replace(request, session_tty_fd=fd)  # as the worker has it
     choose_pid()
     driver = os.fork()
     if driver == 0:
@@ -126,6 +132,8 @@ def _drive(
             pass
 
     def on_stage(stage: str, pid: int) -> int:
+        if stage == "pre-restore" and request.session_tty_fd is not None:
+            take_with_session(worker_pid, request.session_tty_fd)
         if stage == "post-restore":
             tell({"at": "gate", "pid": pid, "helpers": [worker_pid, os.getpid()]})
             return 0 if control.recv(16) == GO else -errno.ECANCELED

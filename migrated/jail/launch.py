@@ -101,6 +101,7 @@ def launch(
         fds=fds,
         process_group=spec.pgid if joins else None,
         foreground_tty_fd=chain.tty_fd if spec.ctty and spec.foreground and spec.sid != spec.pid else None,
+        session_tty_fd=chain.tty_fd if spec.leads_terminal and len(tasks(images_dir)) > 1 else None,
         foreground_pgid=spec.pgid,
         personality=spec.personality,
         clocks_ahead_ns=spec.clocks_ahead_ns,

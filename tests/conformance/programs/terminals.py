@@ -159,5 +159,15 @@ def pty_numbers() -> None:
             equal(os.read(master, 10), b"out")
 
 
+@row("the children of who leads the session have the terminal, too", "terminal")
+def leaders_children() -> None:
+    if (child := os.fork()) == 0:
+        for _ in turns():
+            with open("/dev/tty", "rb") as own:
+                equal(os.tcgetpgrp(own.fileno()), os.getpgrp(), "the foreground")
+        os._exit(0)
+    equal(os.waitpid(child, 0)[1], 0)
+
+
 if __name__ == "__main__":
     main()

@@ -1,0 +1,40 @@
+"""A leader of a session takes its terminal before CRIU makes its children, who can only inherit that.
+
+CRIU has no such step, and traces the leader itself.  So the worker's private copy of setsid(3) is replaced by one that
+takes the terminal, too; the leader is forked from the worker.  For other leaders of the tree that is a call in vain.
+Sources: restore_sid in criu/cr-restore.c; sysdeps/unix/syscall-template.S of the GNU C library; ioctl_tty(2).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import struct
+import termios
+
+_SETSID = re.compile(rb"\xb8\x70\0\0\0\x0f\x05\x48\x3d\x01\xf0\xff\xff\x73\x01\xc3\x48\x8b\x0d.{13}\xc3", re.DOTALL)
+"""The call, and 17 bytes that set errno, for which CRIU has no use."""
+_LIBRARY = re.compile(rb"^(\w+)-(\w+) r-xp .*/libc[.-]", re.MULTILINE)
+
+
+def take_with_session(worker: int, terminal_fd: int) -> None:
+    """Change the worker, which waits for us and has that descriptor.  Raises OSError."""
+    with open(f"/proc/{worker}/maps", "rb") as maps, open(f"/proc/{worker}/mem", "r+b", buffering=0) as memory:
+        for limits in _LIBRARY.findall(maps.read()):
+            start, end = (int(limit, 16) for limit in limits)
+            if found := _SETSID.search(os.pread(memory.fileno(), end - start, start)):
+                os.pwrite(memory.fileno(), _code(terminal_fd), start + found.start())
+                return
+    raise OSError(errno.ENOEXEC, "with this C library its children would lose their terminal")
+
+
+def _code(terminal_fd: int) -> bytes:
+    return b"".join(
+        (
+            b"\xb8\x70\0\0\0\x0f\x05\x50",  # mov eax, setsid; syscall; push rax
+            struct.pack("=BIBI", 0xBF, terminal_fd, 0xBE, termios.TIOCSCTTY),  # mov edi, ...; mov esi, ...
+            b"\x31\xd2\xb8\x10\0\0\0\x0f\x05",  # xor edx, edx; mov eax, ioctl; syscall
+            b"\x58\xc3",  # pop rax; ret
+        )
+    )
