@@ -116,7 +116,8 @@ class GuestNetwork:
             return
         began_s = self._loop.time()
         while (waited_s := self._loop.time() - began_s) < _LAST_WORDS_S:
-            speaking = [found for found in self._sockets(connections=True) if _is_speaking(found)]
+            sockets = self._sockets(connections=True)
+            speaking = set(filter(_is_speaking, sockets)) - _inner(sockets)
             if not any(found.inode == 0 or waited_s < _STILL_WRITING_S for found in speaking):
                 break
             await asyncio.sleep(_POLL_S)
@@ -140,12 +141,11 @@ class GuestNetwork:
 
     @property
     def calls_itself(self) -> bool:
-        """Whether the (stopped) body has not accepted a connection whose other end it has, too."""
-        found = self._sockets(connections=True)
-        held = {(plain(one.local), plain(one.remote)) for one in found if one.inode}
-        return any(
-            not one.inode and one.state in _OPEN and (plain(one.remote), plain(one.local)) in held for one in found
-        )
+        """Whether the (stopped) body has a connection with itself of which no descriptor holds an end that matters: one
+        that is not accepted yet, or one that was closed and has more to say.
+        """
+        inner = _inner(self._sockets(connections=True))
+        return any(not one.inode and (one.state in _OPEN or _is_speaking(one)) for one in inner)
 
     def is_unsettled(self, family: Collection[int]) -> bool:
         """Whether the body, these (stopped) processes, is making a connection, or see survey/passing.py."""
@@ -272,6 +272,12 @@ class GuestNetwork:
         host, port = packet.destination
         there = {(packet.protocol, at, port) for at in (host, *_ANY)} - self._shared
         return any((found.protocol, *plain(found.local)) in there for found in self._sockets())
+
+
+def _inner(sockets: list[InetSocket]) -> set[InetSocket]:
+    """Those whose other ends are among them."""
+    ways = {(plain(one.local), plain(one.remote)) for one in sockets}
+    return {one for one in sockets if (plain(one.remote), plain(one.local)) in ways}
 
 
 def _is_speaking(found: InetSocket) -> bool:

@@ -166,7 +166,7 @@ class Departing:
                 return waits
             go_on(family, self._jail, waits)
             await until_settled(self._network.is_unsettled, family)
-        raise Stays(passing or "it does not accept a connection that it has made with itself")
+        raise Stays(passing or "it does not accept, or read, a connection that it has made with itself")
 
     def undo(self) -> None:
         """The body goes on here, as soon as it is thawed."""

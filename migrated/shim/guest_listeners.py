@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from migrated.jail import kernel
 from migrated.mfs.doors import DIRECTORY
 from migrated.mfs.session import Credentials
+from migrated.readiness import readable
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.guest_sockets import JailSockets
 from migrated.shim.hidden_names import HiddenNames
@@ -89,9 +90,10 @@ class GuestListeners:
     def look(self) -> None:
         """Tell home which calls the body has accepted."""
         for incoming, sock in list(self._waiting.values()):
-            if peer := self._sockets.peer_of(os.fstat(sock.fileno()).st_ino):
+            peer = self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)
+            if peer or readable([sock], 0):  # it may have answered and hung up already
                 del self._waiting[incoming.relay]
-                link = f"socket:[{peer}]"
+                link = f"socket:[{peer}]" if peer else ""
                 spec = RelaySpec(incoming.relay, link, "unix", inward=True, outward=True, socket_type=sock.type)
                 spec.peer = incoming.peer
                 self._relays[incoming.relay] = relay = GuestRelay(spec, -1, link)

@@ -311,6 +311,8 @@ class GuestRelays:
         """Post all that the (stopped or ended) body has written."""
         if self._doors is not None:
             self._doors.look()
+        if self._listeners is not None:
+            self._listeners.look()
         for relay in self._relays.values():
             if relay.source is not None:
                 relay.source.drain()
@@ -324,8 +326,6 @@ class GuestRelays:
     def take_unread(self, family: Iterable[int]) -> dict[int, bytes]:
         """Take back all input that the (stopped) body has not read, by relay; `family`: its processes."""
         family = list(family)
-        if self._listeners is not None:
-            self._listeners.look()
         if self._doors is not None and self.datagrams is not None:
             self._doors.adopt_senders(self.datagrams.connected())
             self._doors.adopt_outer(family)

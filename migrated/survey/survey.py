@@ -29,6 +29,7 @@ from migrated.survey.system_v import own_queues, own_semaphores, shared_memory_r
 from migrated.survey.unix_sockets import UnixSocket
 
 PIPES = ("pipe", "fifo")
+_HEADLESS = "its main thread has ended"
 _UNNAMED = " (deleted)"
 _REALTIME_POLICIES = {1, 2, 6}  # SCHED_FIFO, SCHED_RR, SCHED_DEADLINE
 # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT, READ_IMPLIES_EXEC
@@ -102,9 +103,7 @@ def survey(pid: int) -> Survey:
     if facts.kernel_thread:
         return Survey(facts=facts, descriptors=[], reasons=["system"])
     if facts.state in "ZX":
-        return Survey(
-            facts=facts, descriptors=[], reasons=["its main thread has ended" if facts.threads > 1 else "zombie"]
-        )
+        return Survey(facts=facts, descriptors=[], reasons=[_HEADLESS if facts.threads > 1 else "zombie"])
     if pid == 1:
         return Survey(facts=facts, descriptors=[], reasons=["system"])
     members, zombies = _relatives(pid)
@@ -156,6 +155,8 @@ def _relatives(pid: int) -> tuple[list[ProcessFacts], list[int]]:
 
 
 def _own_reasons(facts: ProcessFacts, tables: dict[int, list[Descriptor]], pairs: set[int]) -> list[str]:
+    if facts.state in "ZX":
+        return [_HEADLESS]
     descriptors = tables[facts.pid]
     return [
         *_class_reasons(facts),

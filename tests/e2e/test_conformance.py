@@ -36,6 +36,8 @@ ROWS = [
     ("pipes/last_data", "away, home"),
     ("terminals/own_window", "away, on, home"),
     ("sockets/unix_stream", "away, home"),
+    ("terminals/leaders_children", "away, on, home"),
+    ("unix/answers_at_once", "away, on, home"),
     ("unix/stream", "away, on, home"),
     ("unix/datagrams", "away, home"),
     ("unix/closed_at_home", "away, home"),
