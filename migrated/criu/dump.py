@@ -24,10 +24,11 @@ import msgspec
 
 from migrated.jail import kernel
 from migrated.jail.heard_calls import is_jails
-from migrated.survey.facts import descendants
+from migrated.survey.facts import ProcessVanished, descendants
 
 from . import libcriu
 from .connections import correct_windows, open_connections
+from .empty_packets import add_empty_packets, find_empty_packets
 from .error import CriuError, failure, log_tail
 from .event_semaphores import mark_semaphores
 from .file_sizes import forget_sizes
@@ -166,12 +167,22 @@ def _stream(request: DumpRequest) -> list[int]:
 def _dump_here(request: DumpRequest, place: CriuPlace) -> dict[str, object]:
     try:
         images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
+        empty = find_empty_packets(_family_of(request.pid), _outer_inodes(request.external))
         with _told_all(request):
-            return {"ret": _run_worker(request, place, images_fd)}
+            result = _run_worker(request, place, images_fd)
+        add_empty_packets(request.images_dir, empty)
+        return {"ret": result}
     except CriuError as error:
         return {"ret": error.ret, "errno": error.errno, "function": error.function}
     except OSError as error:
         return {"ret": -1, "errno": error.errno or 0, "function": "dump", "message": str(error)}
+
+
+def _family_of(pid: int) -> list[int]:
+    """Nobody when it has ended, which CRIU says."""
+    with contextlib.suppress(ProcessVanished):
+        return [pid, *descendants(pid)]
+    return []
 
 
 def _run_worker(request: DumpRequest, place: CriuPlace, images_fd: int) -> int:

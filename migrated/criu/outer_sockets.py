@@ -17,7 +17,7 @@ import msgspec
 
 from migrated.criu.images import fields, numbers_of, read_entries, replace_bytes, rewrite, set_varints, without_field
 
-_FILE_UNIX = 16
+_FILE_UNIX, _ID = 16, 1
 _INODE, _TYPE, _STATE, _FLAGS, _BACKLOG, _PEER, _OPTIONS, _NAME, _SHUTDOWN, _DELETED = 2, 3, 4, 5, 7, 8, 10, 11, 12, 15
 _ESTABLISHED, _CLOSED = 1, 7
 _WRITING = 2
@@ -82,6 +82,11 @@ def outer_sockets(images_dir: str) -> dict[str, OuterSocket]:
             options=numbers_of(options) if isinstance(options, bytes) else {},
         )
     return found
+
+
+def ids_by_inode(images_dir: str) -> dict[int, int]:
+    """What other images call each unix socket.  Raises ValueError, OSError."""
+    return {numbers[_INODE]: numbers[_ID] for numbers in map(numbers_of, _unix_entries(images_dir))}
 
 
 def _unix_entries(images_dir: str) -> Iterator[bytes]:

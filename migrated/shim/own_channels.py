@@ -15,10 +15,12 @@ from collections.abc import Container, Iterable, Mapping
 from migrated.deputy.body_state import OpenFile
 from migrated.mfs.session import Credentials
 from migrated.network.user import acting_as
+from migrated.readiness import readable
 from migrated.shim.channel_state import OwnPipe, OwnSocket
 from migrated.shim.packet_pipes import packets_in
-from migrated.shim.socket_ends import look_into, room_to_send, set_timeouts, timeouts_of
+from migrated.shim.socket_ends import room_to_send, set_timeouts, timeouts_of
 from migrated.survey.open_sockets import copy_socket
+from migrated.survey.socket_queue import look_into
 from migrated.survey.unix_sockets import UnixSocket
 
 _PIPE = "pipe:["
@@ -60,9 +62,10 @@ def read_sockets(
         if is_called or (one.peer and one.peer not in holders) or (one.name and not one.is_connected):
             continue
         with contextlib.suppress(OSError), copy_socket(pid, file.fd) as sock:
-            # The kernel shows an empty datagram only once.
-            parts = look_into(sock) if sock.type != socket.SOCK_DGRAM else None if one.waiting else []
-            if parts is not None:
+            if sock.type == socket.SOCK_DGRAM and readable([sock], 0):
+                continue  # a look would hide empty ones from the dump, should there be one after all
+            parts, has_descriptors = look_into(sock)
+            if not has_descriptors:
                 peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
                 sizes = [sock.getsockopt(socket.SOL_SOCKET, option) for option in _BUFFERS]
                 found.append(OwnSocket(file.link, peer, sock.type, parts, one.shutdown, sizes, timeouts_of(sock)))

@@ -24,14 +24,12 @@ from migrated.shim.messages import Broken, EndOfInput
 from migrated.shim.relay_ends import Post, Sink, Source
 from migrated.shim.socket_messages import Closed
 from migrated.survey.open_sockets import polled
+from migrated.survey.socket_queue import PACKET_BYTES, PEEK_OFFSET
 
 _READ_BYTES = 64 << 10
-_PACKET_BYTES = 4 << 20
-"""More than any packet has; the kernel tells the length of the first one only."""
 _LENGTH = struct.Struct("=I")
 _TIMEOUTS = (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO)
 _TIMEOUT_BYTES = 16
-_PEEK_OFFSET = 42  # SO_PEEK_OFF, asm-generic/socket.h
 _SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
 _TAKES_DESCRIPTORS = 83  # SO_PASSRIGHTS
 _ROOM_BYTES = 16 << 20
@@ -175,7 +173,7 @@ def read_socket(
         if sock.type == socket.SOCK_STREAM:
             return _receive(sock, most_bytes, flags)[0]
         (waiting,) = struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, b"\0" * 4))
-        packet, sender = _receive(sock, _PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags)
+        packet, sender = _receive(sock, PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags)
     except ConnectionError as error:  # its peer has gone without reading all
         if sock.type == socket.SOCK_DGRAM:
             raise BlockingIOError from error  # others may still write
@@ -195,33 +193,15 @@ def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = Fa
     """
     parts = []
     is_looking = keep or sock.type != socket.SOCK_DGRAM
-    sock.setsockopt(socket.SOL_SOCKET, _PEEK_OFFSET, 0 if is_looking else -1)
+    sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, 0 if is_looking else -1)
     try:
         while part := read_socket(sock, socket.MSG_PEEK if is_looking else 0, with_sender=with_sender):
             parts.append(part)
     except BlockingIOError:
         pass
     finally:
-        sock.setsockopt(socket.SOL_SOCKET, _PEEK_OFFSET, -1)
+        sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, -1)
     return b"".join(parts)
-
-
-def look_into(sock: socket.socket) -> list[bytes] | None:
-    """What waits in a socket of a stream or of packets, which keeps it; None if there are descriptors among it."""
-    parts: list[bytes] = []
-    sock.setsockopt(socket.SOL_SOCKET, _PEEK_OFFSET, 0)
-    try:
-        while True:
-            data, _, told, _ = sock.recvmsg(_PACKET_BYTES, 0, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-            if told & socket.MSG_CTRUNC:
-                return None
-            if not data:
-                return parts
-            parts.append(data)
-    except (BlockingIOError, ConnectionError):
-        return parts
-    finally:
-        sock.setsockopt(socket.SOL_SOCKET, _PEEK_OFFSET, -1)
 
 
 def room_to_send(sock: socket.socket) -> None:

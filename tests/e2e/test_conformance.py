@@ -74,6 +74,7 @@ ROWS = [
     ("rivals/seeks_by_one_offset", "away, home"),
     ("rivals/nameless_output", "away, on, home"),
     ("rivals/deleted_output", "away, home, away, home"),
+    ("queues/empty_datagrams", "away, home"),
     ("queues/events_away", "away, home, away, home"),
     ("sockets/unix_listening_away", "away, on, home"),
     ("memory/memfd", "away, home, away, home"),
