@@ -1,5 +1,6 @@
 """Sockets of the machine: pairs, connections to others at home, passed descriptors."""
 
+import itertools
 import os
 import select
 import socket
@@ -210,6 +211,28 @@ def unix_listening_away() -> None:
             with socket.socket(socket.AF_UNIX) as calling:
                 calling.connect(server.getsockname())
                 server.accept()[0].close()
+
+
+@row("a unix server that answers and hangs up at once is heard", "forks")
+def answers_at_once() -> None:
+    server = unix_server("server", socket.SOCK_STREAM)
+
+    def mover() -> None:
+        for word in itertools.chain((b"hello" for _ in turns() for _ in range(20)), [b"end"]):
+            with server.accept()[0] as call:
+                call.sendall(word)
+
+    def peer() -> None:
+        server.close()
+        word = b"hello"
+        while word == b"hello":
+            with socket.socket(socket.AF_UNIX) as call:
+                call.settimeout(20)
+                call.connect("server")
+                word = call.recv(10)
+        equal(word, b"end")
+
+    with_peer(mover, peer)
 
 
 @row("a descriptor passed in a socket of its own is not lost")

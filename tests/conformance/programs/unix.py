@@ -1,7 +1,6 @@
 """Connected unix sockets whose other end a process at home has."""
 
 import hashlib
-import itertools
 import os
 import select
 import signal
@@ -387,28 +386,6 @@ def logs_everywhere() -> None:
             equal(struct.unpack("3i", told[0][2]), (sender, os.getuid(), os.getgid()), "the sender")
         turns = next(n for n in range(9) if n * (n + 1) // 2 == len(heard))
         equal(sorted(heard), sorted(number for turn in range(turns) for number in range(turn + 1)), "what is logged")
-
-    with_peer(mover, peer)
-
-
-@row("a server that answers and hangs up at once is heard", "forks")
-def answers_at_once() -> None:
-    server = served("server", socket.SOCK_STREAM)
-
-    def mover() -> None:
-        for word in itertools.chain((b"hello" for _ in turns() for _ in range(20)), [b"end"]):
-            with server.accept()[0] as call:
-                call.sendall(word)
-
-    def peer() -> None:
-        server.close()
-        word = b"hello"
-        while word == b"hello":
-            with socket.socket(socket.AF_UNIX) as call:
-                call.settimeout(20)
-                call.connect("server")
-                word = call.recv(10)
-        equal(word, b"end")
 
     with_peer(mover, peer)
 
