@@ -36,6 +36,7 @@ class Router:
 
     def __init__(self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path) -> None:
         self._device = FuseDevice(fd, _LIMIT_BYTES, self._take)
+        self._init = b""
         self._own = own
         self._port = port
         self._context = context
@@ -86,6 +87,7 @@ class Router:
         body = memoryview(data)[HEADER_BYTES:]
         opcode, node_id, unique = header.opcode, header.nodeid, header.unique
         if opcode == Opcode.INIT:
+            self._init = data
             return reply(unique, agree(parse_init(body), _CHOICE).body)
         if opcode == Opcode.BATCH_FORGET:
             for one in forgets(body):
@@ -126,6 +128,7 @@ class Router:
         if branch is None:
             assert self._tasks is not None
             branch = Branch(next(self._serial), node, self._device)
+            branch.ask(self._init)  # its server is to know what this kernel can do; nobody waits for the answer
             self._branches[branch.number] = self._of_node[node] = branch
             self._connections[branch.number] = self._tasks.create_task(self._connect(branch), name=f"node {node}")
         return branch

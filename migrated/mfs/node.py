@@ -11,7 +11,8 @@ class Node:
     """
 
     __slots__ = (
-        "fd", "handles", "id", "key", "kind", "listed_until_s", "name", "parent", "refs", "sent", "used", "used_fd",
+        "fd", "handles", "id", "is_read_cached", "is_uncached", "key", "kind", "listed_until_s", "name", "parent",
+        "refs", "sent", "used", "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Node | None, name: bytes) -> None:
@@ -23,6 +24,7 @@ class Node:
         self.name = name
         self.refs = 1
         self.handles = 0
+        self.is_uncached = self.is_read_cached = False  # by one of them, since there was none
         self.used = False
         self.listed_until_s = 0.0  # monotonic: so long the guest's kernel may keep its names
         self.sent = (0, 0)  # time of change and size of what the guest's kernel was given of it

@@ -95,9 +95,26 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
         how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor
-    if file.log is not None or flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND:
-        how |= OpenReply.DIRECT_IO  # the cache would cut a write at the end of a page, and others' come in between
+    if _passes_cache(session, file, flags):
+        how |= OpenReply.DIRECT_IO
     return OPEN_OUT.pack(handle, how, 0)
+
+
+def _passes_cache(session: Session, file: OpenFile, flags: int) -> bool:
+    """Whether a file that is being opened is used without the cache of the guest's kernel.
+
+    That would cut an appended line at the end of a page, and others' come in between.  But who reads from the cache
+    while another appends past it gets zeros: so all of the guest do as the first who has opened the file.
+    """
+    node, access = file.node, flags & os.O_ACCMODE
+    if node.handles == 1:
+        node.is_uncached = node.is_read_cached = False
+    appends = access != os.O_RDONLY and bool(flags & os.O_APPEND) and not node.is_read_cached
+    may = access == os.O_WRONLY or session.maps_uncached
+    passes = file.log is not None or (may and (appends or node.is_uncached))
+    node.is_uncached |= passes
+    node.is_read_cached |= not passes and access != os.O_WRONLY
+    return passes
 
 
 def _send_along(session: Session, fd: int, node: Node) -> None:

@@ -59,6 +59,7 @@ FLAGS: Final = (
     | InitFlag.ABORT_ERROR
     | InitFlag.CACHE_SYMLINKS
     | InitFlag.HANDLE_KILLPRIV_V2
+    | InitFlag.DIRECT_IO_ALLOW_MMAP
 )
 """What the operations here can do, whoever agrees with the kernel about it."""
 _SLACK_BYTES: Final = 64 << 10
@@ -235,6 +236,7 @@ class Connection:
                 request_timeout_s=options.request_timeout_s,
             ),
         )
+        self.session.maps_uncached = InitFlag.DIRECT_IO_ALLOW_MMAP in agreement.flags
         if options.foretold:
             foretell(self.session, options.foretold)
         return agreement.body

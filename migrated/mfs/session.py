@@ -138,6 +138,8 @@ class Session:
         self.options = options
         self.hears_errors = flush
         self.flush = flush or options.ahead or locks is not None
+        self.maps_uncached = False
+        """Whether the kernel can map a file that is used without its cache (Linux 6.6)."""
         self.locks = locks
         self.uid = os.geteuid()
         self.gid = os.getegid()

@@ -2,6 +2,8 @@
 
 import contextlib
 import fcntl
+import itertools
+import mmap
 import os
 import select
 import socket
@@ -43,7 +45,7 @@ def at_once(away: Callable[[], object], home: Callable[[], object]) -> tuple[int
 
 
 def lines_are_whole(flags: int) -> None:
-    log = os.open("log", os.O_WRONLY | os.O_CREAT | flags)
+    log = os.open("log", os.O_CREAT | flags)
     away, home = b"a" * 999 + b"\n", b"h" * 76 + b"\n"
     written = at_once(lambda: os.write(log, away), lambda: os.write(log, home))
     lines = Path("log").read_bytes().splitlines(keepends=True)
@@ -52,12 +54,17 @@ def lines_are_whole(flags: int) -> None:
 
 @row("lines that both append to a log are whole, and none is lost", "forks")
 def appended() -> None:
-    lines_are_whole(os.O_APPEND)
+    lines_are_whole(os.O_WRONLY | os.O_APPEND)
+
+
+@row("the same when it is open for reading as well", "forks")
+def appended_and_readable() -> None:
+    lines_are_whole(os.O_RDWR | os.O_APPEND)
 
 
 @row("the same when they share its offset, as after `make -j > log`", "forks")
 def one_offset() -> None:
-    lines_are_whole(0)
+    lines_are_whole(os.O_WRONLY)
 
 
 @row("the same by several descriptors, while its parent writes on during the moves", "forks")
@@ -287,6 +294,23 @@ def growing() -> None:
     log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     reader = os.open("log", os.O_RDONLY)
     at_once(lambda: equal(os.read(reader, 9999).strip(b"h"), b""), lambda: os.write(log, b"h" * 77))
+
+
+@row("so is one that its own child appends to, whoever has opened it first; it can be mapped")
+def growing_in_the_family() -> None:
+    size = 77 * 10 * ROUNDS
+    for turn in turns():
+        for order in itertools.permutations((os.O_RDONLY, os.O_WRONLY | os.O_APPEND)):
+            ends = {flags: os.open(f"log {turn} {order}", flags | os.O_CREAT) for flags in order}
+            reader, log = ends[os.O_RDONLY], ends[os.O_WRONLY | os.O_APPEND]
+            if os.fork() == 0:
+                for _ in range(10 * ROUNDS):
+                    os.write(log, b"h" * 77)
+                os._exit(0)
+            while os.lseek(reader, 0, os.SEEK_CUR) < size:
+                equal(os.read(reader, 9999).strip(b"h"), b"")
+            os.wait()
+            equal(mmap.mmap(reader, 0, prot=mmap.PROT_READ)[:], b"h" * size)
 
 
 @row("both write to their own bytes of one page", "forks")
