@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import secrets
 import shutil
 import socket
@@ -34,7 +35,7 @@ from migrated.shim.while_frozen import bring_up_to_date
 from migrated.survey.descriptors import external_name
 from migrated.survey.facts import descendants, personality_of
 from migrated.survey.kinship import waits_in_vfork
-from migrated.survey.passing import passing_reason, unasked_status_reason
+from migrated.survey.passing import acquired_reason, calls_itself, passing_reason, unasked_status_reason
 from migrated.survey.patience import SETTLING_S, until_settled
 from migrated.survey.system_v import objects
 from migrated.survey.waits import Wait, put_down, read_waits
@@ -80,6 +81,8 @@ class Departing:
 
         Raises MosixError, OSError, TimeoutError.
         """
+        if why := acquired_reason(self._jail.family(), None if order.node == self._spec.home else os.getsid(body)):
+            raise Stays(why)
         waits = self._waits = await self._freeze(body)
         if why := self._relays.reason_to_stay():
             raise Stays(why)
@@ -162,7 +165,8 @@ class Departing:
             if not passing and restricted_ids(family):
                 passing = unasked_status_reason(everybody)
             is_unsettled = loop.time() < soon_s and self._network.is_unsettled(family)
-            if not (passing or self._network.calls_itself or is_unsettled):
+            is_calling = self._network.calls_itself or calls_itself(family, self._network.asking)
+            if not (passing or is_calling or is_unsettled):
                 return waits
             go_on(family, self._jail, waits)
             await until_settled(self._network.is_unsettled, family)

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable, Collection, Iterable
 
 from migrated.survey.descriptors import socket_links
-from migrated.survey.facts import ProcessVanished, stat_fields
+from migrated.survey.facts import ProcessVanished, read_facts, stat_fields
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
@@ -45,6 +45,30 @@ def unasked_status_reason(pids: Iterable[int]) -> str:
             if fields[0] == "Z" and (status := int(fields[_EXIT_CODE]) >> 8) > _STATUS_MAX:
                 return f"nobody has asked yet with which status ({status}) its child process {pid} has ended"
     return ""
+
+
+def acquired_reason(pids: Iterable[int], own_session: int | None) -> str:
+    """What a family has come to away that would have kept it at home; "" for nothing.
+
+    `own_session`: that of its head; None when it must go although those of other sessions lose their terminals.
+    """
+    for pid in pids:
+        with contextlib.suppress(ProcessVanished):
+            facts = read_facts(pid)
+            if facts.tracer_pid:
+                return f"{facts.comm} is traced"
+            if facts.state == "Z" and facts.threads > 1:
+                return f"the main thread of {facts.comm} has ended"
+            if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
+                return "holds the terminal of a session"
+    return ""
+
+
+def calls_itself(pids: Collection[int], asking: socket.socket | None) -> bool:
+    """Whether one of them has called a unix socket of theirs, and is not accepted yet."""
+    return has_callers(pids, asking) and _has(
+        pids, asking, lambda one: one.type != socket.SOCK_DGRAM and one.is_connected and not (one.peer or one.shutdown)
+    )
 
 
 def is_unsettled(pids: Collection[int], asking: socket.socket | None = None) -> bool:
