@@ -1,10 +1,10 @@
 """Hearing of the few calls of a guest that this node's kernel cannot answer as home's would.
 
 These are kill(2) and sigqueue(3), as most of whom the guest may mean are at home, fstatfs(2), which tells where a file
-is, bind(2) and listen(2), since home must know where it is called, and for a guest that compares device numbers
-stat(2) and its kin.  A seccomp filter holds them up in everything in a jail, and nothing else, until the process behind
-its listener has answered.  It is inherited, so it must be there before the restore begins: `start_heard` starts a
-program under it.
+is, bind(2) and listen(2), since home must know where it is called, inotify_add_watch(2), and for a guest that compares
+device numbers stat(2) and its kin.  A seccomp filter holds them up in everything in a jail, and nothing else, until the
+process behind its listener has answered.  It is inherited, so it must be there before the restore begins:
+`start_heard` starts a program under it.
 Sources: seccomp(2), seccomp_unotify(2), linux/bpf_common.h.
 """
 
@@ -27,6 +27,7 @@ KILL: Final = 62
 QUEUE: Final = 129
 """rt_sigqueueinfo, which is sigqueue(3)."""
 FSTATFS: Final = 138
+WATCH: Final = 254
 STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
 FILTERS_OF_A_JAIL: Final = 1
@@ -34,7 +35,7 @@ FILTERS_OF_A_JAIL: Final = 1
 NOTIFY: Final = 0x7FC00000
 _ALLOW: Final = 0x7FFF0000
 _X86_64: Final = 0xC000003E
-_LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
+_LOAD, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x15, 0x35, 0x06
 _NUMBER_AT, _ARCHITECTURE_AT, _TARGET_AT = 0, 4, 16
 _SET_MODE_FILTER: Final = 1
 _SPEC_ALLOW, _NEW_LISTENER, _WAIT_KILLABLE = 4, 8, 32
@@ -49,7 +50,7 @@ _ID: Final = struct.Struct("=Q")
 
 class HeardCall(NamedTuple):
     """A thread that waits in one of these calls. `tid`: as the listener counts; `number`: KILL, QUEUE, FSTATFS,
-    BIND, LISTEN or one of STATS; `words`: the registers of its arguments.
+    BIND, LISTEN, WATCH or one of STATS; `words`: the registers of its arguments.
     """
 
     id: int
@@ -62,15 +63,15 @@ class HeardCall(NamedTuple):
         return int(ctypes.c_int(self.words[which] & 0xFFFFFFFF).value)
 
 
-def filter_program(members: Sequence[int], *, stats: bool) -> bytes:
-    """The filter. Who signals one of `members`, by its PID, is not held up; `stats`: who calls one of STATS is.
+def filter_program(members: Sequence[int], unborn: range, *, stats: bool) -> bytes:
+    """The filter. Who signals one of `members` or `unborn`, by its PID, is not held up; `stats`: who calls STATS is.
 
     A signal that comes before the listener has taken a call up would end it with EINTR, which kill(2) never says.
     """
-    always = (QUEUE, FSTATFS, BIND, LISTEN, *(STATS if stats else ()))
+    always = (QUEUE, FSTATFS, BIND, LISTEN, WATCH, *(STATS if stats else ()))
     members = members[:_MEMBERS_MAX]
     kill = 3 + len(always)
-    notify = kill + 2 + len(members)
+    notify = kill + 4 + len(members)
     allow = notify + 1
 
     def step(code: int, value: int, if_true: int = 0, if_false: int = 0) -> bytes:
@@ -85,6 +86,8 @@ def filter_program(members: Sequence[int], *, stats: bool) -> bytes:
             step(_IF_EQUAL, KILL, 0, allow - kill - 1),
             step(_LOAD, _TARGET_AT),
             *(step(_IF_EQUAL, member, allow - at - 1) for at, member in enumerate(members, kill + 2)),
+            step(_IF_AT_LEAST, unborn.start, 0, 1),
+            step(_IF_AT_LEAST, unborn.stop, 0, 1),
             step(_RETURN, NOTIFY),
             step(_RETURN, _ALLOW),
         )
@@ -97,7 +100,7 @@ def is_jails(program: bytes) -> bool:
     return any(program[at : at + len(asking)] == asking for at in range(0, len(program), len(asking)))
 
 
-def start_heard(start: Callable[[], int], members: Sequence[int], hear: Callable[[int], None], *, stats: bool) -> int:
+def start_heard(start: Callable[[], int], program: bytes, hear: Callable[[int], None]) -> int:
     """What `start` returns; before it is called, `hear` gets the listener for it and all that it starts, which must be
     served from then on.  Raises what they raise, OSError.
 
@@ -108,7 +111,7 @@ def start_heard(start: Callable[[], int], members: Sequence[int], hear: Callable
 
     def run() -> None:
         try:
-            listener = _listen(filter_program(members, stats=stats))
+            listener = _listen(program)
             try:
                 hear(listener)
             finally:

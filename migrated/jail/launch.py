@@ -24,7 +24,7 @@ from migrated.criu.seccomp_images import NAME as GUESTS_FILTERS
 
 from . import kernel, wire
 from .chain import Chain, hold_group, start_session
-from .heard_calls import start_heard
+from .heard_calls import filter_program, start_heard
 from .pids import fork_as, fork_clear_of, keep_clear_of
 
 _ADOPTION_LIMIT_S = 20.0
@@ -113,7 +113,8 @@ def launch(
     if heard:
         calling = call_instead(images_dir)
         members = [task.pid for task in tasks(images_dir) if task.pid not in calling]
-        started_by = partial(_start_heard, chain, members, stats)
+        unborn = range(spec.children_from, spec.children_until)
+        started_by = partial(_start_heard, chain, filter_program(members, unborn, stats=stats))
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if chain.needs_launcher:
         started = Launch(ours, 0, -1, 0)
@@ -169,13 +170,13 @@ def _start(start: Callable[[], int]) -> int:
     return start()
 
 
-def _start_heard(chain: Chain, members: list[int], stats: bool, start: Callable[[], int]) -> int:
+def _start_heard(chain: Chain, program: bytes, start: Callable[[], int]) -> int:
     """Have the supervisor hear of the calls of what is started, and of its descendants (see `heard_calls`)."""
 
     def hear(listener: int) -> None:
         wire.send(chain.sock, {"ev": "listener"}, [listener])
 
-    return start_heard(start, members, hear, stats=stats)
+    return start_heard(start, program, hear)
 
 
 def _wait_for_end(fd: int) -> None:

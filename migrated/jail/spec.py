@@ -44,6 +44,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     personality: int = 0
     foreground_pgid: int = 0  # the group in the foreground of the terminal whose session the process leads
     children_from: int = 0  # where the numbers begin that nobody has at home, for processes born here; 0: anywhere
+    children_until: int = 0  # the first one after those
     freezer_dir: str | None = None  # a cgroup of this node for the family; None: one is made
     max_read_bytes: int = 1 << 20
     clocks_ahead_ns: tuple[int, int] = (0, 0)  # how far home's monotonic clock, and that since its boot, are ahead

@@ -8,8 +8,10 @@ Blocks while home does not answer: for a process of its own, which must have the
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import stat
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -20,6 +22,8 @@ from migrated.survey.inotify_marks import Mark
 from migrated.survey.quiet_stat import FileStatus, quiet_stat
 
 _MOVED_FROM, _MOVED_TO, _CREATE, _DELETE = 0x40, 0x80, 0x100, 0x200
+_EXPECTED_S = 5.0
+"""Until a new watch of the guest is among the marks."""
 _KEEP, _ANY_TIME = (0, syscalls.UTIME_OMIT), (0, 0)
 
 
@@ -29,41 +33,51 @@ class Teller:
     def __init__(self) -> None:
         syscalls.prctl(syscalls.PR_SET_SECUREBITS, syscalls.SECBIT_NO_SETUID_FIXUP)
         syscalls.set_fs_ids(TELLER, 0)
-        device = os.stat(".").st_dev
-        self._device = os.major(device) << 20 | os.minor(device)
+        self._device = os.stat(".").st_dev
         self._own = syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
         self._watched: dict[bytes, _Watched] = {}
         self._by_number: dict[int, _Watched] = {}
 
     def look(self, marks: Iterable[Mark], *, is_first: bool = False) -> None:
         """Tell what has changed since the last look.  `is_first`: files that are new to us may have changed before."""
-        wanted = {mark.handle: mark for mark in marks if mark.device == self._device}
-        for handle in set(self._watched) - set(wanted):
-            self._forget(handle)
+        device = os.major(self._device) << 20 | os.minor(self._device)
+        wanted = {mark.handle: mark for mark in marks if mark.device == device}
+        self._watched = {handle: watched for handle, watched in self._watched.items() if handle in wanted}
         for handle, mark in wanted.items():
             with contextlib.suppress(OSError):  # it is gone, or home does not let us: nothing can be told
-                watched = self._watched.get(handle) or self._take(mark)
+                if handle not in self._watched:
+                    self._watched[handle] = self._take(syscalls.open_by_handle(mark.handle_type, mark.handle))
                 self._hear()
-                watched.compare(is_first=is_first)
+                self._watched[handle].compare(is_first=is_first)
         self._hear()
+        for watched in set(self._by_number.values()) - set(self._watched.values()):
+            if time.monotonic() >= watched.expected_until_s:
+                self._forget(watched)
 
-    def _take(self, mark: Mark) -> _Watched:
-        fd = syscalls.open_by_handle(mark.handle_type, mark.handle)
-        try:
-            believed = quiet_stat(f"/proc/self/fd/{fd}")
-            watched = _Directory(fd) if stat.S_ISDIR(believed.st_mode) else _File(fd, believed)
-            watched.number = syscalls.inotify_add_watch(
-                self._own, watched.path, _MOVED_FROM | _MOVED_TO | _CREATE | _DELETE
-            )
-        except OSError:
-            os.close(fd)
-            raise
-        self._watched[mark.handle] = self._by_number[watched.number] = watched
-        return watched
+    def expect(self, fd: int) -> None:
+        """The guest is about to watch this: changes count from now on.  Owns `fd`.  Raises OSError."""
+        watched = self._take(fd)
+        watched.expected_until_s = time.monotonic() + _EXPECTED_S
+        self._hear()
+        watched.compare(is_first=False)
 
-    def _forget(self, handle: bytes) -> None:
-        watched = self._watched.pop(handle)
-        self._by_number.pop(watched.number, None)
+    def _take(self, fd: int) -> _Watched:
+        """Owns `fd`."""
+        with contextlib.ExitStack() as undo:
+            undo.callback(os.close, fd)
+            believed = quiet_stat(path := f"/proc/self/fd/{fd}")
+            if believed.st_dev != self._device:
+                raise OSError(errno.EXDEV, "no file of home's: there, what we do would really be done")
+            number = syscalls.inotify_add_watch(self._own, path, _MOVED_FROM | _MOVED_TO | _CREATE | _DELETE)
+            if number not in self._by_number:
+                undo.callback(syscalls.inotify_rm_watch, self._own, number)
+                self._by_number[number] = _Directory(fd) if stat.S_ISDIR(believed.st_mode) else _File(fd, believed)
+                self._by_number[number].number = number
+                undo.pop_all()
+        return self._by_number[number]
+
+    def _forget(self, watched: _Watched) -> None:
+        del self._by_number[watched.number]
         with contextlib.suppress(OSError):
             syscalls.inotify_rm_watch(self._own, watched.number)
         os.close(watched.fd)
@@ -82,6 +96,7 @@ class _Watched(ABC):
         self.fd = fd
         self.path = f"/proc/self/fd/{fd}"
         self.number = -1
+        self.expected_until_s = 0.0
 
     @abstractmethod
     def told(self, mask: int, name: bytes) -> None:

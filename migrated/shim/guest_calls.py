@@ -13,10 +13,12 @@ import select
 from collections.abc import Callable
 
 from migrated.deputy.error import ProcessGone
-from migrated.jail.heard_calls import BIND, FSTATFS, LISTEN, STATS, HeardCall, answer, next_call
+from migrated.deputy.mappings import read_status
+from migrated.jail.heard_calls import BIND, FSTATFS, LISTEN, STATS, WATCH, HeardCall, answer, next_call
 from migrated.jail.jail import Jail
 from migrated.network.guest_network import GuestNetwork
 from migrated.shim.guest_relays import GuestRelays
+from migrated.shim.guest_watches import GuestWatches
 from migrated.shim.heard_listening import tell_listening
 from migrated.shim.messages import AnyMessage
 from migrated.shim.sent_signals import SentSignals
@@ -32,7 +34,7 @@ _LOOK_S = 0.001
 class GuestCalls:
     """For one guest, which has these `relays`.  Needs a running loop from `listen` on."""
 
-    def __init__(self, post: Callable[[AnyMessage], None], network: GuestNetwork) -> None:
+    def __init__(self, post: Callable[[AnyMessage], None], network: GuestNetwork, watches: GuestWatches) -> None:
         self._listener = -1
         self.signals = SentSignals(post)
         self.file_systems = ToldFileSystems()
@@ -41,12 +43,15 @@ class GuestCalls:
         self._family: Callable[[], list[int]] = list
         self.relays = GuestRelays()
         self._network = network
+        self._watches = watches
+        self._has_homes_files = False
 
     def listen(self, listener: int, jail: Jail) -> None:
         """Own the listener, and deal with what is heard."""
         self._listener = listener
         self._family = jail.family
         self.bindings.is_at_home = jail.spec.root == "local"
+        self._has_homes_files = jail.spec.root == "mfs"
         self.signals.begin(listener, jail)
         self.go_on()
 
@@ -69,7 +74,8 @@ class GuestCalls:
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
         async with asyncio.timeout(_SETTLE_S):
-            while any(one.is_busy for one in (self.signals, self.file_systems, self.devices, self.bindings)):
+            parts = self.signals, self.file_systems, self.devices, self.bindings, self._watches
+            while any(one.is_busy for one in parts):
                 await asyncio.sleep(_LOOK_S)
 
     def close(self) -> None:
@@ -96,6 +102,11 @@ class GuestCalls:
             elif call.number == LISTEN:
                 tell_listening(self._family, self.relays, self._network, call)
                 answer(self._listener, call, None)
+            elif call.number == WATCH:
+                if self._has_homes_files and int(read_status(call.tid)["Tgid"]) in self._family():  # not CRIU
+                    self._watches.take(self._listener, call)
+                else:
+                    answer(self._listener, call, None)
             elif call.number in STATS:
                 self.devices.take(self._listener, call)
             else:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from migrated.jail.jail import Jail
 from migrated.shim.children import Child
 from migrated.shim.common_offsets import GuestOffsets
-from migrated.shim.guest_watches import Family, teller_when_needed
+from migrated.shim.guest_watches import Family, GuestWatches
 
 KILL_PATIENCE_S = 1.0
 CLOSING_PATIENCE_S = 2.0
@@ -29,7 +29,7 @@ class Files:
     carrier: Child | None
     tell_mounted: int = -1
     killed_since_s: float | None = None
-    teller: Child | None = None
+    watches: GuestWatches = field(default_factory=GuestWatches)
     root: str = ""
     offsets: GuestOffsets = field(default_factory=GuestOffsets)
 
@@ -49,7 +49,7 @@ class Files:
     async def tell_changes(self, body: int, family: Family) -> None:
         """Have whoever of `family` watches files be told of what home does to them."""
         if self.carrier is not None:
-            self.teller = await teller_when_needed(body, family)
+            await self.watches.run(body, family)
 
     def lost(self, body: int) -> bool:
         """Home's files are gone: the pump has ended, or `body` was killed and still waits for them."""
@@ -83,9 +83,7 @@ class Files:
             self.carrier.kill(after_s=STOPPING_PATIENCE_S if self.root else 0.0)
         self.close_device()
         self.offsets.close()
-        if self.teller is not None:  # not before: it may wait for home
-            self.teller.kill()
-            self.teller = None
+        self.watches.close()
 
 
 def _cannot_die(pid: int) -> bool:

@@ -95,7 +95,7 @@ class GuestShim:
         self._body = 0
         self._family = GuestFamily()
         self._cpu_time = GuestCpuTime(spec.pid)
-        self._calls = GuestCalls(link.post, self._network)
+        self._calls = GuestCalls(link.post, self._network, files.watches)
         self._captured: GuestCapture | None = None
         self._departing: Departing | None = None
         self._orphaned = False

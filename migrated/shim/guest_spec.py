@@ -41,6 +41,7 @@ _FROM_HOME = (
     "tty_index",
     "lacks_state",
     "children_from",
+    "children_until",
 )
 
 
@@ -68,7 +69,7 @@ class GuestSpec(msgspec.Struct):
     """Whether its memory comes by `memory_stream`, not as images."""
 
 
-def jail_facts(found: Survey, run_dir: str, *, ctty: bool, foreground: bool, children_from: int) -> dict[str, Any]:
+def jail_facts(found: Survey, run_dir: str, *, ctty: bool, foreground: bool, unused: range) -> dict[str, Any]:
     """The part of a JailSpec that only home knows."""
     facts = found.facts
     host = os.uname()
@@ -92,7 +93,8 @@ def jail_facts(found: Survey, run_dir: str, *, ctty: bool, foreground: bool, chi
         "tty_index": index if index is not None and index <= INDEX_LIMIT else None,
         "identical": fingerprints(Path(run_dir)),
         "clocks_ns": _clocks_ns(),
-        "children_from": children_from,
+        "children_from": unused.start,
+        "children_until": unused.stop,
     }
 
 

@@ -242,7 +242,7 @@ class HomeState:
             self.spec.run_dir,
             ctty=self.controls_terminal,
             foreground=self.foreground,
-            children_from=self.unused.start,
+            unused=self.unused,
         )
 
     def is_in_foreground(self) -> bool:

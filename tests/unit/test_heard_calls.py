@@ -23,18 +23,18 @@ def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86
         if code == 0x20:
             (loaded,) = struct.unpack_from("=I", data, value)
         else:
-            assert code == 0x15
-            at += if_true if loaded == value else if_false
+            assert code in (0x15, 0x35)
+            at += if_true if loaded == value or (code == 0x35 and loaded > value) else if_false
 
 
 @pytest.mark.parametrize("members", [[40], [40, 41, 42], list(range(40, 340))])
 @pytest.mark.parametrize("stats", [False, True])
 def test_what_is_held_up(members: list[int], stats: bool) -> None:
-    program = filter_program(members, stats=stats)
+    program = filter_program(members, range(1000, 2000), stats=stats)
     assert is_jails(program)
     assert [verdict(program, number, 40) for number in (QUEUE, FSTATFS, BIND, LISTEN)] == [NOTIFY] * 4
     assert verdict(program, STAT) == (NOTIFY if stats else ALLOW)
     assert verdict(program, WRITE) == ALLOW
-    assert {verdict(program, KILL, member) for member in members[:200]} == {ALLOW}
-    assert {verdict(program, KILL, other) for other in (1, 39, 2**32 - 1)} == {NOTIFY}
+    assert {verdict(program, KILL, member) for member in (*members[:200], 1000, 1999)} == {ALLOW}
+    assert {verdict(program, KILL, other) for other in (1, 39, 999, 2000, 2**32 - 1)} == {NOTIFY}
     assert {verdict(program, number, 1, I386) for number in (KILL, LISTEN, STAT)} == {ALLOW}

@@ -329,6 +329,15 @@ ROW(to_itself, "", "kill(2) of itself by a child is never interrupted by other s
     }
 }
 
+ROW(born_away_to_itself, "", "the same for a child that was born away") {
+    act(SIGUSR1, note_info, 0), act(SIGALRM, note_info, 0);
+    while (step("")) {
+        int status;
+        if (fork() == 0) _exit(signal_itself(10000));
+        CHECK(wait(&status) > 0 && WEXITSTATUS(status) == 'k');
+    }
+}
+
 ROW(stop_continue, "", "SIGSTOP and SIGCONT from home: stops, and goes on") {
     signal(SIGCONT, note);
     char command[128];
