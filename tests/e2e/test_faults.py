@@ -251,7 +251,7 @@ def test_a_move_may_take_longer_than_lease_and_grace_time(lab: FaultLab) -> None
     with Program(brief, "on", family=True) as going_on, Program(brief, "back") as coming_home:
         for program in (going_on, coming_home):
             assert program.move().result().returncode == 0
-        with held(lab.host, "guest-dumping") as dumping, lab.held(lab.host, "guest-captured") as captured:
+        with held(lab.host, "guest-dumping") as dumping, held(lab.host, "guest-captured") as captured:
             movers = [going_on.move(1), coming_home.move("home")]
             dumping()
             captured()

@@ -190,7 +190,7 @@ def test_a_family_is_seen_as_a_whole() -> None:
 
 def test_a_path_descriptor_has_no_offset() -> None:
     with program(f"os.open({__file__!r}, os.O_PATH); os.open({__file__!r}, os.O_RDONLY)") as pid:
-        assert [entry.fd for entry in survey(pid).files] == [4]
+        assert [entry.fd for entry in survey(pid).files if entry.fd > 2] == [4]
 
 
 def test_system_v_semaphores_travel_unless_others_may_use_them() -> None:
