@@ -12,6 +12,7 @@ import contextlib
 import logging
 import os
 import signal
+import termios
 from pathlib import Path
 
 from migrated.core.halt import Halt
@@ -40,7 +41,7 @@ from migrated.shim.messages import (
 )
 from migrated.shim.offsets import put_offsets
 from migrated.shim.socket_messages import Closed
-from migrated.shim.terminal import read_size, write_modes
+from migrated.shim.terminal import are_alike, read_size, write_modes
 from migrated.shim.typed_input import HomeTerminalSource
 from migrated.survey.facts import ProcessVanished, read_facts, state_of
 from omprotocol.errors import MosixError
@@ -86,8 +87,9 @@ class AwayLife:
     def _set_modes(self, terminal: TerminalState) -> None:
         relay = self._shim.relays.terminal
         if relay is not None and self._shim.foreground:
-            with contextlib.suppress(OSError, MosixError):
+            with contextlib.suppress(OSError, MosixError, termios.error):
                 write_modes(relay.fd, terminal)
+                self._shim.note_terminal()
 
     async def run(self, conversation: Conversation) -> None:
         """Look after the process at this residence until it ends or leaves it; cancel to stop looking after it."""
@@ -353,8 +355,13 @@ class AwayLife:
         if relay is None or residence is None or relay.source is None:
             return
         foreground = self._shim.is_in_foreground()
-        if foreground != self._shim.foreground:
-            self._shim.foreground = foreground
-            with contextlib.suppress(LinkLost):
-                residence.link.post(TerminalSet(foreground=foreground))
+        news = TerminalSet(foreground=foreground if foreground != self._shim.foreground else None)
+        self._shim.foreground, known = foreground, self._shim.terminal
+        # Others have set it, such as the shell while the job was in the background.
+        with contextlib.suppress(OSError, termios.error):  # it is hung up
+            if foreground and known is not None and (state := self._shim.note_terminal()) is not None:
+                news.modes = None if are_alike(known, state) else state
+                news.size = None if known.size == state.size else state.size
+        if news != TerminalSet():
+            residence.link.post(news)
         (relay.source.resume if foreground else relay.source.pause)()

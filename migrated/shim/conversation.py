@@ -14,11 +14,7 @@ from typing import TypeVar
 
 from migrated.shim.fifo_messages import FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.home_state import HomeState, now
-from migrated.shim.input_messages import (
-    InputWanted,
-    KeysLeft,
-    ShownRead,
-)
+from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, ShownRead
 from migrated.shim.link import Link, LinkLost
 from migrated.shim.messages import (
     AnyMessage,
@@ -153,7 +149,7 @@ class Conversation:
 
     async def _take(self, message: AnyMessage) -> None:
         match message:
-            case Data() | Taken() | InputWanted() | ShownRead() | KeysLeft() | EndOfInput() | Broken() | Closed():
+            case Data() | Taken() | EndOfInput() | Broken() | Closed():
                 self._shim.claim.effect()
                 self._shim.relays.handle(message)
                 if isinstance(message, EndOfInput | Broken | Closed):
@@ -168,7 +164,7 @@ class Conversation:
             case SignalSent():
                 self._shim.claim.effect()
                 self._shim.signals.handle(message, self._link.post)
-            case Answered() | CalledByName():
+            case Answered() | CalledByName() | InputWanted() | ShownRead() | KeysLeft() | KeysFlushed():
                 self._shim.claim.effect()
                 self._shim.relays.handle(message)
             case DoorMade() | Called() | Listens() | Claim():

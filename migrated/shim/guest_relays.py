@@ -11,6 +11,7 @@ import contextlib
 import fcntl
 import os
 import socket
+import termios
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 
@@ -25,15 +26,16 @@ from migrated.shim.guest_listeners import GuestListeners
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.guest_sockets import JailSockets
 from migrated.shim.input_messages import InputShown, InputWaits
-from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, ModesChanged, Taken, TerminalState
+from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken, TerminalSet, TerminalState
 from migrated.shim.own_pipes import read_back
 from migrated.shim.packet_ends import PacketSink, PacketSource
-from migrated.shim.relay_ends import GuestTerminalSink, GuestTerminalSource, Post, Sink
+from migrated.shim.relay_ends import Post, Sink
 from migrated.shim.relay_spec import RelaySpec
+from migrated.shim.relay_terminal import RelayTerminal
 from migrated.shim.shared_input import SharedInput
 from migrated.shim.socket_ends import SocketSink, SocketSource
 from migrated.shim.socket_messages import Answered, Claimed, Door, Incoming, Renamed
-from migrated.shim.terminal import adds_returns, as_relay, home_state, open_relay, read_state, write_modes, write_size
+from migrated.shim.terminal import open_relay, write_size
 from migrated.survey.descriptors import read_descriptors
 from migrated.survey.unix_sockets import UnixSocket
 
@@ -53,8 +55,7 @@ class GuestRelays:
         self._listeners: GuestListeners | None = None
         self.datagrams: GuestDatagrams | None = None
         self._terminal: tuple[RelaySpec, TerminalState | None, Post] | None = None
-        self._output: GuestTerminalSource | None = None
-        self._last_modes: list[int] = []
+        self._relay_terminal: RelayTerminal | None = None
         self.shared_input = SharedInput()
         self.new_fifos = GuestFifos(self._relays)
         self.slave = -1
@@ -160,13 +161,12 @@ class GuestRelays:
         self.master, self.slave = master, slave
         info = os.fstat(slave)
         relay = GuestRelay(spec, slave, f"tty[{info.st_rdev:x}:{info.st_dev:x}]")
-        relay.source = self._output = GuestTerminalSource(spec.relay, master, post, lambda: self._modes_changed(post))
+        self._relay_terminal = made = RelayTerminal(spec.relay, master, slave, post)
+        relay.source, relay.sink = made.source, made.sink
         if terminal is not None:
-            self._last_modes = terminal.modes
             with contextlib.suppress(OSError):
                 write_size(master, terminal.size)
             self.set_modes(terminal)
-        relay.sink = GuestTerminalSink(spec.relay, os.dup(master), slave, post)
         self._relays[spec.relay] = relay
 
     def adopt_fifos(self, host_pids: HostPids) -> None:
@@ -298,14 +298,16 @@ class GuestRelays:
 
     def set_modes(self, state: TerminalState) -> None:
         """Give the relay terminal the modes that go with `state` at home."""
-        write_modes(self.slave, as_relay(state))
-        if self._output is not None:
-            self._output.adds_returns = adds_returns(state.modes)
+        if self._relay_terminal is not None:
+            self._relay_terminal.set_modes(state)
 
-    def set_size(self, size: list[int]) -> None:
-        """Give the relay terminal a new size."""
-        if self.master >= 0:
-            write_size(self.master, size)
+    def follow_terminal(self, home: TerminalSet) -> None:
+        """Give the relay terminal the size or the modes that home's has got."""
+        with contextlib.suppress(termios.error):  # it is hung up
+            if home.modes is not None:
+                self.set_modes(home.modes)
+        if home.size is not None and self.master >= 0:
+            write_size(self.master, home.size)
 
     def drain_output(self) -> None:
         """Post all that the (stopped or ended) body has written."""
@@ -360,20 +362,6 @@ class GuestRelays:
         if self._sockets is not None:
             self._sockets.close()
             self._sockets = None
-
-    def _modes_changed(self, post: Post) -> None:
-        """The body set terminal modes: keep the relay's own, and tell home what the body meant."""
-        if self.slave < 0 or not self._last_modes:
-            return
-        state = read_state(self.slave)
-        if self._output is not None:
-            self._output.adds_returns = adds_returns(state.modes)
-        meant = home_state(state, self._last_modes)
-        if state.modes != as_relay(meant).modes:
-            self.set_modes(meant)
-        if meant.modes != self._last_modes:
-            self._last_modes = meant.modes
-            post(ModesChanged(terminal=meant))
 
     def _add_pipe(self, spec: RelaySpec, post: Post) -> None:
         reader, writer = os.pipe2(os.O_CLOEXEC | (os.O_DIRECT if spec.packets else 0))

@@ -301,9 +301,8 @@ class GuestShim:
                 await self._files.offsets.hear(message, self._link.post)
             case Orphaned():
                 self._jail.send("leave")
-            case TerminalSet(size=size, foreground=foreground):
-                if size is not None:
-                    self._relays.set_size(size)
+            case TerminalSet(foreground=foreground):
+                self._relays.follow_terminal(message)
                 if foreground is not None:
                     self._jail.send("foreground", value=foreground)
             case Capture():

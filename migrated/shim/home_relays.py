@@ -22,11 +22,7 @@ from migrated.jail.kernel import copy_descriptor
 from migrated.shim.addressed_datagrams import AddressedSink, AddressedSource, SharedAddressedSource, name_if_addressed
 from migrated.shim.home_listener import HomeListener, SharedListener
 from migrated.shim.home_relay import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
-from migrated.shim.input_messages import (
-    InputWanted,
-    KeysLeft,
-    ShownRead,
-)
+from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, ShownRead
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
 from migrated.shim.own_pipes import own_description
 from migrated.shim.packet_ends import PacketSink
@@ -213,7 +209,7 @@ class HomeRelays:
                 relay = self.find(number)
                 if relay is not None and relay.source is not None:
                     relay.source.taken(count)
-            case InputWanted() | ShownRead() | KeysLeft():
+            case InputWanted() | ShownRead() | KeysLeft() | KeysFlushed():
                 relay = self.find(message.relay)
                 if relay is not None and isinstance(relay.source, OnDemand):
                     relay.source.hear(message)

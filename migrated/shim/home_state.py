@@ -39,9 +39,11 @@ from migrated.shim.home_locks import HomeLocks
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_signals import HomeSignals
 from migrated.shim.link import Link
+from migrated.shim.messages import TerminalState
 from migrated.shim.old_events import OldEvents
 from migrated.shim.own_objects import OwnObjects
 from migrated.shim.private_fifos import PrivateFifos
+from migrated.shim.terminal import read_state
 from migrated.survey.facts import ProcessVanished, parent_of, read_facts
 from migrated.survey.survey import Survey
 from omprotocol.certificates import Identity
@@ -143,6 +145,8 @@ class HomeState:
     rss_bytes: int = 0
     run_delay_s: float = 0.0
     addresses: Addresses = field(default_factory=lambda: Addresses({}, {}))
+    terminal: TerminalState | None = None
+    """As the guest knows it."""
     unused: range = field(default_factory=unused_here)
     """PIDs for processes that are born away."""
     called_home: asyncio.Event = field(default_factory=asyncio.Event)
@@ -244,6 +248,11 @@ class HomeState:
             foreground=self.foreground,
             unused=self.unused,
         )
+
+    def note_terminal(self) -> TerminalState | None:
+        """How the terminal is now, which the guest has set or is about to be told.  Raises termios.error."""
+        self.terminal = read_state(relay.fd) if (relay := self.relays.terminal) is not None else None
+        return self.terminal
 
     def is_in_foreground(self) -> bool:
         """Whether the original's group is the foreground group of its terminal now."""

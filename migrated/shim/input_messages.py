@@ -40,5 +40,11 @@ class KeysLeft(msgspec.Struct, tag=True, tag_field="t"):
     count: int
 
 
+class KeysFlushed(msgspec.Struct, tag=True, tag_field="t"):
+    """The guest: the body has thrown away what was typed so far, as before it asks for a password."""
+
+    relay: int
+
+
 InputOffer = InputWaits | InputShown
-InputAnswer = InputWanted | ShownRead | KeysLeft
+InputAnswer = InputWanted | ShownRead | KeysLeft | KeysFlushed

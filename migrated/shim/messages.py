@@ -172,9 +172,10 @@ class Broken(Message):
 
 
 class TerminalSet(Message):
-    """The home terminal changed: its size, or whether the body's group is in the foreground."""
+    """The home terminal changed: its size, its modes, or whether the body's group is in the foreground."""
 
     size: list[int] | None = None
+    modes: TerminalState | None = None
     foreground: bool | None = None
 
 

@@ -29,7 +29,6 @@ from migrated.shim.image_parts import receive_dumped, send_images
 from migrated.shim.link import LinkLost
 from migrated.shim.messages import AtGate, Dumped, Finish, Go, Prepare, SendOn
 from migrated.shim.residence import close_residence, open_residence, while_served
-from migrated.shim.terminal import read_state
 from migrated.survey.mount_kinds import devices_of_mounts, kinds_of_mounts
 from omprotocol.errors import MosixError
 
@@ -146,7 +145,6 @@ def _with_locks(shim: HomeState, origin: Residence, residence: Residence, images
 
 def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
     assert shim.survey is not None
-    relay = shim.relays.terminal
     shim.foreground = shim.is_in_foreground()
     shim.addresses.inside = dumped.inside
     return Prepare(
@@ -154,7 +152,7 @@ def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
         relays=shim.relays.specs(dumped.keys),
         tracked={key: number for key, number in shim.files.tracked.items() if key in dumped.offsets},
         followed=shim.files.offsets.followed,
-        terminal=read_state(relay.fd) if relay is not None else None,
+        terminal=shim.note_terminal(),
         foreground=shim.foreground,
         members=shim.family.pids,
         addresses=shim.addresses,

@@ -6,9 +6,8 @@ from migrated.deputy.semaphores import Undo
 from migrated.jail.attributes import read_attributes
 from migrated.network.refused_calls import refused_calls
 from migrated.shim.home_state import HomeState
-from migrated.shim.messages import Prepare, TerminalState
+from migrated.shim.messages import Prepare
 from migrated.shim.packet_pipes import PacketPipe
-from migrated.shim.terminal import read_state
 from migrated.survey.descriptors import kernel_device
 from migrated.survey.mount_kinds import kinds_of_mounts, known_devices
 
@@ -17,9 +16,7 @@ def preparation(shim: HomeState, packet_pipes: list[PacketPipe], undo: dict[int,
     """The message for a frozen family; `shim` learns how that stands to its terminal.  Raises OSError."""
     assert shim.survey is not None
     facts = shim.survey.facts
-    terminal: TerminalState | None = None
     if shim.relays.terminal is not None:
-        terminal = read_state(shim.relays.terminal.fd)
         shim.foreground = facts.foreground_pgid == facts.pgid
     shim.controls_terminal = _is_controlling(shim)
     return Prepare(
@@ -27,7 +24,7 @@ def preparation(shim: HomeState, packet_pipes: list[PacketPipe], undo: dict[int,
         relays=shim.relays.specs(),
         tracked=shim.files.tracked,
         followed=shim.files.offsets.followed,
-        terminal=terminal,
+        terminal=shim.note_terminal(),
         foreground=shim.foreground,
         members=shim.family.pids,
         addresses=shim.addresses,

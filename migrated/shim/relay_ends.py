@@ -12,17 +12,13 @@ import errno
 import fcntl
 import os
 import select
-import termios
 from collections import deque
 from collections.abc import Callable
 
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
-from migrated.shim.terminal import without_returns
 
 WINDOW_BYTES = 128 << 10
 _READ_BYTES = 64 << 10
-_EOF_POLL_S = 0.02
-_NEWLINE_WAIT_S = 0.02
 Post = Callable[[AnyMessage], None]
 
 
@@ -273,75 +269,6 @@ class Sink:
         elif self._watched and not wanted:
             self._loop.remove_writer(self.fd)
         self._watched = wanted
-
-
-class GuestTerminalSink(Sink):
-    """The master of the relay terminal: a lone end-of-file character must be read alone to mean the end."""
-
-    def __init__(self, relay: int, fd: int, slave: int, post: Post) -> None:
-        super().__init__(relay, fd, post)
-        self._slave = slave
-        self._timer: asyncio.TimerHandle | None = None
-
-    def close(self) -> None:
-        """Forget what is queued and close the description."""
-        if self._timer is not None:
-            self._timer.cancel()
-        super().close()
-
-    def _writable(self) -> None:
-        if self._buffer and len(self._buffer[0]) == 1 and self._input_waits() and self.fd >= 0:
-            self._timer = self._loop.call_later(_EOF_POLL_S, self._writable)
-            return
-        super()._writable()
-
-    def _input_waits(self) -> bool:
-        return fcntl.ioctl(self._slave, termios.FIONREAD, b"\0" * 4) != b"\0" * 4
-
-
-class GuestTerminalSource(Source):
-    """The master of the relay terminal in packet mode: strips the control byte and reports mode changes.
-
-    `adds_returns`: so the terminal does, and they are taken away again.  One at the end of what there is waits a moment
-    for its newline.
-    """
-
-    def __init__(self, relay: int, fd: int, post: Post, modes_changed: Callable[[], None]) -> None:
-        self._modes_changed = modes_changed
-        self._return = b""
-        self._timer: asyncio.TimerHandle | None = None
-        self.adds_returns = False
-        super().__init__(relay, fd, post, terminal=True)
-
-    def drain(self) -> None:
-        """Read and post everything that is there now."""
-        super().drain()
-        self._let_return_go()
-
-    def close(self) -> None:
-        """Stop and close the description."""
-        if self._timer is not None:
-            self._timer.cancel()
-        super().close()
-
-    def _deliver(self, data: bytes) -> None:
-        if data[0]:
-            self._let_return_go()
-            self._modes_changed()
-            return
-        written = self._return + data[1:]
-        self._return = b""
-        if self.adds_returns:
-            written, self._return = without_returns(written)
-        if written:
-            super()._deliver(written)
-        if self._return:
-            self._timer = self._loop.call_later(_NEWLINE_WAIT_S, self._let_return_go)
-
-    def _let_return_go(self) -> None:
-        waiting, self._return = self._return, b""
-        if waiting:
-            super()._deliver(waiting)
 
 
 def hung_up(fd: int) -> bool:

@@ -8,6 +8,7 @@ terminal is `home_state`.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import struct
@@ -15,6 +16,7 @@ import termios
 from typing import Any
 
 from migrated.shim.messages import TerminalState
+from migrated.shim.own_pipes import own_description
 from omprotocol.errors import MosixError
 
 EXTPROC = 0o200000
@@ -22,6 +24,8 @@ _TIOCPKT, _TIOCGPTPEER = 0x5420, 0x5441
 _UNDONE = termios.OPOST | termios.ONLCR
 _IFLAG, _OFLAG, _CFLAG, _LFLAG, _ISPEED, _OSPEED, _CC = range(7)
 _CHARACTERS = 32
+_INPUT_BYTES = 4096
+"""What a terminal holds (N_TTY_BUF_SIZE)."""
 
 
 def read_state(fd: int) -> TerminalState:
@@ -100,6 +104,11 @@ def home_state(state: TerminalState, known: list[int]) -> TerminalState:
     return TerminalState(modes=modes, speeds=state.speeds, characters=state.characters, size=state.size)
 
 
+def are_alike(one: TerminalState, other: TerminalState) -> bool:
+    """Whether they differ in nothing but their size."""
+    return (one.modes, one.speeds, one.characters) == (other.modes, other.speeds, other.characters)
+
+
 def adds_returns(modes: list[int]) -> bool:
     """Whether a terminal with these modes puts a carriage return before each newline that is written."""
     return modes[_OFLAG] & _UNDONE == _UNDONE
@@ -121,14 +130,15 @@ def take_input(slave: int) -> bytes:
     attributes[_CC][termios.VTIME] = 0
     termios.tcsetattr(slave, termios.TCSANOW, attributes)
     parts = []
-    while part := os.read(slave, 4096):
-        parts.append(part)
+    with contextlib.suppress(BlockingIOError):  # another is reading
+        while part := os.read(slave, _INPUT_BYTES):
+            parts.append(part)
     termios.tcsetattr(slave, termios.TCSANOW, before)
     return b"".join(parts)
 
 
 def push_input(fd: int, data: bytes) -> None:
-    """Put `data` back in front of the terminal's readers, without echo (TIOCSTI; needs CAP_SYS_ADMIN)."""
+    """Type `data`, without echo (TIOCSTI; needs CAP_SYS_ADMIN)."""
     if not data:
         return
     before = termios.tcgetattr(fd)
@@ -139,3 +149,16 @@ def push_input(fd: int, data: bytes) -> None:
             fcntl.ioctl(fd, termios.TIOCSTI, bytes([byte]))
     finally:
         termios.tcsetattr(fd, termios.TCSANOW, before)
+
+
+def type_in_front(fd: int, data: bytes) -> None:
+    """As `push_input`, but before what has been typed since."""
+    modes, own = termios.tcgetattr(fd), own_description(fd, os.O_RDONLY)
+    try:
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(_INPUT_BYTES if modes[_LFLAG] & termios.ICANON else 0):
+                line = os.read(own, _INPUT_BYTES)
+                data += line if line.endswith(b"\n") else line + modes[_CC][termios.VEOF]
+        push_input(fd, data + take_input(own))
+    finally:
+        os.close(own)

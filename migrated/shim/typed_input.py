@@ -10,10 +10,10 @@ import contextlib
 import termios
 from collections.abc import Callable, Collection
 
-from migrated.shim.input_messages import InputAnswer, KeysLeft
+from migrated.shim.input_messages import InputAnswer, KeysFlushed, KeysLeft
 from migrated.shim.relay_ends import WINDOW_BYTES, Post, hung_up
 from migrated.shim.shared_input import OnDemand
-from migrated.shim.terminal import push_input, take_input
+from migrated.shim.terminal import type_in_front
 from migrated.shim.terminal_readers import has_pager
 
 _LYING_S, _PAGER_S = 0.03, 1.0
@@ -37,14 +37,15 @@ class HomeTerminalSource(OnDemand):
 
     def hear(self, answer: InputAnswer) -> None:
         """As in OnDemand.  The guest's node says only how much is left: it must not be able to type."""
-        if not isinstance(answer, KeysLeft):
-            super().hear(answer)
-            return
-        count = answer.count + self._in_flight
-        if count > 0 and self._given and not self.ended and self._in_foreground():
-            with contextlib.suppress(OSError, termios.error):  # it is hung up
-                push_input(self.fd, bytes(self._given[-count:]) + take_input(self.fd))
-        self.close()
+        super().hear(answer)
+        with contextlib.suppress(OSError, termios.error):  # it is hung up
+            if isinstance(answer, KeysFlushed) and not self.ended and self._in_foreground():
+                termios.tcflush(self.fd, termios.TCIFLUSH)
+                self._tell_anew()
+            elif isinstance(answer, KeysLeft) and not self.ended:
+                with contextlib.closing(self):
+                    if (count := answer.count + self._in_flight) > 0 and self._given and self._in_foreground():
+                        type_in_front(self.fd, bytes(self._given[-count:]))
 
     def interrupted(self) -> None:
         """A key has sent a signal, which takes back what was typed ahead (NOFLSH in termios(3))."""
@@ -53,10 +54,12 @@ class HomeTerminalSource(OnDemand):
                 self._given.clear()
 
     def _readable(self) -> None:
-        if self._in_foreground():
-            super()._readable()
-        else:
+        if not self._in_foreground():
             self.pause()
+        elif self._wanted_bytes:
+            self._give_all()
+        else:
+            super()._readable()
 
     def _has_input(self) -> bool:
         return not hung_up(self.fd)  # a Ctrl-D has no bytes
@@ -73,13 +76,14 @@ class HomeTerminalSource(OnDemand):
         elif has_pager(self.fd, self._family):
             self._later(_PAGER_S, self._tell_anew)
         else:
-            while self._in_flight < WINDOW_BYTES and self._read_once():
-                pass
-            self._tell_anew()
+            self._give_all()
 
-    def _read(self) -> bytes:
-        self._take_wanted()  # all there is, or the bytes of one key would come one by one
-        return super()._read()
+    def _give_all(self) -> None:
+        """Also to who asks for less: the bytes of one key belong together."""
+        self._take_wanted()
+        while self._in_flight < WINDOW_BYTES and self._read_once():
+            pass
+        self._update()
 
     def _deliver(self, data: bytes) -> None:
         self._given += data

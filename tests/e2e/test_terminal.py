@@ -275,6 +275,11 @@ def test_an_interactive_shell_moves_with_its_job(home: Node, screen: Screen) -> 
 def deaf_job(screen: Screen, rest_of_line: str = "") -> int:
     """Start one that reads nothing, says when keys have come to it and ends at SIGUSR1; it is away."""
     screen.type(f"/usr/bin/python3 /tmp/deaf.py {rest_of_line}\n")
+    return sent_away(screen)
+
+
+def sent_away(screen: Screen) -> int:
+    """The job that says that it is ready."""
     pid = int(re.findall(r"(\d+) is ready", screen.expect(" is ready"))[-1])
     screen.node.run(["migrate", str(pid), "2"])
     return pid
@@ -310,3 +315,44 @@ def test_keys_wait_for_a_pager_that_is_busy(home: Node, screen: Screen) -> None:
     home.run(["migrate", str(pid), "3"])  # far longer than keys lie
     home.run(["bash", "-c", f"kill -USR1 {pid}"])
     assert "keys have come" not in screen.expect("pager has q")
+
+
+def script_away(screen: Screen, script: str, ending: str = "") -> int:
+    """A shell that runs `script` away once it has got SIGUSR1."""
+    wait = 'trap go=1 USR1; echo $$ is" "ready; until [ $go ]; do sleep 0.05; done'
+    screen.type(f"sh -c '{wait}; {script}' {ending}\n")
+    return sent_away(screen)
+
+
+@pytest.mark.parametrize("then", [3, "home"])
+def test_lines_and_their_ends_typed_ahead_stay_apart(home: Node, screen: Screen, then: int | str) -> None:
+    pid = script_away(screen, "echo $(head -n 1)-$(wc -l)-$(wc -l)-")
+    screen.type("first\na\n\x04b\nc\n\x04")
+    home.run(["bash", "-c", f"migrate {pid} {then} && kill -USR1 {pid}"])
+    screen.expect("first-1-2-")
+
+
+def test_what_was_typed_before_a_password_is_no_part_of_it(home: Node, screen: Screen) -> None:
+    pid = script_away(screen, '/usr/bin/python3 -c "import getpass; print([getpass.getpass()])"')
+    screen.type("too\nearly\nand half")
+    home.run(["bash", "-c", f"kill -USR1 {pid}"])
+    screen.expect("Password:")
+    screen.type("secret\n")
+    assert screen.expect("']").endswith("['secret']")
+
+
+def test_a_special_key_that_is_changed_away(home: Node, screen: Screen) -> None:
+    pid = script_away(screen, "stty erase @; echo set $?; read word; echo $word.")
+    home.run(["bash", "-c", f"kill -USR1 {pid}"])
+    screen.expect("set 0")
+    screen.type("rigx@ht\n")
+    screen.expect("right.")
+
+
+def test_who_left_in_the_background_finds_modes_and_size_of_the_foreground(home: Node, screen: Screen) -> None:
+    pid = script_away(screen, "echo $(wc -l) in $(stty size)", "&")
+    screen.type(f"stty rows 17 cols 171; kill -USR1 {pid}; wait %1; fg\n")
+    screen.expect("Stopped")
+    home.wait_for(lambda: termios.tcgetattr(screen.terminal)[3] & termios.ICANON, "the job's modes")
+    screen.type("a\n\x04")
+    screen.expect("1 in 17 171")
