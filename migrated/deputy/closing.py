@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 from migrated.deputy.hollow import Hollow
-from migrated.deputy.ptrace import Tracee
+from migrated.deputy.ptrace import WAIT_ALL, Tracee
 from migrated.deputy.session import set_foreground
 from migrated.deputy.x86 import Call
 from omprotocol.errors import MosixError
@@ -33,7 +33,7 @@ def close_descriptors(pid: int, hollow: Hollow, numbers: Iterable[int]) -> None:
 
 def reap_child(pid: int, hollow: Hollow, child: int) -> None:
     """Have the deputy `pid` wait for its child that has ended.  Blocks for a millisecond; never raises."""
-    _have(pid, hollow, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG, 0))
+    _have(pid, hollow, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG | WAIT_ALL, 0))
 
 
 def give_foreground(pid: int, hollow: Hollow, number: int, group: int) -> None:

@@ -29,7 +29,7 @@ _O_TRACESYSGOOD, _O_TRACECLONE, _O_EXITKILL = 1, 8, 0x100000
 _EVENT_CLONE, _EVENT_STOP = 3, 128
 _NT_X86_XSTATE = 0x202
 _XSTATE_BYTES_MAX = 65536
-_WALL = 0x40000000
+WAIT_ALL = 0x40000000
 _SIGINFO_BYTES = 128
 _PEEK_SHARED = 1
 _USER_CS = 0x33
@@ -123,7 +123,7 @@ class Tracee:
         pause_s = 0.0
         while True:
             try:
-                tid, status = os.waitpid(self.tid, _WALL | os.WNOHANG)
+                tid, status = os.waitpid(self.tid, WAIT_ALL | os.WNOHANG)
             except ChildProcessError as error:
                 raise ProcessGone(self.tid) from error
             if tid:
@@ -353,7 +353,7 @@ class Tracee:
         deadline = time.monotonic() + _REAP_TIMEOUT_S
         while time.monotonic() < deadline:
             try:
-                tid, status = os.waitpid(self.tid, _WALL | os.WNOHANG)
+                tid, status = os.waitpid(self.tid, WAIT_ALL | os.WNOHANG)
             except ChildProcessError:
                 return
             if tid and not os.WIFSTOPPED(status):

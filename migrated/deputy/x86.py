@@ -92,6 +92,8 @@ class Call(IntEnum):
     SETITIMER = 38
     SOCKETPAIR = 53
     CLONE = 56
+    RT_SIGTIMEDWAIT = 128
+    CLOSE_RANGE = 436
     SEMOP = 65
     SEMCTL = 66
     EXIT = 60

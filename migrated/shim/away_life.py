@@ -65,6 +65,8 @@ class AwayLife:
         self._pidfd = -1
         self._halt = Halt()
         self._stopped_by_group = False
+        self._is_job_stopped = False
+        """By its terminal: that has stopped children, too, of which home may not have heard yet."""
         self._turn = 0
         self._closed: set[int] = set()
         self._begun: BodyEvent | None = None
@@ -147,6 +149,7 @@ class AwayLife:
         channel, residence = self._shim.channel, self._shim.residence
         if channel is None or residence is None:
             return
+        has_gone_on = False
         for forwarded in channel.receive():
             if is_ours(forwarded) or not self._shim.pending.passes(forwarded.signo, forwarded.code):
                 continue
@@ -155,6 +158,7 @@ class AwayLife:
                 relay.source.interrupted()
             if for_group and not self._shim.family.speaks_for_group(self._shim.pid):
                 continue
+            self._is_job_stopped |= for_group and forwarded.signo == signal.SIGTSTP
             is_resize = forwarded.signo == signal.SIGWINCH and forwarded.code == _SI_KERNEL
             turn = 0
             with contextlib.suppress(LinkLost):
@@ -162,20 +166,27 @@ class AwayLife:
                     residence.link.post(TerminalSet(size=read_size(self._shim.relays.terminal.fd)))
                     continue
                 if forwarded.signo == signal.SIGCONT:
-                    for_group = self._shim.family.goes_on_with_group(self._shim.pid)
+                    for_group = self._shim.family.goes_on_with_group(self._shim.pid) or self._is_job_stopped
+                    has_gone_on |= for_group
                     turn = self._going_on(True)
                 elif forwarded.signo in _TERMINAL_STOPS:
                     self._stopped_by_group = True
                 residence.link.post(Signal(signo=forwarded.signo, info=forwarded.raw, group=for_group, turn=turn))
+        self._signal_born_away(but=signal.SIGCONT if has_gone_on else 0)
         if channel.ended:
             self._loop.remove_reader(channel.fileno())
+
+    def _signal_born_away(self, but: int = 0) -> None:
+        for message in self._shim.born_away.signals():
+            if self._shim.residence is not None and message.signo != but:
+                self._shim.residence.link.post(message)
 
     def _going_on(self, itself: bool) -> int:
         """A SIGCONT is about to be passed on to the process `itself`, or a member of its family; returns its turn."""
         if itself:
             self._turn += 1
             self._halt.goes_on()
-            self._stopped_by_group = False
+            self._stopped_by_group = self._is_job_stopped = False
         self._check_foreground()
         return self._turn
 
@@ -221,6 +232,7 @@ class AwayLife:
         if self._halt.body(stopped=True):
             channel.stop(signo)
         if is_in_background:
+            self._is_job_stopped = True
             with contextlib.suppress(ProcessLookupError):  # so are those of the job that are elsewhere
                 os.killpg(os.getpgid(self._shim.pid), signo)
 
@@ -251,6 +263,7 @@ class AwayLife:
         channel = self._shim.channel
         assert channel is not None
         if not event.orphans:
+            self._shim.born_away.close()
             self._shim.relays.close()
             self._shim.family.kill()
         with room_for_core(Path(self._shim.spec.run_dir), self._shim.pid, event.how) as room:
@@ -274,6 +287,7 @@ class AwayLife:
                     if isinstance(event, MemberGone):
                         self._shim.member_gone(event.pid)
             self._shim.family.look()
+            self._signal_born_away()
         await self._shim.relays.written(_LAST_OUTPUT_S)
         self._shim.family.kill()
 
@@ -349,6 +363,7 @@ class AwayLife:
         self._shim.family.look()
         self._shim.old_events.look(now())
         self._check_foreground()
+        self._signal_born_away()
 
     def _check_foreground(self) -> None:
         relay, residence = self._shim.relays.terminal, self._shim.residence

@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable
 from typing import TypeVar
 
+from migrated.core.ledger import State
 from migrated.shim.fifo_messages import FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.home_state import HomeState, now
 from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, ShownRead
@@ -38,7 +39,7 @@ from migrated.shim.messages import (
     Usage,
 )
 from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted
-from migrated.shim.signal_messages import SignalSent
+from migrated.shim.signal_messages import ChildBorn, SignalSent
 from migrated.shim.socket_messages import Answered, Called, CalledByName, Claim, Closed, DoorMade, Found, Listens
 from migrated.survey.open_sockets import copy_socket
 from omprotocol.errors import MosixError
@@ -161,6 +162,10 @@ class Conversation:
             case OffsetMoved():
                 self._shim.claim.effect()
                 self._shim.files.offsets.hear(message)
+            case ChildBorn():
+                self._shim.born_away.are_there = True
+                if self._shim.state is State.AWAY:
+                    self._shim.born_away.stand_in()
             case SignalSent():
                 self._shim.claim.effect()
                 self._shim.signals.handle(message, self._link.post)

@@ -205,11 +205,11 @@ class GuestShim:
         await self._expect("made")
         present = self._present()
         self._body = present[self._spec.pid]
-        self._family.take(prepare.members, present)
+        self._family.take(self._jail, prepare.members, present)
         finish_channels(prepare, self._relays, self._present)
         await asyncio.gather(self._expect("gate"), self._memory.at_gate(self._body))  # home says when it takes too long
         self._files.offsets.take(self._body, prepare.followed)
-        self._link.before_words = self._files.offsets.changes
+        self._link.before_words = lambda: (*self._files.offsets.changes(), *self._family.births())
         if prepare.terminal is not None:
             self._relays.set_modes(prepare.terminal)
 
@@ -296,7 +296,8 @@ class GuestShim:
             case Signal():
                 if self._family.goes_on(message) and self._jail.family():
                     self._hold()  # nobody before all of the job may: a reader in the background stops all of it again
-                pass_signal(self._jail, message, self._body, self._relays.master)
+                for one in self._family.addressed(message):
+                    pass_signal(self._jail, one, self._body, self._relays.master)
             case OffsetMoved():
                 await self._files.offsets.hear(message, self._link.post)
             case Orphaned():

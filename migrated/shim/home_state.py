@@ -26,6 +26,7 @@ from migrated.journal import Journal, Record
 from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.session import Credentials
 from migrated.network.home_network import HomeNetwork
+from migrated.shim.born_away import BornAway
 from migrated.shim.children import Child
 from migrated.shim.claim import Claim
 from migrated.shim.fault_points import fault_point
@@ -147,6 +148,7 @@ class HomeState:
     addresses: Addresses = field(default_factory=lambda: Addresses({}, {}))
     terminal: TerminalState | None = None
     """As the guest knows it."""
+    born_away: BornAway = field(init=False)
     unused: range = field(default_factory=unused_here)
     """PIDs for processes that are born away."""
     called_home: asyncio.Event = field(default_factory=asyncio.Event)
@@ -159,6 +161,7 @@ class HomeState:
         self.files = HomeFiles(self.pid)
         self.fifos = PrivateFifos(self.work_dir / "images")
         self.signals = HomeSignals(lambda: self.hollows, self.unused)
+        self.born_away = BornAway(lambda: self.hollows)
         self.cpu_time = HomeCpuTime(self.pid, self.work_dir.parent, is_carried=self.spec.carry_cpu_time)
 
     @property
@@ -208,12 +211,14 @@ class HomeState:
         if self.doors is not None:
             self.doors.open(self.relays, self.user)
         self.signals.resume()
+        self.born_away.stand_in()
         self.relays.resume_input(terminal_input=self.foreground)
         self.network.resume()
 
     def close_ends(self) -> None:
         """Nothing of the body has an effect at home any more."""
         self.relays.close()
+        self.born_away.close()
         self.files.close()
         self.network.close()
         self.old_events.close()

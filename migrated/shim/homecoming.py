@@ -106,6 +106,7 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
             raise NotInPlace(shim.pid, ["a reader of its output does not read"])
         await progress({"phase": "copy"})
         await shim.at("home-captured")
+        shim.born_away.close()
         refill.begin()
         await shim.at("home-refilling")
         await residence.link.send(WantPages())

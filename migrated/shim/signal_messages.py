@@ -1,8 +1,11 @@
-"""What the two shims say about signals that the body, or one of its family, sends to processes at home."""
+"""What the two shims say about signals that the body, or one of its family, sends or is to get."""
 
 from __future__ import annotations
 
 import msgspec
+
+BORN_AWAY = -1
+"""As the `pid` of a Signal: all of the process's group who have no deputy."""
 
 
 class SignalSent(msgspec.Struct, tag=True, tag_field="t"):
@@ -26,5 +29,9 @@ class SignalAnswered(msgspec.Struct, tag=True, tag_field="t"):
     error: int
 
 
-SignalMessage = SignalSent | SignalAnswered
+class ChildBorn(msgspec.Struct, tag=True, tag_field="t"):
+    """The guest, once: somebody of the family has no deputy."""
+
+
+SignalMessage = SignalSent | SignalAnswered | ChildBorn
 """`number`: made up by the guest."""

@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ROWS = [
     ("registers/avx", "away, home"),
     ("signals/realtime", "away, home"),
+    ("senders/group_born_away", "away, on, home"),
     ("clocks/posix_timer", "away, home"),
     ("clocks/poll_timeout", "after failed moves"),
     ("signals/alarm_during_move", "after failed moves"),

@@ -356,3 +356,17 @@ def test_who_left_in_the_background_finds_modes_and_size_of_the_foreground(home:
     home.wait_for(lambda: termios.tcgetattr(screen.terminal)[3] & termios.ICANON, "the job's modes")
     screen.type("a\n\x04")
     screen.expect("1 in 17 171")
+
+
+@pytest.mark.parametrize("command", ["kill %1", "kill -9 %1", "kill -HUP $$"])
+def test_job_control_reaches_a_child_born_away(home: Node, screen: Screen, command: str) -> None:
+    pid = script_away(screen, 'sed -u "s/^/heard /"; true')
+    home.run(["bash", "-c", f"kill -USR1 {pid}"])
+    for word in ("one", "two"):
+        screen.type(f"{word}\n")
+        screen.expect(f"heard {word}")
+        screen.type("\x1a")
+        screen.expect("Stopped")
+        screen.expect(_PROMPT)
+        screen.type("fg\n" if word == "one" else f"{command}\n")
+    home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{pid}").exists(), "the end of all of the job")

@@ -4,8 +4,10 @@ import ctypes
 import errno
 import os
 import signal
+import socket
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from steps import calm, during, equal, eventually, main, ready, row, say, say_failure, turns, with_peer
 
@@ -187,6 +189,30 @@ def ping_pong() -> None:
         equal(len(got), number + 1, "signals")
         os.kill(child, signal.SIGUSR1)
     equal(os.waitpid(child, 0)[1], 0)
+
+
+@row("a signal to its group reaches children born away, once; one to itself does not", "forks")
+def group_born_away() -> None:
+    away, home = socket.socketpair()
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1, signal.SIGRTMIN})
+
+    def mover() -> None:
+        os.setpgid(0, 0)
+        for _ in turns():
+            if os.fork() == 0:
+                away.sendall(b"%d" % os.getppid())
+                has_come = signal.sigtimedwait({signal.SIGRTMIN}, 20) is not None
+                os._exit(not has_come or signal.sigtimedwait({signal.SIGUSR1, signal.SIGRTMIN}, 0.3) is not None)
+            equal(os.wait()[1], 0, "the child's status")
+            equal(Path(f"/proc/self/task/{os.getpid()}/children").read_text(), "", "who is left")
+
+    def peer() -> None:
+        away.close()
+        while pid := int(home.recv(20) or 0):
+            os.kill(pid, signal.SIGUSR1)
+            os.killpg(pid, signal.SIGRTMIN)
+
+    with_peer(mover, peer)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,60 @@
+"""Signals for the children that a family has got while away, as home has them: see migrated.deputy.stand_in."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import struct
+from collections.abc import Callable, Iterator, Mapping
+
+from migrated.deputy.error import ProcessGone
+from migrated.deputy.hollow import Hollow
+from migrated.deputy.stand_in import StandIn
+from migrated.shim.messages import Signal
+from migrated.shim.signal_messages import BORN_AWAY
+from omprotocol.errors import MosixError
+
+_log = logging.getLogger(__name__)
+_INFO = struct.Struct("=i4xi4xi")  # si_signo, si_code, si_pid
+_OF_A_HANGUP = (signal.SIGHUP, signal.SIGCONT)
+"""What else the kernel sends to a group is the terminal's, and reaches all of it by the deputy."""
+
+
+class BornAway:
+    """Those of one process; `hollows`: the deputies by PID, its own first; `are_there`: the guest has told of one."""
+
+    def __init__(self, hollows: Callable[[], Mapping[int, Hollow]]) -> None:
+        self._hollows = hollows
+        self._stand_in: StandIn | None = None
+        self.are_there = False
+
+    def stand_in(self) -> None:
+        """Have somebody stand for them, if there are any.  Only while the original is a deputy."""
+        if self.are_there and self._stand_in is None:
+            hollow = next(iter(self._hollows().values()))
+            try:
+                self._stand_in = StandIn(hollow)
+            except (OSError, MosixError) as error:
+                _log.warning("children.out_of_reach", extra={"pid": hollow.pid, "why": str(error)})
+
+    def signals(self) -> Iterator[Signal]:
+        """What is to be passed on now; not what the family has sent itself, and so has had."""
+        try:
+            infos = self._stand_in.take_signals() if self._stand_in is not None else []
+        except ProcessGone:
+            self._stand_in = None
+            yield Signal(signo=signal.SIGKILL, info=b"", pid=BORN_AWAY)
+            return
+        except OSError:  # it is being killed, or frozen with its cgroup
+            return
+        for info in infos:
+            signo, code, sender = _INFO.unpack_from(info)
+            if signo in _OF_A_HANGUP if code > 0 else sender not in (os.getpid(), *self._hollows()):
+                yield Signal(signo=signo, info=info, pid=BORN_AWAY)
+
+    def close(self) -> None:
+        """Nobody stands for them until the next `stand_in`.  Idempotent."""
+        if self._stand_in is not None:
+            self._stand_in.close()
+            self._stand_in = None
