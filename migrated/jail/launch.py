@@ -114,6 +114,7 @@ def launch(
         calling = call_instead(images_dir)
         members = [task.pid for task in tasks(images_dir) if task.pid not in calling]
         unborn = range(spec.children_from, spec.children_until)
+        unborn = range(max((pid + 1 for pid in calling if pid in unborn), default=unborn.start), unborn.stop)
         started_by = partial(_start_heard, chain, filter_program(members, unborn, stats=stats))
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if chain.needs_launcher:

@@ -86,6 +86,7 @@ ROWS = [
     ("behind/begins_to_listen", "away, home, away, home"),
     ("identity/ids", "away, home"),
     ("identity/signals_parent", "away, on, home"),
+    ("exits/unasked_everywhere", "away, on, home"),
     ("ipc/lock", "away, on, home"),
     ("ipc/undone", "away, home"),
     ("rights/gives_up_root", "away, home"),
