@@ -7,7 +7,9 @@ import os
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from migrated.deputy.hollow import Hollow
+from migrated.deputy.error import ProcessGone
+from migrated.deputy.hollow import START_TICKS, Hollow
+from migrated.deputy.mappings import read_stat
 from migrated.deputy.ptrace import WAIT_ALL, Tracee
 from migrated.deputy.session import set_foreground
 from migrated.deputy.x86 import Call
@@ -47,6 +49,8 @@ def order(pid: int, hollow: Hollow, action: Callable[[Tracee], _Result]) -> _Res
     """Hold the deputy for `action`, which has it make system calls.  Blocks for a millisecond; raises ProcessGone,
     TimeoutError, OSError (somebody traces it), and what `action` raises.
     """
+    if int(read_stat(pid)[START_TICKS]) != hollow.start_ticks:  # its orphans outlive it, and another has its PID
+        raise ProcessGone(pid)
     tracee = Tracee(pid)
     try:
         tracee.stop()

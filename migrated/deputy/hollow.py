@@ -20,7 +20,15 @@ from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
 from migrated.deputy.error import HollowFailed, ProcessGone
 from migrated.deputy.freezer import Freezer
 from migrated.deputy.held import release_all, seize_family
-from migrated.deputy.mappings import argument_range, read_mappings, read_status, read_text, read_timers, without
+from migrated.deputy.mappings import (
+    argument_range,
+    read_mappings,
+    read_stat,
+    read_status,
+    read_text,
+    read_timers,
+    without,
+)
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
@@ -35,6 +43,8 @@ _MADV_DONTNEED, _MADV_REMOVE, _MADV_DONTNEED_LOCKED = 4, 9, 24
 # The channel stays below this number: a high one makes the kernel allocate a large table of descriptors.
 _FD_CEILING = 256
 _OWN_FDS = 3
+START_TICKS = 19
+"""Field 22 of proc_pid_stat(5), counted as read_stat does."""
 _STACK_ROOM = 64
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
@@ -59,6 +69,7 @@ class Hollow(msgspec.Struct, frozen=True):
     descriptors: list[int]
     pending: list[int]
     pending_codes: list[int]
+    start_ticks: int = 0
 
     @property
     def own_fds(self) -> frozenset[int]:
@@ -215,6 +226,7 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
             undo.callback(_quietly, tracee.register_rseq, registration)
     fault("ready")
     return Hollow(
+        start_ticks=int(read_stat(pid)[START_TICKS]),
         pid=pid,
         deputy_fd=fds[0],
         shim_fd=fds[1],
