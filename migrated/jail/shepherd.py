@@ -80,6 +80,8 @@ class Shepherd:
         if self.chain.legacy is None:
             show_names(self.spec.parents_names, self.work_dir)
             self._tell_ready()
+        else:
+            self._reap()  # a stopped guest is hung up as soon as it is an orphan: that SIGCHLD was not heard here
         sock = self.chain.sock
         while True:
             watched = [reader, sock.fileno()]
