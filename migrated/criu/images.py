@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -24,6 +24,8 @@ _ONE_BYTE = 0x80
 _CORE_TASK, _CORE_THREAD = 3, 5
 _TASK_SHARED_SIGNALS, _THREAD_SIGNALS = 10, 9
 _TTY_TYPE, _TTY_SID, _TTY_PGRP = 2, 6, 7
+_TTY_LOCKED, _TTY_MODES, _TTY_SIZE = 9, 10, 11
+_TERMIOS = (*range(1, 8), *(8,) * 19)
 _EXTERNAL = 5
 
 
@@ -89,14 +91,22 @@ def sender_uid(siginfo: bytes) -> int:
 
 def forget_terminal_session(images_dir: str) -> None:
     """Make the external terminals of the images belong to no session. CRIU refuses to restore one that was the
-    controlling one of a session whose leader is not in the tree; the jail's own leader has it instead.
+    controlling one of a session whose leader is not in the tree; the jail's own leader has it instead.  It also
+    refuses one that was hung up, and so has told no modes: that gets some.
     """
 
     def forget(entry: bytes) -> bytes:
         external = (_TTY_TYPE, _VARINT, _EXTERNAL) in fields(entry)
+        if external and not any(number == _TTY_MODES for number, _, _ in fields(entry)):
+            entry += _zeros(_TTY_LOCKED, _TERMIOS) + _zeros(_TTY_MODES, _TERMIOS) + _zeros(_TTY_SIZE, range(1, 5))
         return set_varints(entry, {_TTY_SID: 0, _TTY_PGRP: 0}) if external else entry
 
     rewrite(Path(images_dir) / "tty-info.img", forget)
+
+
+def _zeros(number: int, inner: Sequence[int]) -> bytes:
+    """Field `number`: a short message in which these fields are 0."""
+    return bytes([number << 3 | 2, 2 * len(inner), *(byte for field in inner for byte in (field << 3, 0))])
 
 
 def rewrite(path: Path, change: Callable[[bytes], bytes]) -> None:

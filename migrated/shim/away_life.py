@@ -40,6 +40,7 @@ from migrated.shim.messages import (
     TerminalState,
 )
 from migrated.shim.offsets import put_offsets
+from migrated.shim.relay_ends import hung_up
 from migrated.shim.socket_messages import Closed
 from migrated.shim.terminal import are_alike, read_size, write_modes
 from migrated.shim.typed_input import HomeTerminalSource
@@ -179,6 +180,7 @@ class AwayLife:
     def _signal_born_away(self, but: int = 0) -> None:
         for message in self._shim.born_away.signals():
             if self._shim.residence is not None and message.signo != but:
+                self._check_foreground()  # or who goes on is stopped again
                 self._shim.residence.link.post(message)
 
     def _going_on(self, itself: bool) -> int:
@@ -201,8 +203,7 @@ class AwayLife:
             case BodyContinued():
                 self._halt.body(stopped=False)
             case MemberStopped(pid=pid, stopped=stopped):
-                self._shim.family.body_stopped(pid, stopped=stopped)
-                self._keep_foreground()
+                self._shim.family.body_stopped(pid, self._keep_foreground, stopped=stopped)
             case MemberGone(pid=pid):
                 self._shim.member_gone(pid)
                 self._keep_foreground()
@@ -236,15 +237,16 @@ class AwayLife:
             with contextlib.suppress(ProcessLookupError):  # so are those of the job that are elsewhere
                 os.killpg(os.getpgid(self._shim.pid), signo)
 
-    def _keep_foreground(self) -> None:
-        """Somebody must get the keys of the terminal: when its foreground group is gone or stopped, its leader does."""
+    def _keep_foreground(self) -> bool:
+        """Give the terminal's keys to its leader when the foreground group is gone or stopped; whether that was so."""
         relay, hollow = self._shim.relays.terminal, self._shim.hollow
         with contextlib.suppress(ProcessVanished):
             facts = read_facts(self._shim.pid)
             if facts.sid != facts.pid or self._shim.family.has_group(facts.foreground_pgid):
-                return
+                return False
             if relay is not None and hollow is not None and (numbers := relay.numbers.get(facts.pid)):
                 give_foreground(facts.pid, hollow, numbers[0], facts.pgid)
+        return True
 
     async def _body_ended(self, event: BodyEnded, conversation: Conversation) -> None:
         writing = asyncio.create_task(self._shim.relays.written(None), name="last output")
@@ -266,6 +268,8 @@ class AwayLife:
             self._shim.born_away.close()
             self._shim.relays.close()
             self._shim.family.kill()
+        else:
+            self._shim.born_away.are_orphans()
         with room_for_core(Path(self._shim.spec.run_dir), self._shim.pid, event.how) as room:
             if event.how == "exit":
                 channel.exit(event.status & 0xFF)
@@ -286,6 +290,9 @@ class AwayLife:
                     event = await self._events.get()
                     if isinstance(event, MemberGone):
                         self._shim.member_gone(event.pid)
+                    elif isinstance(event, EndOfInput | Broken | Closed):
+                        self._closed.add(event.relay)
+            self._close_what_the_body_closed()
             self._shim.family.look()
             self._signal_born_away()
         await self._shim.relays.written(_LAST_OUTPUT_S)
@@ -369,14 +376,16 @@ class AwayLife:
         relay, residence = self._shim.relays.terminal, self._shim.residence
         if relay is None or residence is None or relay.source is None:
             return
+        if relay.source.fd >= 0 and hung_up(relay.fd):
+            relay.source.close()
+            residence.link.post(EndOfInput(relay=relay.number))
         foreground = self._shim.is_in_foreground()
         news = TerminalSet(foreground=foreground if foreground != self._shim.foreground else None)
         self._shim.foreground, known = foreground, self._shim.terminal
         # Others have set it, such as the shell while the job was in the background.
-        with contextlib.suppress(OSError, termios.error):  # it is hung up
-            if foreground and known is not None and (state := self._shim.note_terminal()) is not None:
-                news.modes = None if are_alike(known, state) else state
-                news.size = None if known.size == state.size else state.size
+        if foreground and known is not None and (state := self._shim.note_terminal()) is not None:
+            news.modes = None if are_alike(known, state) else state
+            news.size = None if known.size == state.size else state.size
         if news != TerminalSet():
             residence.link.post(news)
         (relay.source.resume if foreground else relay.source.pause)()

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.hollow import Hollow
 from migrated.deputy.stand_in import StandIn
+from migrated.shim.home_family import KEYS
 from migrated.shim.messages import Signal
 from migrated.shim.signal_messages import BORN_AWAY
 from omprotocol.errors import MosixError
@@ -27,7 +28,12 @@ class BornAway:
     def __init__(self, hollows: Callable[[], Mapping[int, Hollow]]) -> None:
         self._hollows = hollows
         self._stand_in: StandIn | None = None
-        self.are_there = False
+        self._gets_keys = self.are_there = False
+
+    def are_orphans(self) -> None:
+        """The deputy is about to end, and others live on: the stand-in passes on the terminal's keys instead."""
+        self.are_there = self._gets_keys = True
+        self.stand_in()
 
     def stand_in(self) -> None:
         """Have somebody stand for them, if there are any.  Only while the original is a deputy."""
@@ -50,7 +56,10 @@ class BornAway:
             return
         for info in infos:
             signo, code, sender = _INFO.unpack_from(info)
-            if signo in _OF_A_HANGUP if code > 0 else sender not in (os.getpid(), *self._hollows()):
+            if code > 0 and signo not in _OF_A_HANGUP:
+                if self._gets_keys and signo in KEYS:
+                    yield Signal(signo=signo, info=info, group=True)
+            elif sender not in (os.getpid(), *self._hollows()):
                 yield Signal(signo=signo, info=info, pid=BORN_AWAY)
 
     def close(self) -> None:

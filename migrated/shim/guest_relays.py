@@ -11,7 +11,6 @@ import contextlib
 import fcntl
 import os
 import socket
-import termios
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 
@@ -248,6 +247,8 @@ class GuestRelays:
                 relay.body_fd = -1
             if relay.spec.kind == "unix" and relay.source is not None:
                 relay.source.resume()  # not before: a word of the body means that it runs
+            if relay.spec.kind == "pipe" and relay.sink is not None:
+                relay.sink.heed_readers()
 
     def handle(self, message: AnyMessage) -> None:
         """Take a relay message of home."""
@@ -269,6 +270,9 @@ class GuestRelays:
                 if data:
                     self.shared_input.served(number)
                 self._relays[number].show(data)
+            case EndOfInput() | Broken() if self._relay_terminal and message.relay == self._relay_terminal.sink.relay:
+                self._relay_terminal.hang_up()
+                self.master = -1
             case EndOfInput(relay=number):
                 relay = self._relays.get(number)
                 if relay is not None and relay.sink is not None:
@@ -303,9 +307,8 @@ class GuestRelays:
 
     def follow_terminal(self, home: TerminalSet) -> None:
         """Give the relay terminal the size or the modes that home's has got."""
-        with contextlib.suppress(termios.error):  # it is hung up
-            if home.modes is not None:
-                self.set_modes(home.modes)
+        if home.modes is not None and self.master >= 0:
+            self.set_modes(home.modes)
         if home.size is not None and self.master >= 0:
             write_size(self.master, home.size)
 

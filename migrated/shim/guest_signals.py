@@ -8,6 +8,8 @@ import os
 import signal
 import struct
 
+from migrated.deputy.error import ProcessGone
+from migrated.deputy.mappings import read_status
 from migrated.jail.jail import Jail
 from migrated.shim.messages import Signal
 
@@ -24,9 +26,9 @@ def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
     if message.group and message.signo == signal.SIGCONT:
         jail.send("signal", signo=message.signo, pid=message.pid or jail.spec.pid, group=True, turn=message.turn)
         return
-    if message.group and master >= 0:
-        with contextlib.suppress(ProcessLookupError):
-            group = os.tcgetpgrp(master) if jail.spec.leads_terminal else os.getpgid(body)
+    if message.group and jail.spec.pgid:
+        with contextlib.suppress(OSError):  # it has ended, or its terminal is hung up
+            group = os.tcgetpgrp(master) if jail.spec.leads_terminal else _group_of_job(jail, body)
             if group > 1:
                 os.killpg(group, message.signo)
         return
@@ -36,3 +38,14 @@ def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
         jail.send("signal", signo=message.signo, pid=pid, turn=message.turn)
     else:
         jail.send("queue", siginfo=base64.b64encode(info).decode(), pid=pid, turn=message.turn)
+
+
+def _group_of_job(jail: Jail, body: int) -> int:
+    """That of the body, or of another if that has ended or left the session; 0 for none."""
+    for pid in sorted(jail.family(), key=lambda pid: pid != body):
+        with contextlib.suppress(ProcessGone, ProcessLookupError):
+            status = read_status(pid)
+            session, group = (int(status[name].split()[-1]) for name in ("NSsid", "NSpgid"))
+            if session == jail.spec.sid and (pid == body or group == jail.spec.pgid):
+                return os.getpgid(pid)
+    return 0

@@ -30,7 +30,7 @@ from migrated.survey.survey import Survey
 
 _SI_KERNEL = 0x80
 _HASTE_S = 0.5
-_KEYS = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP})
+KEYS = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP})
 Post = Callable[[AnyMessage], None]
 
 
@@ -114,7 +114,7 @@ class HomeFamily:
         """Whether `pid` is the one of its process group that passes on what a key has sent to all of them."""
         there = [other for other in self._groups if other == self._root or other in self.members]
         group = self._groups.get(pid)
-        return pid == min((other for other in there if self._groups[other] == group), default=pid)
+        return pid == next((other for other in there if self._groups[other] == group), pid)  # the root is the first
 
     def read_images(self, images_dir: Path) -> None:
         """Remember which signals travel in the images.  Raises ValueError, OSError."""
@@ -165,10 +165,18 @@ class HomeFamily:
                 case signal.SIGCONT:
                     _send(one, signal.SIGCONT)
 
-    def body_stopped(self, pid: int, *, stopped: bool) -> None:
-        """The body of `pid` was stopped or goes on: so is its deputy, or does."""
-        one = self.members.get(pid)
-        if one is not None and one.halt.body(stopped=stopped):
+    def body_stopped(self, pid: int, hand_on_terminal: Callable[[], bool], *, stopped: bool) -> None:
+        """The body of `pid` was stopped or goes on: so is its deputy, or does.
+
+        `hand_on_terminal` comes between, and says whether it has: a key must not be left with who stands still.
+        """
+        if (one := self.members.get(pid)) is None:
+            return
+        must_stop = one.halt.body(stopped=stopped)
+        if hand_on_terminal() and one.channel is not None:
+            one.channel.fetch()
+            self._signals(one)
+        if must_stop and one.halt.body_stopped:
             one.halted_s = time.monotonic()
             _send(one, signal.SIGSTOP)  # its parent is a deputy, too: which signal it was matters to nobody here
 
@@ -194,6 +202,9 @@ class HomeFamily:
         for one in members:
             one.halt.goes_on()
         return bool(channels or just_halted)
+
+    def _is_headless(self) -> bool:
+        return self._root_channel is None or self._root_channel.ended
 
     def _are_one_group(self, pid: int, other: int) -> bool:
         return self._groups.get(pid) == self._groups.get(other)
@@ -237,19 +248,21 @@ class HomeFamily:
             for_group = is_from_key(forwarded)
             if for_group and not self.speaks_for_group(one.pid):
                 continue
-            turn = 0
+            turn, with_root = 0, False
             if forwarded.signo == signal.SIGCONT:
                 for_group = self.goes_on_with_group(one.pid)
                 one.halt.goes_on()
-                turn = self._before_going_on(for_group and self._are_one_group(one.pid, self._root))
-            self._post(Signal(signo=forwarded.signo, info=forwarded.raw, pid=one.pid, group=for_group, turn=turn))
+                with_root = for_group and self._are_one_group(one.pid, self._root)
+                turn = self._before_going_on(with_root)
+            pid = 0 if with_root and not self._is_headless() else one.pid  # the body of this one may be gone
+            self._post(Signal(signo=forwarded.signo, info=forwarded.raw, pid=pid, group=for_group, turn=turn))
         if one.channel.ended:
             asyncio.get_running_loop().remove_reader(one.channel.fileno())
 
 
 def is_from_key(forwarded: ForwardedSignal) -> bool:
     """Whether a key of the terminal has sent it, to a whole process group."""
-    return forwarded.code == _SI_KERNEL and forwarded.signo in _KEYS
+    return forwarded.code == _SI_KERNEL and forwarded.signo in KEYS
 
 
 def is_ours(forwarded: ForwardedSignal) -> bool:

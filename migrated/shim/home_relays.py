@@ -26,7 +26,7 @@ from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, Sho
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
 from migrated.shim.own_pipes import own_description
 from migrated.shim.packet_ends import PacketSink
-from migrated.shim.relay_ends import Post, Sink
+from migrated.shim.relay_ends import Post, Sink, hung_up
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.shared_input import OnDemand, SharedSocketSource, SharedSource
 from migrated.shim.socket_ends import SocketSink, SocketSource, set_timeouts
@@ -116,7 +116,7 @@ class HomeRelays:
         """
         self._post, self._sender, self._call_home = post, sender, call_home
         for relay in self.relays:
-            if relay.fd < 0:
+            if relay.fd < 0 or (relay.is_terminal and hung_up(relay.fd)):
                 continue
             if relay.is_socket:
                 self._attach_socket(relay, post)
@@ -291,7 +291,11 @@ class HomeRelays:
         for relay in self.relays:
             if relay.sink is not None:
                 relay.sink.count_given()
+                if relay.descriptor.kind == "pipe":
+                    relay.sink.heed_readers()
             if relay.source is None:
+                if relay.is_terminal and self._post is not None:
+                    self._post(EndOfInput(relay=relay.number))
                 continue
             if relay.front:
                 front, relay.front = relay.front, b""

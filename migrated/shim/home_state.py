@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import termios
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -255,8 +256,11 @@ class HomeState:
         )
 
     def note_terminal(self) -> TerminalState | None:
-        """How the terminal is now, which the guest has set or is about to be told.  Raises termios.error."""
-        self.terminal = read_state(relay.fd) if (relay := self.relays.terminal) is not None else None
+        """How the terminal is now, which the guest has set or is about to be told; None when it is hung up."""
+        self.terminal = None
+        if (relay := self.relays.terminal) is not None:
+            with contextlib.suppress(OSError, termios.error):
+                self.terminal = read_state(relay.fd)
         return self.terminal
 
     def is_in_foreground(self) -> bool:

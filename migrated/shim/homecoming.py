@@ -33,6 +33,7 @@ from migrated.shim.link import LinkLost
 from migrated.shim.messages import Capture, Captured, Finish, Pages, PagesEnd, WantPages
 from migrated.shim.own_terminals import fill_own_terminals
 from migrated.shim.refilling import OwnThings, family_refill
+from migrated.shim.relay_ends import hung_up
 from migrated.shim.terminal import type_in_front
 from migrated.shim.waiting_datagrams import put_back
 from migrated.survey.descriptors import kernel_device
@@ -203,7 +204,8 @@ def _put_back(shim: HomeState, refill: FamilyRefill, captured: Captured) -> list
         if not unread or relay.is_socket:
             continue
         if relay.is_terminal:
-            type_in_front(relay.fd, unread)
+            if not hung_up(relay.fd):
+                type_in_front(relay.fd, unread)
             continue
         reader, writer = os.pipe2(os.O_CLOEXEC | (os.O_DIRECT if relay.packets else 0))
         os.set_blocking(reader, not relay.descriptor.flags & os.O_NONBLOCK)

@@ -128,7 +128,7 @@ class Sink:
         self._post = post
         self._buffer: deque[bytes] = deque()
         self._end_wanted = False
-        self._watched = False
+        self._watched = self._heeds = False
         self._unacknowledged = 0
         self.broken = False
         self._loop = asyncio.get_running_loop()
@@ -143,6 +143,12 @@ class Sink:
         self._buffer.append(data)
         self._empty.clear()
         self._writable()
+
+    def heed_readers(self) -> None:
+        """For a pipe: break off when its last reader has gone, not only at the next write.  Idempotent."""
+        if self.fd >= 0 and not self.broken:
+            self._heeds = True
+            self._loop.add_reader(self.fd, self.break_off)  # POLLERR is all that makes a writing end readable
 
     def end(self) -> None:
         """The source is at its end: close the description when everything is written."""
@@ -214,9 +220,7 @@ class Sink:
         """Forget what is queued and close the description."""
         if self.fd < 0:
             return
-        self._watch(False)
-        self._buffer.clear()
-        self._empty.set()
+        self._give_up()
         os.close(self.fd)
         self.fd = -1
 
@@ -225,10 +229,16 @@ class Sink:
         if self.broken:
             return
         self.broken = True
+        self._give_up()
+        self._tell_broken()
+
+    def _give_up(self) -> None:
+        if self._heeds:
+            self._heeds = False
+            self._loop.remove_reader(self.fd)
         self._watch(False)
         self._buffer.clear()
         self._empty.set()
-        self._tell_broken()
 
     def _writable(self) -> None:
         while self._buffer:

@@ -42,6 +42,11 @@ class RelayTerminal:
         write_modes(self._slave, as_relay(state))
         self._homes, self.source.adds_returns = state, adds_returns(state.modes)
 
+    def hang_up(self) -> None:
+        """As home's terminal has been.  Idempotent."""
+        self.source.close()
+        self.sink.close()
+
     def _changed(self, status: int) -> None:
         """The body has set modes or thrown input away: keep the relay's own modes, and tell home what it meant."""
         if self._homes is None:

@@ -12,6 +12,7 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
+from tests.support.shell_screen import Screen
 
 PROGRAMS = Path(__file__).parent / "programs"
 PYTHON = "/usr/bin/python3"
@@ -43,6 +44,13 @@ def _knows_all(node: Node) -> bool:
 @pytest.fixture
 def home(cluster: Cluster) -> Node:
     return cluster.nodes[1]
+
+
+@pytest.fixture
+def screen(home: Node) -> Iterator[Screen]:
+    made = Screen(home, "om")
+    yield made
+    made.close()
 
 
 def members(node: Node) -> list[dict[str, object]]:

@@ -66,6 +66,8 @@ ROWS = [
     ("plumbing/left_over", "away, home"),
     ("plumbing/both_ends", "away, on, home"),
     ("plumbing/looks_under_a_wrapper", "away, on, home"),
+    ("plumbing/readers_leave", "away"),
+    ("plumbing/orphan_closes", "away"),
     ("plumbing/jobserver", "away"),
     ("rivals/appended", "away"),
     ("rivals/lock_closed", "away"),

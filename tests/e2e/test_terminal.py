@@ -3,80 +3,17 @@
 from __future__ import annotations
 
 import fcntl
-import os
 import re
-import select
 import struct
 import termios
 import time
-from collections.abc import Iterator
 
 import pytest
 
 from omlab.node import Node
-from omlab.process import TERMINAL, NodeProcess
+from tests.support.shell_screen import LIMIT_S, PROMPT, Screen
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-
-_PROMPT = "PROMPT> "
-_LIMIT_S = 60.0
-
-
-class Screen:
-    """An interactive bash on a terminal of the node; what it printed so far is `text`."""
-
-    def __init__(self, node: Node, user: str) -> None:
-        self.node = node
-        self.process: NodeProcess = node.popen(
-            ["bash", "--norc", "--noprofile", "-i"],
-            user=user,
-            environment={"PS1": _PROMPT, "TERM": "dumb", "HISTFILE": "/dev/null"},
-            stdin=TERMINAL,
-            stdout=TERMINAL,
-            stderr=TERMINAL,
-            directory="/tmp",
-        )
-        assert self.process.terminal is not None
-        self.terminal = self.process.terminal
-        self.text = ""
-        self.expect(_PROMPT)
-        # Else the kernel throws away what waits in the terminal once it has sent the signal of a key: also what a fast
-        # shell has said by then.
-        self.type("stty noflsh\n")
-        self.expect(_PROMPT)
-
-    def type(self, keys: str) -> None:
-        os.write(self.terminal, keys.encode())
-
-    def expect(self, pattern: str) -> str:
-        """Read until `pattern` (a literal) has appeared after what was expected before; returns all up to it."""
-        deadline = time.monotonic() + _LIMIT_S
-        while (found := self.text.find(pattern)) < 0:
-            remaining = deadline - time.monotonic()
-            if remaining <= 0 or not select.select([self.terminal], [], [], remaining)[0]:
-                pytest.fail(f"no {pattern!r} on the screen:\n{self.text}")
-            self.text += os.read(self.terminal, 4096).decode(errors="replace")
-        end = found + len(pattern)
-        before, self.text = self.text[:end], self.text[end:]
-        return before
-
-    def job(self) -> int:
-        """Start the answering program in the foreground and return its PID."""
-        self.type("/usr/bin/python3 /tmp/answers.py\n")
-        self.expect("ready")
-        self.type("identity\n")
-        return int(re.findall(r"\((\d+),", self.expect(")"))[-1])
-
-    def close(self) -> None:
-        self.process.kill()
-        self.process.close()
-
-
-@pytest.fixture
-def screen(home: Node) -> Iterator[Screen]:
-    made = Screen(home, "om")
-    yield made
-    made.close()
 
 
 def state(node: Node, pid: int) -> str:
@@ -98,28 +35,28 @@ def test_keys_and_job_control(home: Node, screen: Screen, back: bool) -> None:
     screen.expect("ok\r\n")
     screen.type("\x1a")
     screen.expect("Stopped")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("jobs -l\n")
     assert str(pid) in screen.expect("Stopped")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("fg\n")
     screen.expect("answers.py")
     screen.type("check\n")
     screen.expect("ok\r\n")
     screen.type("\x1a")
     screen.expect("Stopped")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("bg\n")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     home.wait_for(lambda: state(home, pid) == "T", "the stop of a background reader")
     # Bash does not say by itself that a job has stopped that does so while its `bg` is still at work.
     screen.type("echo to the shell; jobs\n")
     assert screen.expect("Stopped").count("to the shell") == 2
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("fg\n")
     screen.expect("answers.py")
     screen.type("\x04")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("echo status $?\n")
     screen.expect("status 3")
 
@@ -129,7 +66,7 @@ def test_an_interrupt_ends_the_job(home: Node, screen: Screen) -> None:
     home.run(["migrate", str(pid), "2"])
     screen.type("\x03")
     screen.expect("KeyboardInterrupt")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("echo status $?\n")
     screen.expect("status 130")
 
@@ -148,7 +85,7 @@ def test_the_size_of_the_window_follows(home: Node, screen: Screen) -> None:
     pid = screen.job()
     home.run(["migrate", str(pid), "3"])
     fcntl.ioctl(screen.terminal, termios.TIOCSWINSZ, struct.pack("4H", 33, 111, 0, 0))
-    deadline = time.monotonic() + _LIMIT_S
+    deadline = time.monotonic() + LIMIT_S
     while True:
         screen.type("size\n")
         if "(111, 33)" in screen.expect(")"):
@@ -173,7 +110,7 @@ def test_a_job_of_several_processes(home: Node, screen: Screen, back: bool) -> N
         screen.expect(f"{pid}<")
         screen.type("\x1a")
         screen.expect("Stopped")
-        screen.expect(_PROMPT)
+        screen.expect(PROMPT)
         # The shell waits for its child alone.  Who still reads, before the signal stops him, would get the next words.
         home.wait_for(lambda: {state(home, each) for each in family} == {"T"}, "the stop of all")
         before = switches(home, pid)
@@ -188,7 +125,7 @@ def test_a_job_of_several_processes(home: Node, screen: Screen, back: bool) -> N
     screen.type("?\n")
     screen.expect(f"{pid}<")
     screen.type("\x03")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     home.wait_for(lambda: not home.path_of(f"/proc/{pid}").exists(), "the end of the job")
 
 
@@ -210,7 +147,7 @@ def test_a_pipeline_whose_programs_are_on_different_nodes(home: Node, screen: Sc
         answers(turn + 1)
         screen.type("\x1a")
         screen.expect("Stopped")
-        screen.expect(_PROMPT)
+        screen.expect(PROMPT)
         assert {state(home, pid) for pid in pipeline} == {"T"}
         screen.type(f"{way}\n")
         screen.expect("answers.py")
@@ -219,7 +156,7 @@ def test_a_pipeline_whose_programs_are_on_different_nodes(home: Node, screen: Sc
     screen.expect("answers.py")
     answers(3)
     screen.type("\x04")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     home.wait_for(lambda: not home.path_of(f"/proc/{pipeline[-1]}").exists(), "the end of the pipeline")
 
 
@@ -250,12 +187,12 @@ def test_an_interactive_shell_moves_with_its_job(home: Node, screen: Screen) -> 
     screen.expect("ok\r\n")
     screen.type("\x1a")
     screen.expect("Stopped")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("/usr/bin/rev\n")
     screen.type("dlihc\n")
     screen.expect("\r\nchild\r\n")
     screen.type("\x03")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     screen.type("fg\n")
     screen.expect("answers.py")
     screen.type("check\n")
@@ -263,110 +200,10 @@ def test_an_interactive_shell_moves_with_its_job(home: Node, screen: Screen) -> 
     home.run(["migrate", str(shell), "home"])
     screen.type("\x1a")
     screen.expect("Stopped")
-    screen.expect(_PROMPT)
+    screen.expect(PROMPT)
     home.wait_for(lambda: termios.tcgetattr(screen.terminal)[1] & termios.ONLCR, "the modes of home's terminal")
     screen.type("fg\n")
     screen.expect("answers.py")
     screen.type("check\n")
     screen.expect("ok")
     home.wait_for(lambda: state(home, pid) == "S", "a program that waits for the next word")
-
-
-def deaf_job(screen: Screen, rest_of_line: str = "") -> int:
-    """Start one that reads nothing, says when keys have come to it and ends at SIGUSR1; it is away."""
-    screen.type(f"/usr/bin/python3 /tmp/deaf.py {rest_of_line}\n")
-    return sent_away(screen)
-
-
-def sent_away(screen: Screen) -> int:
-    """The job that says that it is ready."""
-    pid = int(re.findall(r"(\d+) is ready", screen.expect(" is ready"))[-1])
-    screen.node.run(["migrate", str(pid), "2"])
-    return pid
-
-
-@pytest.mark.parametrize("goes_on", [False, True])
-def test_what_is_typed_ahead_is_for_the_shell(home: Node, screen: Screen, goes_on: bool) -> None:
-    pid = deaf_job(screen)
-    screen.type("echo $((6 * 7))\necho $((7 *")
-    screen.expect("keys have come")
-    if goes_on:
-        home.run(["migrate", str(pid), "3"])
-    home.run(["bash", "-c", f"kill -USR1 {pid}"])
-    screen.expect("42\r\n")
-    screen.type(" 8))\n")
-    screen.expect("56\r\n")
-
-
-def test_ctrl_c_takes_back_what_was_typed_ahead(screen: Screen) -> None:
-    screen.type("stty -noflsh\n")
-    deaf_job(screen)
-    screen.type("word=regretted\n")
-    screen.expect("keys have come")
-    screen.type("\x03")
-    screen.expect(_PROMPT)
-    screen.type('echo "<$word>" $((6 * 7))\n')
-    assert screen.expect(" 42").endswith("<> 42")
-
-
-def test_keys_wait_for_a_pager_that_is_busy(home: Node, screen: Screen) -> None:
-    pid = deaf_job(screen, "| bash -c 'exec 3</dev/tty; read; read -u 3 key; echo pager has $key'")
-    screen.type("q\n")
-    home.run(["migrate", str(pid), "3"])  # far longer than keys lie
-    home.run(["bash", "-c", f"kill -USR1 {pid}"])
-    assert "keys have come" not in screen.expect("pager has q")
-
-
-def script_away(screen: Screen, script: str, ending: str = "") -> int:
-    """A shell that runs `script` away once it has got SIGUSR1."""
-    wait = 'trap go=1 USR1; echo $$ is" "ready; until [ $go ]; do sleep 0.05; done'
-    screen.type(f"sh -c '{wait}; {script}' {ending}\n")
-    return sent_away(screen)
-
-
-@pytest.mark.parametrize("then", [3, "home"])
-def test_lines_and_their_ends_typed_ahead_stay_apart(home: Node, screen: Screen, then: int | str) -> None:
-    pid = script_away(screen, "echo $(head -n 1)-$(wc -l)-$(wc -l)-")
-    screen.type("first\na\n\x04b\nc\n\x04")
-    home.run(["bash", "-c", f"migrate {pid} {then} && kill -USR1 {pid}"])
-    screen.expect("first-1-2-")
-
-
-def test_what_was_typed_before_a_password_is_no_part_of_it(home: Node, screen: Screen) -> None:
-    pid = script_away(screen, '/usr/bin/python3 -c "import getpass; print([getpass.getpass()])"')
-    screen.type("too\nearly\nand half")
-    home.run(["bash", "-c", f"kill -USR1 {pid}"])
-    screen.expect("Password:")
-    screen.type("secret\n")
-    assert screen.expect("']").endswith("['secret']")
-
-
-def test_a_special_key_that_is_changed_away(home: Node, screen: Screen) -> None:
-    pid = script_away(screen, "stty erase @; echo set $?; read word; echo $word.")
-    home.run(["bash", "-c", f"kill -USR1 {pid}"])
-    screen.expect("set 0")
-    screen.type("rigx@ht\n")
-    screen.expect("right.")
-
-
-def test_who_left_in_the_background_finds_modes_and_size_of_the_foreground(home: Node, screen: Screen) -> None:
-    pid = script_away(screen, "echo $(wc -l) in $(stty size)", "&")
-    screen.type(f"stty rows 17 cols 171; kill -USR1 {pid}; wait %1; fg\n")
-    screen.expect("Stopped")
-    home.wait_for(lambda: termios.tcgetattr(screen.terminal)[3] & termios.ICANON, "the job's modes")
-    screen.type("a\n\x04")
-    screen.expect("1 in 17 171")
-
-
-@pytest.mark.parametrize("command", ["kill %1", "kill -9 %1", "kill -HUP $$"])
-def test_job_control_reaches_a_child_born_away(home: Node, screen: Screen, command: str) -> None:
-    pid = script_away(screen, 'sed -u "s/^/heard /"; true')
-    home.run(["bash", "-c", f"kill -USR1 {pid}"])
-    for word in ("one", "two"):
-        screen.type(f"{word}\n")
-        screen.expect(f"heard {word}")
-        screen.type("\x1a")
-        screen.expect("Stopped")
-        screen.expect(_PROMPT)
-        screen.type("fg\n" if word == "one" else f"{command}\n")
-    home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{pid}").exists(), "the end of all of the job")

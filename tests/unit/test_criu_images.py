@@ -210,11 +210,11 @@ def test_terminals_forget_their_session(tmp_path: Path) -> None:
     images.forget_terminal_session(str(tmp_path))  # no terminal: nothing to do
     external, own = 5, 1
     for kind, left in ((external, (0, 0)), (own, (70000, 300))):
-        entry = field(2, 0, kind) + field(6, 0, 70000) + field(7, 0, 300) + field(9, 2, b"termios")
+        entry = field(2, 0, kind) + field(6, 0, 70000) + field(7, 0, 300) + field(10, 2, b"termios")
         image(tmp_path / "tty-info.img", entry)
         images.forget_terminal_session(str(tmp_path))
         (entry,) = images.read_entries(str(tmp_path / "tty-info.img"))
-        assert list(images.fields(entry)) == [(2, 0, kind), (6, 0, left[0]), (7, 0, left[1]), (9, 2, b"termios")]
+        assert list(images.fields(entry)) == [(2, 0, kind), (6, 0, left[0]), (7, 0, left[1]), (10, 2, b"termios")]
 
 
 @pytest.mark.parametrize("tail", [b"\1", b"\5\0\0\0ab", b"\xff\xff\xff\xff"])

@@ -154,6 +154,51 @@ def looks_beside_the_writer() -> None:
     with_peer(mover, lambda: equal(os.write(writer, home.recv(1)), 1))
 
 
+@row("that a reader has gone is known before anything more is written, either way", "forks")
+def readers_leave() -> None:
+    (away_reads, home_writes), (home_reads, away_writes) = os.pipe(), os.pipe()
+
+    def wait_for_error(writer: int) -> None:
+        poll = select.poll()
+        poll.register(writer, 0)
+        equal(poll.poll(120_000), [(writer, select.POLLERR)])
+
+    def mover() -> None:
+        os.close(home_reads), os.close(home_writes)
+        for _ in turns():
+            pass
+        os.close(away_reads)
+        wait_for_error(away_writes)
+
+    def peer() -> None:
+        os.close(away_reads), os.close(away_writes)
+        wait_for_error(home_writes)
+        os.close(home_reads)
+
+    with_peer(mover, peer)
+
+
+@row("a daemon that it has left behind closes its output, and the reader sees the end", "forks")
+def orphan_closes() -> None:
+    reader, writer = os.pipe()
+    away, home = socket.socketpair()
+
+    def mover() -> None:
+        os.close(reader)
+        for _ in turns():
+            pass
+        if os.fork() == 0:
+            away.recv(1)
+            os.close(writer)
+            away.recv(1)
+            os._exit(0)
+
+    with_peer(mover, lambda: os.close(writer))
+    home.sendall(b"c")
+    equal(os.read(reader, 1), b"")
+    home.sendall(b"e")
+
+
 @row("it takes tokens of make's jobserver one at a time, and none is lost", "forks")
 def jobserver() -> None:
     reader, writer = 20, 21
