@@ -24,7 +24,7 @@ from migrated.criu.event_semaphores import make_semaphores
 from migrated.criu.ghost_names import shelter_ghosts
 from migrated.criu.place import CriuPlace
 from migrated.criu.restore import GO, LOG_FILE, REFUSE
-from migrated.criu.terminal_numbers import use_free_numbers
+from migrated.criu.terminal_numbers import make_masters
 from migrated.readiness import readable
 from migrated.survey.system_v import has_objects
 from omprotocol.errors import MosixError
@@ -36,7 +36,7 @@ from .launch import Launch, launch
 from .parents_names import show_names
 from .pids import fork_clear_of
 from .pipe_owners import give_pipes
-from .terminal import INDEX_LIMIT, external_key, numbers_in_use, reserve_numbers
+from .terminal import external_key, open_masters
 
 _OUTSIDE, _RESTORING, _GATE, _RELEASED, _RUNNING, _DEAD = "outside", "restoring", "gate", "released", "running", "dead"
 _FAULTS = {signal.SIGKILL, signal.SIGSTOP, signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP}
@@ -53,7 +53,6 @@ class Shepherd:
         self.work_dir = work_dir
         self.state = _OUTSIDE
         self._launch: Launch | None = None
-        self._reserved: list[int] = []  # terminals that keep numbers from the guest's during a restore
         self._dump: tuple[RunningDump, str] | None = None
         self._track: dict[str, Any] = {}
         self._tracked: dict[str, int] = {}
@@ -175,15 +174,14 @@ class Shepherd:
         tty_keys = [str(key) for key in message.get("tty_keys", [])]
         if len(keys) != len(fds) or (tty_keys and self.chain.tty_fd is None):
             raise ValueError("a descriptor of the guest is missing")
-        semaphores = make_semaphores(self.images_dir)
-        keys += semaphores
-        fds += semaphores.values()  # they are closed with the others
+        made = make_semaphores(self.images_dir) | make_masters(self.images_dir, open_masters)
+        keys += made
+        fds += made.values()  # they are closed with the others
         fds = fds + [self.chain.tty_fd or 0] * len(tty_keys)
         self._track = dict(message.get("track", {}))
         self._attributes = {int(tid): Attributes(**one) for tid, one in message.get("attributes", {}).items()}
         images.forget_terminal_session(self.images_dir)
         shelter_ghosts(self.images_dir, self.spec.uid)
-        self._reserved = reserve_numbers(use_free_numbers(self.images_dir, numbers_in_use(), INDEX_LIMIT))
         spec = self.spec
         self._taken = images.taken_ids(self.images_dir) | {spec.pid, spec.ppid, spec.pgid, spec.sid}
         self._taken.add(os.getpid())
@@ -202,8 +200,6 @@ class Shepherd:
 
     def _on_driver(self, running: Launch) -> None:
         message = running.receive()
-        while self._reserved:
-            os.close(self._reserved.pop())
         if message.get("at") == "gate" and self.state == _RESTORING:
             self._helpers.update(message["helpers"])
             running.hand_over(self.spec.pid)

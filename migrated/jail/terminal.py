@@ -9,11 +9,11 @@ from __future__ import annotations
 import fcntl
 import os
 import struct
+from collections.abc import Collection
 
 INDEX_LIMIT = 512  # each lower number costs an open descriptor while it is being reached
 _TIOCGPTN, _TIOCSPTLCK = 0x80045430, 0x40045431
 _TTY_GROUP = 5
-_TRIES_OF_CRIU = 32
 
 
 def make_terminal(index: int, uid: int) -> tuple[int, int]:
@@ -36,34 +36,24 @@ def make_terminal(index: int, uid: int) -> tuple[int, int]:
     return master, os.open(path, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
 
 
-def numbers_in_use() -> set[int]:
-    """The numbers that pseudo terminals have here; none without devpts."""
-    try:
-        return {int(name) for name in os.listdir("/dev/pts") if name.isdigit()}
-    except OSError:
-        return set()
+def open_masters(wanted: Collection[int]) -> dict[int, tuple[int, int]]:
+    """A new pseudo terminal for each of these numbers: the number that it has, and its master, which the caller owns.
 
-
-def reserve_numbers(wanted: set[int]) -> list[int]:
-    """See that CRIU gets terminals of these numbers, by opening others for what is free below them.
-
-    It tries 32 times each, which most often is enough: nothing is held then.  To be closed when it has them.  Raises
-    OSError.
+    That is the wanted one unless it is taken or above INDEX_LIMIT, and the lowest that is left then.  Raises OSError.
     """
-    highest = max(wanted, default=0)
-    if highest - len(numbers_in_use()) < _TRIES_OF_CRIU:
-        return []
-    held: list[int] = []
-    left_free: list[int] = []
+    highest = max((number for number in wanted if number <= INDEX_LIMIT), default=-1)
+    opened: dict[int, int] = {}
     try:
         number = -1
-        while number < highest:
+        while number < highest or len(opened) < len(wanted):  # the kernel gives the lowest that is free
             number, master = _open_master()
-            (left_free if number in wanted or number > highest else held).append(master)
+            opened[number] = master
+        spare = iter(sorted(opened.keys() - wanted))
+        got = {old: old if old in opened else next(spare) for old in sorted(wanted)}
+        return {old: (number, opened.pop(number)) for old, number in got.items()}
     finally:
-        for master in left_free:
+        for master in opened.values():
             os.close(master)
-    return held
 
 
 def _open_master() -> tuple[int, int]:

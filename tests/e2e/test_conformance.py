@@ -36,6 +36,8 @@ ROWS = [
     ("pipes/in_flight", "away, home"),
     ("pipes/last_data", "away, home"),
     ("terminals/own_window", "away, on, home"),
+    ("terminals/pty_far_apart", "away, on, home"),
+    ("terminals/pty_contested", "away, home, away, home"),
     ("sockets/unix_stream", "away, home"),
     ("terminals/leaders_children", "away, on, home"),
     ("sockets/answers_at_once", "away, on, home"),

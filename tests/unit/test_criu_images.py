@@ -1,5 +1,6 @@
 """The image walker, against images built by an encoder of its own."""
 
+import os
 import struct
 import time
 from pathlib import Path
@@ -15,7 +16,7 @@ from migrated.criu.end_statuses import call_instead, status_of_caller
 from migrated.criu.ghost_names import number_ghosts
 from migrated.criu.interrupted import begin_calls_again
 from migrated.criu.seccomp_images import forget_filter
-from migrated.criu.terminal_numbers import use_free_numbers
+from migrated.criu.terminal_numbers import make_masters
 from migrated.criu.timer_descriptors import keep_descriptors_ticking
 
 U64 = st.integers(0, 2**64 - 1)
@@ -293,24 +294,32 @@ def test_clocks_go_on_as_at_home(
     assert images.read_entries(str(tmp_path / "timens-0.img")) == [both(expected_s, 7)]
 
 
-def terminal(kind: int, device: int, number: int) -> bytes:
-    return field(1, 0, 7) + field(2, 0, kind) + field(8, 0, device) + field(12, 2, field(1, 0, number))
+def terminal(name: int, kind: int, device: int, number: int) -> bytes:
+    return field(1, 0, name) + field(2, 0, kind) + field(8, 0, device) + field(12, 2, field(1, 0, number))
 
 
-def test_terminals_get_free_numbers(tmp_path: Path) -> None:
+def test_masters_are_handed_in_under_the_numbers_they_have_got(tmp_path: Path) -> None:
+    def files(*names: bytes) -> list[bytes]:
+        end = field(2, 0, 99) + field(19, 2, field(2, 0, 7) + field(3, 0, os.O_NONBLOCK) + field(6, 0, 0))
+        return [end, *(field(2, 0, at) + field(3, 2, field(6, 2, name)) for at, name in enumerate(names))]
+
     pty, external, master = 1, 5, 0x502
-    before = [(pty, master, 3), (pty, 0x8803, 3), (pty, 0x8804, 4), (external, 0x8801, 1), (pty, 0x8800 + 200, 200)]
-    after = [(pty, master, 2), (pty, 0x8802, 2), (pty, 0x8804, 4), (external, 0x8801, 1), (pty, 0x8805, 5)]
+    before = [(7, pty, master, 3), (6, pty, 0x8803, 3), (8, pty, 0x8804, 4), (2, external, 0x8801, 1)]
+    after = [(7, pty, master, 2), (6, pty, 0x8802, 2), (8, pty, 0x8805, 5), (2, external, 0x8801, 1)]
     image(tmp_path / "tty-info.img", *(terminal(*one) for one in before))
-    names = [b"/dev/pts/3", b"/dev/pts/4", b"/dev/pts/1", b"/dev/pts/200", b"/dev/pts/33"]
-    image(tmp_path / "files.img", *(field(2, 0, 9) + field(3, 2, field(6, 2, name)) for name in names))
-    assert use_free_numbers(str(tmp_path), {0, 1, 3}, 100) == {2, 4, 5}
+    image(tmp_path / "files.img", *files(b"/dev/ptmx", b"/dev/pts/3", b"/dev/pts/4", b"/dev/pts/1"))
+    kept, hung_up = os.pipe()
+    made = {3: (2, kept), 0: (5, hung_up)}
+    assert make_masters(str(tmp_path), lambda wanted: {old: made[old] for old in wanted}) == {
+        "dev/pts/master:[2]": kept
+    }
+    assert not os.get_blocking(kept)
+    assert os.read(kept, 1) == b""
+    os.close(kept)
     assert images.read_entries(str(tmp_path / "tty-info.img")) == [terminal(*one) for one in after]
-    renamed = [b"/dev/pts/2", b"/dev/pts/4", b"/dev/pts/1", b"/dev/pts/5", b"/dev/pts/33"]
-    assert images.read_entries(str(tmp_path / "files.img")) == [
-        field(2, 0, 9) + field(3, 2, field(6, 2, name)) for name in renamed
-    ]
-    assert use_free_numbers(str(tmp_path / "nothing"), {1}, 100) == set()
+    renamed = files(b"/dev/pts/master:[2]", b"/dev/pts/2", b"/dev/pts/5", b"/dev/pts/1")
+    assert images.read_entries(str(tmp_path / "files.img")) == renamed
+    assert make_masters(str(tmp_path / "nothing"), lambda wanted: made) == {}
 
 
 def test_deleted_files_get_numbers_of_their_own(tmp_path: Path) -> None:

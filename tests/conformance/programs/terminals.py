@@ -7,6 +7,7 @@ import signal
 import struct
 import termios
 import tty
+from pathlib import Path
 
 from steps import equal, eventually, main, row, say, step, turns
 
@@ -153,6 +154,60 @@ def pty_numbers() -> None:
     pairs = []
     while step(others):
         pairs.append(os.openpty())
+        for master, slave in pairs:
+            equal(os.stat(os.ttyname(slave)).st_rdev, os.fstat(slave).st_rdev)
+            os.write(slave, b"out")
+            equal(os.read(master, 10), b"out")
+
+
+@row("pseudo-terminals of its own whose numbers lie far apart keep them, and their flags")
+def pty_far_apart() -> None:
+    pairs = [os.openpty() for _ in range(40)]
+    low, high = pairs.pop(0), pairs.pop()
+    for pair in pairs:
+        os.close(pair[0]), os.close(pair[1])
+    pairs = [high, (os.dup(low[0]), os.dup(low[1]))]
+    os.dup2(high[0], low[0]), os.dup2(high[1], low[1])  # the higher number is made first
+    os.set_blocking(high[0], False)
+    names = [os.ttyname(slave) for _, slave in pairs]
+    for _ in turns():
+        equal([os.ttyname(slave) for _, slave in pairs], names)
+        equal([os.get_blocking(master) for master, _ in pairs], [False, True])
+        for master, slave in pairs:
+            os.write(master, b"in\n")
+            equal(os.read(slave, 10), b"in\n")
+
+
+@row("a pseudo-terminal whose master it has closed while away stays hung up")
+def pty_hung_up() -> None:
+    slaves = []
+    for _ in turns():
+        ends = [end for _ in range(40) for end in os.openpty()]
+        slaves.append(ends.pop())
+        for end in ends:
+            os.close(end)
+        for slave in slaves:
+            equal(os.read(slave, 10), b"")
+
+
+RIVAL = """
+import os, sys, time
+while os.path.exists("/proc/" + sys.argv[1]):
+    masters = [os.open("/dev/ptmx", os.O_RDWR) for _ in range(40)]
+    time.sleep(0.01)
+    for master in masters:
+        os.close(master)
+    time.sleep(0.01)
+"""
+
+
+@row("pseudo-terminals made away, while others at home take numbers and give them back")
+def pty_contested() -> None:
+    Path("rival.py").write_text(RIVAL)
+    rival = f"setsid flock -n rival.py python3 rival.py {os.getpid()} > /dev/null 2>&1 < /dev/null & sleep 0.3"
+    pairs = []
+    while step(rival):
+        pairs += [os.openpty() for _ in range(20)]
         for master, slave in pairs:
             equal(os.stat(os.ttyname(slave)).st_rdev, os.fstat(slave).st_rdev)
             os.write(slave, b"out")
