@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import socket
 from collections.abc import Collection, Iterable
@@ -18,7 +19,7 @@ from migrated.network.spaces import BodyNetwork, furnish
 from migrated.network.unread import take_calls, take_datagrams
 from migrated.network.world import plain
 from migrated.shim.link import Link
-from migrated.shim.network_messages import Bound, Frame, InputAsked, InputThere, NotAccepted
+from migrated.shim.network_messages import Bound, Frame, InputAsked, InputThere, NotAccepted, PortAsked, PortFound
 from migrated.shim.shared_input import Awaited, file_of_socket
 from migrated.survey.inet_sockets import LISTENS, InetSocket, inet_sockets
 from migrated.survey.open_sockets import CONNECTING
@@ -55,6 +56,8 @@ class GuestNetwork:
         self._waiting: asyncio.TimerHandle | None = None
         self._carries = False
         self._unread: list[bytes] = []
+        self._numbers = itertools.count()
+        self._ports_asked: dict[int, asyncio.Future[int]] = {}
         self._loop = asyncio.get_running_loop()
 
     async def furnish(self, jail_pid: int, addresses: Addresses) -> None:
@@ -173,6 +176,21 @@ class GuestNetwork:
             self._network.groups.join_for(frame)
             with contextlib.suppress(OSError):
                 os.write(self._network.tunnel, frame)
+
+    async def free_port(self, protocol: int, *, is_6: bool) -> int:
+        """One that is free at home now; 0 when there is none.  Waits for home as long as the guest lives."""
+        number = next(self._numbers)
+        self._ports_asked[number] = self._loop.create_future()
+        try:
+            self._link.post(PortAsked(number=number, protocol=protocol, is_6=is_6))
+            return await self._ports_asked[number]
+        finally:
+            del self._ports_asked[number]
+
+    def port_found(self, found: PortFound) -> None:
+        """Home's answer to `free_port`."""
+        if (asked := self._ports_asked.get(found.number)) is not None and not asked.done():
+            asked.set_result(found.port if 0 < found.port < 65536 else 0)
 
     def awaited(self, there: InputThere) -> Awaited | None:
         """How to see that the body waits for what home has told of; None when it has no such socket any more."""

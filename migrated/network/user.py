@@ -7,7 +7,7 @@ import socket
 import struct
 from collections.abc import Iterator
 
-from migrated.core.packets import Address, complete, parse
+from migrated.core.packets import TCP, Address, complete, parse
 from migrated.jail import kernel
 from migrated.mfs.session import Credentials
 from migrated.network.world import family_of, plain
@@ -21,6 +21,8 @@ _ERRORS: dict[int, tuple[int, int]] = {
     socket.AF_INET: (socket.SOL_IP, 11),
     socket.AF_INET6: (socket.IPPROTO_IPV6, 25),
 }
+BIND_ADDRESS_NO_PORT = 24
+"""The option by which the port is left to connect(2)."""
 _ERROR_QUEUE = socket.MSG_ERRQUEUE | socket.MSG_DONTWAIT
 _QUOTED_BYTES = 512
 _ANCILLARY_BYTES = 256
@@ -47,6 +49,8 @@ def calling(user: Credentials, source: Address, target: Address) -> socket.socke
             try:
                 sock.bind(source)
             except OSError:
+                # bind(2) would choose among the ports of servers, and one that has just been left would answer itself.
+                sock.setsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT, 1)
                 sock.bind((source[0], 0))
             with contextlib.suppress(BlockingIOError):
                 sock.connect(target)
@@ -70,6 +74,16 @@ def receiving(user: Credentials, address: Address, _backlog: int = 0) -> socket.
     tell_errors(sock, wanted=True)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
     return sock
+
+
+def free_port(user: Credentials, protocol: int, *, is_6: bool) -> int:
+    """A port for TCP or UDP that nobody has now, at any address, as the kernel chooses it; 0 when it cannot."""
+    kind = socket.SOCK_STREAM if protocol == TCP else socket.SOCK_DGRAM
+    try:
+        with _bound(user, ("::" if is_6 else "0.0.0.0", 0), kind) as sock:
+            return int(sock.getsockname()[1])
+    except OSError:
+        return 0
 
 
 def tell_arrivals(sock: socket.socket, *, wanted: bool) -> bool:

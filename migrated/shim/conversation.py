@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from migrated.core.ledger import State
+from migrated.network.user import free_port
 from migrated.shim.fifo_messages import FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.home_state import HomeState, now
 from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, ShownRead
@@ -38,7 +39,7 @@ from migrated.shim.messages import (
     Taken,
     Usage,
 )
-from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted
+from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted, PortAsked, PortFound
 from migrated.shim.signal_messages import ChildBorn, SignalSent
 from migrated.shim.socket_messages import Answered, Called, CalledByName, Claim, Closed, DoorMade, Found, Listens
 from migrated.survey.open_sockets import copy_socket
@@ -188,6 +189,8 @@ class Conversation:
             case Bound(sockets=sockets):
                 self._shim.claim.effect()
                 self._shim.network.bound(sockets)
+            case PortAsked(number=number, protocol=protocol, is_6=is_6):
+                self._link.post(PortFound(number=number, port=free_port(self._shim.user, protocol, is_6=is_6)))
             case LeaseAsked(number=number):
                 self._shim.lease.answered(now())
                 if number:

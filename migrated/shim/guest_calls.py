@@ -25,6 +25,7 @@ from migrated.shim.sent_signals import SentSignals
 from migrated.shim.told_bindings import ToldBindings
 from migrated.shim.told_devices import ToldDevices
 from migrated.shim.told_file_systems import ToldFileSystems
+from migrated.shim.told_ports import ToldPorts
 
 _SETTLE_S = 5.0
 _READ_S = 0.5
@@ -40,6 +41,7 @@ class GuestCalls:
         self.file_systems = ToldFileSystems()
         self.devices = ToldDevices()
         self.bindings = ToldBindings()
+        self._ports = ToldPorts(network)
         self._family: Callable[[], list[int]] = list
         self.relays = GuestRelays()
         self._network = network
@@ -74,7 +76,7 @@ class GuestCalls:
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
         async with asyncio.timeout(_SETTLE_S):
-            parts = self.signals, self.file_systems, self.devices, self.bindings, self._watches
+            parts = self.signals, self.file_systems, self.devices, self.bindings, self._ports, self._watches
             while any(one.is_busy for one in parts):
                 await asyncio.sleep(_LOOK_S)
 
@@ -98,7 +100,9 @@ class GuestCalls:
             if call.number == FSTATFS:
                 self.file_systems.take(self._listener, call)
             elif call.number == BIND:
-                self.bindings.take(self._listener, call, self._family(), self.relays.datagrams)
+                family = self._family()
+                if not self._ports.take(self._listener, call, family):
+                    self.bindings.take(self._listener, call, family, self.relays.datagrams)
             elif call.number == LISTEN:
                 tell_listening(self._family, self.relays, self._network, call)
                 answer(self._listener, call, None)

@@ -1,8 +1,8 @@
 """What home says to a running guest.
 
 A lease is heard at once, whatever the shim is doing: a body whose dump, or whose way home, takes longer than lease and
-grace time would otherwise be given up although both nodes are well.  So is what became of a signal, for which the body
-waits, and the shim with it.  The rest is dealt with in order.
+grace time would otherwise be given up although both nodes are well.  So is what became of a signal, and a free port,
+for which the body waits, and the shim with it.  The rest is dealt with in order.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from migrated.shim.messages import (
     SendOn,
     Taken,
 )
-from migrated.shim.network_messages import Frame, InputThere
+from migrated.shim.network_messages import Frame, InputThere, PortFound
 from migrated.shim.sent_signals import SentSignals
 from migrated.shim.signal_messages import SignalAnswered
 from migrated.shim.socket_messages import Answered, Claimed, Door, Incoming, Renamed
@@ -86,6 +86,8 @@ class Hearing:
             self._on_lease(message)
         elif isinstance(message, SignalAnswered):
             self._signals.answered(message)
+        elif isinstance(message, PortFound):
+            self._network.port_found(message)
         # These two also while an order is carried out, which may wait for what home answers.
         elif isinstance(message, Frame) and not self._holds_packets:
             self._network.frame(message.data)

@@ -43,4 +43,19 @@ class InputAsked(msgspec.Struct, tag=True, tag_field="t"):
     count: int
 
 
-NetworkMessage = Bound | Frame | NotAccepted | InputThere | InputAsked
+class PortAsked(msgspec.Struct, tag=True, tag_field="t"):
+    """The guest: which port is free at home, for TCP (6) or UDP (17)?  `number`: made up by the guest."""
+
+    number: int
+    protocol: int
+    is_6: bool
+
+
+class PortFound(msgspec.Struct, tag=True, tag_field="t"):
+    """Home: this one; 0 when it has none."""
+
+    number: int
+    port: int
+
+
+NetworkMessage = Bound | Frame | NotAccepted | InputThere | InputAsked | PortAsked | PortFound

@@ -61,6 +61,7 @@ ROWS = [
     ("internet/threaded", "away, home"),
     ("internet/with_itself", "away, on, home"),
     ("internet/busy_with_itself", "away, on, home"),
+    ("servers/chosen_ports", "away, on, home"),
     ("inherited/used", "away, on, home"),
     ("inherited/unused", "away, home"),
     ("inherited/servers_unused", "away, home"),

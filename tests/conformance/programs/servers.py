@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from steps import calm, during, equal, main, row, say, step
+from steps import calm, during, equal, main, row, say, step, turns, with_peer
 
 
 def ask_on(name: tuple[str, int], gate: int) -> None:
@@ -118,6 +118,29 @@ def begun_everywhere() -> None:
         for name in servers:
             call(name)
     os.kill(child, signal.SIGKILL)
+
+
+@row("a port that the kernel chooses is none that another program has at home, or it has itself", "forks")
+def chosen_ports() -> None:
+    others = [socket.create_server(("127.0.0.1", 0)) for _ in range(300)]
+    taken = {one.getsockname()[1] for one in others}
+
+    def mover() -> None:
+        for one in others:
+            one.close()
+        for _ in turns():
+            with contextlib.ExitStack() as stack:
+                ports = []
+                for family, host in [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::")] * 150:
+                    sock = stack.enter_context(socket.socket(family))
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    sock.bind((host, 0))
+                    equal((sock.getsockname()[0], sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR)), (host, 1))
+                    ports.append(sock.getsockname()[1])
+                equal(taken.intersection(ports), set(), "what others have")
+                equal(len(set(ports)), len(ports), "the number of different ports")
+
+    with_peer(mover, lambda: None)
 
 
 if __name__ == "__main__":
