@@ -45,6 +45,7 @@ _FD_CEILING = 256
 _OWN_FDS = 3
 START_TICKS = 19
 """Field 22 of proc_pid_stat(5), counted as read_stat does."""
+_ARGUMENTS_START, _ARGUMENTS_END = 45, 46
 _STACK_ROOM = 64
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
@@ -57,6 +58,7 @@ class Hollow(msgspec.Struct, frozen=True):
 
     Descriptors are numbers in the deputy, addresses are in the deputy. `threads`: parked thread ids.
     `pending`: signal numbers queued when it was hollowed (their siginfo codes in `pending_codes`).
+    `arguments`: start and end of the process's own command line.
     """
 
     pid: int
@@ -70,6 +72,7 @@ class Hollow(msgspec.Struct, frozen=True):
     pending: list[int]
     pending_codes: list[int]
     start_ticks: int = 0
+    arguments: tuple[int, int] = (0, 0)
 
     @property
     def own_fds(self) -> frozenset[int]:
@@ -225,8 +228,10 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
             tracee.unregister_rseq(registration)
             undo.callback(_quietly, tracee.register_rseq, registration)
     fault("ready")
+    stat = read_stat(pid)
     return Hollow(
-        start_ticks=int(read_stat(pid)[START_TICKS]),
+        start_ticks=int(stat[START_TICKS]),
+        arguments=(int(stat[_ARGUMENTS_START]), int(stat[_ARGUMENTS_END])),
         pid=pid,
         deputy_fd=fds[0],
         shim_fd=fds[1],

@@ -37,6 +37,7 @@ from migrated.deputy.refill_threads import match_threads
 from migrated.deputy.resumed import resumable
 from migrated.deputy.revive import CREATION_FLAGS, revive_process, revive_rights, revive_thread, start_timers
 from migrated.deputy.session import set_foreground
+from migrated.deputy.shown_names import show_own_arguments
 from migrated.deputy.snapshot import vdso_digest_of
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
@@ -139,6 +140,7 @@ class Refill:
                 self._prepare(tracee)
             match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
             main = self._tracees[0]
+            show_own_arguments(main, self._hollow)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise RefillFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present(), self._state.mappings):

@@ -40,6 +40,7 @@ from migrated.shim.messages import (
     Usage,
 )
 from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted, PortAsked, PortFound
+from migrated.shim.new_names import Named
 from migrated.shim.signal_messages import ChildBorn, SignalSent
 from migrated.shim.socket_messages import Answered, Called, CalledByName, Claim, Closed, DoorMade, Found, Listens
 from migrated.survey.open_sockets import copy_socket
@@ -167,6 +168,10 @@ class Conversation:
                 self._shim.born_away.are_there = True
                 if self._shim.state is State.AWAY:
                     self._shim.born_away.stand_in()
+            case Named():
+                self._shim.names.hear(message)
+                if self._shim.state is State.AWAY:
+                    self._shim.names.show()
             case SignalSent():
                 self._shim.claim.effect()
                 self._shim.signals.handle(message, self._link.post)

@@ -15,6 +15,7 @@ from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_status
 from migrated.jail.jail import Jail
 from migrated.shim.messages import AnyMessage, MemberGone, MemberStopped, Signal
+from migrated.shim.new_names import tell_names
 from migrated.shim.signal_messages import BORN_AWAY, ChildBorn
 from migrated.survey.facts import state_of
 
@@ -45,8 +46,14 @@ class GuestFamily:
 
     async def watch(self, post: Callable[[AnyMessage], None]) -> None:
         """Tell home of each that has ended and was waited for (a zombie is still somebody's child), that was stopped or
-        goes on, and of `births`.  Until cancelled.
+        goes on, of `births`, and of the names of all.  Until cancelled.
         """
+        jail = self._jail
+        assert jail is not None
+        names = tell_names(lambda: {jail.spec.pid: self._body, **self.host_pids}, jail.family, post)
+        await asyncio.gather(self._watch_members(post), names)
+
+    async def _watch_members(self, post: Callable[[AnyMessage], None]) -> None:
         while self._pidfds or self._look_at_s is not None:
             for news in self.births():
                 post(news)

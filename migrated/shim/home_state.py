@@ -42,6 +42,7 @@ from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_signals import HomeSignals
 from migrated.shim.link import Link
 from migrated.shim.messages import TerminalState
+from migrated.shim.new_names import HomeNames
 from migrated.shim.old_events import OldEvents
 from migrated.shim.own_objects import OwnObjects
 from migrated.shim.private_fifos import PrivateFifos
@@ -150,6 +151,7 @@ class HomeState:
     terminal: TerminalState | None = None
     """As the guest knows it."""
     born_away: BornAway = field(init=False)
+    names: HomeNames = field(init=False)
     unused: range = field(default_factory=unused_here)
     """PIDs for processes that are born away."""
     called_home: asyncio.Event = field(default_factory=asyncio.Event)
@@ -163,6 +165,7 @@ class HomeState:
         self.fifos = PrivateFifos(self.work_dir / "images")
         self.signals = HomeSignals(lambda: self.hollows, self.unused)
         self.born_away = BornAway(lambda: self.hollows)
+        self.names = HomeNames(lambda: self.hollows, lambda: (self.pid, *self.family.members))
         self.cpu_time = HomeCpuTime(self.pid, self.work_dir.parent, is_carried=self.spec.carry_cpu_time)
 
     @property
@@ -213,6 +216,7 @@ class HomeState:
             self.doors.open(self.relays, self.user)
         self.signals.resume()
         self.born_away.stand_in()
+        self.names.show()
         self.relays.resume_input(terminal_input=self.foreground)
         self.network.resume()
 

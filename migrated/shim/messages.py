@@ -21,6 +21,7 @@ from migrated.shim.channel_state import OwnMemory, OwnPipe, OwnSocket
 from migrated.shim.fifo_messages import FifoMessage
 from migrated.shim.input_messages import InputAnswer, InputOffer
 from migrated.shim.network_messages import NetworkMessage
+from migrated.shim.new_names import Named
 from migrated.shim.packet_pipes import PacketPipe
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.signal_messages import SignalMessage
@@ -386,6 +387,7 @@ AnyMessage = (
     | BodyStopped
     | BodyContinued
     | Usage
+    | Named
     | Capture
     | Captured
     | WantPages

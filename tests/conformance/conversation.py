@@ -4,7 +4,7 @@ The program writes lines, the runner answers some:
   ready PID       once: the process that is to be moved
   step [COMMAND]  it waits; the runner moves it, executes COMMAND in a shell at home, answers "go"; when no move is
                   left: answers "end"
-  calm            it waits; no move; answered like step
+  calm [COMMAND]  it waits; no move; the rest as for step
   during [COMMAND]  it goes on without an answer: the runner moves it meanwhile, then executes COMMAND
   refused TEXT    a call of it was refused cleanly, for being away
   fail TEXT       a check did not hold
@@ -120,6 +120,7 @@ class Run:
                 self._execute(rest)
                 self._say(process, moved)
             elif word == "calm":
+                self._execute(rest)
                 self._say(process, bool(self.moves))
             elif word == "during":
                 if self.moves:

@@ -90,6 +90,8 @@ ROWS = [
     ("behind/terminal", "away, home"),
     ("behind/begins_to_listen", "away, home, away, home"),
     ("identity/ids", "away, home"),
+    ("identity/executed_names", "away, home, away, home"),
+    ("identity/renamed", "away, home"),
     ("identity/signals_parent", "away, on, home"),
     ("exits/unasked_everywhere", "away, on, home"),
     ("ipc/lock", "away, on, home"),

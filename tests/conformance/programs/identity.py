@@ -7,9 +7,10 @@ import resource
 import signal
 import socket
 import struct
+import sys
 import time
 
-from steps import equal, eventually, main, row, say, turns, with_peer
+from steps import calm, equal, eventually, main, row, say, step, turns, with_peer
 
 libc = ctypes.CDLL(None, use_errno=True)
 
@@ -104,6 +105,37 @@ def cmdline() -> None:
         with open("cmdline", "rb") as file:
             equal(file.read(), own, "the command line at home")
         equal(os.environ["CONFORMANCE"], "kept")
+
+
+def shown_at_home(name: str, word: str) -> None:
+    """Wait until `ps` at home shows this name, and a command line that ends with this word."""
+    look = f"ps -ww -o comm=,args= -p {os.getpid()} | grep -q '^{name} .* {word}$'"
+    calm(f'timeout 20 sh -c "until {look}; do sleep 0.05; done"')
+
+
+@row("after exec, ps at home shows the new name and command line")
+def executed_names() -> None:
+    turn = int(sys.argv[2].removeprefix("turn-")) if len(sys.argv) > 2 else 0
+    name = f"program-{turn}"
+    if turn:
+        shown_at_home(name, sys.argv[-1])
+    is_moved = step()
+    if turn:
+        shown_at_home(name, sys.argv[-1])
+    if is_moved:
+        os.symlink(sys.executable, name := f"program-{turn + 1}")
+        os.execv(name, [sys.executable, *sys.argv[:2], f"turn-{turn + 1}", "x" * (500 * (turn + 1) % 1500) + "y"])
+
+
+@row("ps at home follows a name that it takes while away")
+def renamed() -> None:
+    with open("/proc/self/cmdline", "rb") as file:
+        own = file.read()
+    for turn in turns():
+        with open("/proc/self/cmdline", "rb") as file:
+            equal(file.read(), own)
+        libc.prctl(15, b"renamed-%d" % turn, 0, 0, 0)
+        shown_at_home(f"renamed-{turn}", "renamed")
 
 
 @row("personality, also that of programs that may execute their data")

@@ -44,9 +44,9 @@ def step(command: str = "") -> bool:
     return go_on()
 
 
-def calm() -> bool:
-    """Another turn without a move."""
-    say("calm")
+def calm(command: str = "") -> bool:
+    """Another turn without a move, after the runner has executed `command` in a shell at home."""
+    say(f"calm {command}")
     return go_on()
 
 
