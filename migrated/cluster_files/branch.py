@@ -13,6 +13,7 @@ import logging
 import socket
 import ssl
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from migrated.cluster_files.layout import GREETING, GREETING_WORD, first_id
@@ -34,12 +35,13 @@ STALL_S: Final = 15.0
 
 
 class Branch:
-    """The files of `node` as branch `number` of the mount on `device`, for as long as `run` runs."""
+    """The files of `node` as branch `number` of the mount on `device`, while `run` runs.  `slowly`: see Line."""
 
-    def __init__(self, number: int, node: int, device: FuseDevice) -> None:
+    def __init__(self, number: int, node: int, device: FuseDevice, slowly: Callable[[memoryview], None]) -> None:
         self.number = number
         self.node = node
         self._device = device
+        self._slowly = slowly
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[bytes] = deque()  # for room in the line; no more than the kernel has under way
         self._line: Line | None = None
@@ -90,7 +92,7 @@ class Branch:
                 return stream
 
     async def _carry(self, stream: ssl.SSLSocket) -> PumpReason:
-        self._line = line = Line(self._device.fd, stream, Counts(), _unexpected, for_everybody=True)
+        self._line = line = Line(self._device.fd, stream, Counts(), self._slowly, for_everybody=True)
         self._stream_fd = stream.fileno()
         self._loop.add_reader(self._stream_fd, self._step, True)
         try:
@@ -137,8 +139,3 @@ class Branch:
     def _send_held(self) -> None:
         self._later = None
         self._step(is_due=True)
-
-
-def _unexpected(message: memoryview) -> None:
-    """The server of /mfs neither watches nor locks."""
-    raise Ended(PumpReason.BROKEN)

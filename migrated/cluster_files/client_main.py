@@ -19,7 +19,7 @@ import uvloop
 from migrated.cluster_files.mounted import detach_ours, say_mounted
 from migrated.cluster_files.router import Router
 from migrated.mfs import syscalls
-from migrated.mfs.mount import mount_fuse, open_device
+from migrated.mfs.mount import mount_fuse, open_device, show_inner_root
 from migrated.processes import LOOK_AGAIN
 from migrated.shim.logs import log_to_syslog
 from omprotocol.certificates import Identity, client_context
@@ -59,14 +59,15 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
     os.makedirs(spec.mount_point, 0o755, exist_ok=True)
     fd = open_device()
     mount_fuse(fd, spec.mount_point, fsname="mfs", subtype="mfs", flags=syscalls.MS_NOSUID | syscalls.MS_NODEV)
-    say_mounted(Path(spec.run_dir), spec.mount_point)
     router = Router(fd, spec.node, spec.port, client_context(identity), Path(spec.run_dir))
     serving = asyncio.create_task(router.run(), name="requests")
     looking = asyncio.create_task(_look_for_nodes(router, spec.nodes_file), name="nodes")
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
-    sys.stdout.write(f"{os.getpid()}\n")
-    sys.stdout.flush()
     try:
+        await asyncio.to_thread(show_inner_root, spec.mount_point)
+        say_mounted(Path(spec.run_dir), spec.mount_point)
+        sys.stdout.write(f"{os.getpid()}\n")
+        sys.stdout.flush()
         await asyncio.wait({serving, looking}, return_when=asyncio.FIRST_COMPLETED)
     finally:
         looking.cancel()

@@ -15,7 +15,8 @@ from migrated.mfs.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.fuse_structs import ATTR, ATTR_HEAD, ENTRY_HEAD, OPEN_OUT, READ_IN, STATFS_OUT, Header
 from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
 
-_LINKS: Final = {name: ROOT_ID + 1 + index for index, name in enumerate(NAMES)}
+_INNER_ID: Final = ROOT_ID + 1
+_LINKS: Final = {name: _INNER_ID + 1 + index for index, name in enumerate(NAMES)}
 _TARGET_SHIFT: Final = 8
 """The kernel remembers where an inode leads, so a link has an id for each node that it can mean."""
 _DT_DIR, _DT_LNK = 4, 10
@@ -53,7 +54,7 @@ class RootDirectory:
                 raise OSError(errno.EROFS, "the nodes are what they are")
 
     def _entries(self, offset: int, room: int, *, plus: bool) -> bytes:
-        listed = [(ROOT_ID, _DT_DIR, b"."), (ROOT_ID, _DT_DIR, b"..")]
+        listed = [(_INNER_ID, _DT_DIR, b"."), (_INNER_ID, _DT_DIR, b"..")]
         listed += [(_FIRST_NODE_INO + node, _DT_DIR, b"%d" % node) for node in sorted(self._nodes())]
         listed += [(number, _DT_LNK, name.encode()) for name, number in _LINKS.items()]
         parts = []
@@ -63,6 +64,11 @@ class RootDirectory:
                 break
             parts.append(dirent_plus(None, ino, position, kind, name) if plus else dirent(ino, position, kind, name))
         return b"".join(parts)
+
+
+def inner_root() -> bytes:
+    """Answer of LOOKUP for the directory that is shown in place of the mount's root (see inner_root)."""
+    return ENTRY_HEAD.pack(_INNER_ID, 0, _BELIEVED_S, _BELIEVED_S, 0, 0) + _attributes(_INNER_ID)
 
 
 def link(name: str, node: int) -> bytes:
@@ -76,7 +82,7 @@ def _target(node_id: int) -> bytes:
 
 
 def _attributes(node_id: int) -> bytes:
-    if node_id == ROOT_ID:
+    if node_id in (ROOT_ID, _INNER_ID):
         size, mode, links = 0, stat.S_IFDIR | 0o555, 2
     else:
         size, mode, links = len(_target(node_id)), stat.S_IFLNK | 0o777, 1

@@ -17,18 +17,20 @@ from typing import Final
 from migrated.cluster_files.branch import Branch
 from migrated.cluster_files.layout import MAX_WRITE_BYTES, branch_of, crosses, first_id
 from migrated.cluster_files.places import NAMES, node_meant
-from migrated.cluster_files.root_directory import RootDirectory, link
+from migrated.cluster_files.root_directory import RootDirectory, inner_root, link
+from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs.device import FuseDevice
-from migrated.mfs.fuse_constants import UNANSWERED, Opcode
+from migrated.mfs.fuse_constants import ROOT_ID, UNANSWERED, InitFlag, Opcode
 from migrated.mfs.fuse_init import InitChoice, agree, parse_init
 from migrated.mfs.fuse_structs import HEADER, Header, WireError
 from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, forgets, name_at, reply, request
 from migrated.mfs.server import FLAGS
+from migrated.mfs.slow_news import SlowNews
 
 log = logging.getLogger(__name__)
 
 _LIMIT_BYTES: Final = MAX_WRITE_BYTES + (64 << 10)
-_CHOICE: Final = InitChoice(FLAGS, max_write=MAX_WRITE_BYTES, max_readahead=MAX_WRITE_BYTES)
+_CHOICE: Final = InitChoice(FLAGS | InitFlag.POSIX_ACL, max_write=MAX_WRITE_BYTES, max_readahead=MAX_WRITE_BYTES)
 
 
 class Router:
@@ -36,6 +38,7 @@ class Router:
 
     def __init__(self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path) -> None:
         self._device = FuseDevice(fd, _LIMIT_BYTES, self._take)
+        self._news = SlowNews(fd)
         self._init = b""
         self._own = own
         self._port = port
@@ -51,13 +54,16 @@ class Router:
 
     async def run(self) -> None:
         """Serve until the file system is unmounted, or cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            self._tasks = tasks
-            try:
-                await self._device.run()
-            finally:
-                for task in self._connections.values():
-                    task.cancel()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                self._tasks = tasks
+                try:
+                    await self._device.run()
+                finally:
+                    for task in self._connections.values():
+                        task.cancel()
+        finally:
+            self._news.end()
 
     def know(self, addresses: Mapping[int, str]) -> None:
         """Take these as the nodes that are up; whoever waits for another gets an error."""
@@ -102,7 +108,10 @@ class Router:
         return reply(unique, self._root.answer(header, body))
 
     def _look_up(self, header: Header, name: bytes) -> bytes | None:
-        if (word := name.decode("ascii", "replace")) in NAMES:
+        word = name.decode("ascii", "replace")
+        if word == INNER_ROOT and header.nodeid == ROOT_ID:
+            return reply(header.unique, inner_root())
+        if word in NAMES:
             assert self._tasks is not None
             self._tasks.create_task(self._look_up_link(header, word), name=f"{word} of {header.pid}")
             return None
@@ -127,7 +136,7 @@ class Router:
         branch = self._of_node.get(node)
         if branch is None:
             assert self._tasks is not None
-            branch = Branch(next(self._serial), node, self._device)
+            branch = Branch(next(self._serial), node, self._device, self._news.tell)
             branch.ask(self._init)  # its server is to know what this kernel can do; nobody waits for the answer
             self._branches[branch.number] = self._of_node[node] = branch
             self._connections[branch.number] = self._tasks.create_task(self._connect(branch), name=f"node {node}")

@@ -4,6 +4,9 @@ A kernel asks for the list of every directory it steps through and every file it
 them up.  For capabilities it asks before a program is executed, and before a file is first written.  `ls -l`, `cp -a`
 and `tar` ask for labels and for all there is.  So home says what a file lacks when such a question is to be expected,
 and the guest's end answers its kernel itself for as long as that may believe the rest.
+
+A home that keeps no SELinux labels says that they are not supported, as NFS does, and not that one file has none:
+no kernel remembers the answer, and `ls -l` would ask for each file.
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ from migrated.mfs.node import Node
 NO_LIST: Final = 1 << 16
 """Code of the message, which is not for the kernel."""
 ACCESS_LISTS: Final = b"system.posix_acl_"
-LACKS_LIST, LACKS_CAPABILITY, LACKS_ALL = 1, 2, 4
+SELINUX: Final = b"security.selinux"
+LACKS_LIST, LACKS_CAPABILITY, LACKS_ALL, KNOWS_NO_LABELS = 1, 2, 4, 8
 _BARE: Final = LACKS_LIST | LACKS_CAPABILITY | LACKS_ALL
 _BEGINNINGS: Final = {ACCESS_LISTS: LACKS_LIST, b"security.capability": LACKS_CAPABILITY}
 _LABELS: Final = b"security."
@@ -33,10 +37,28 @@ _REMEMBERED_MAX: Final = 1 << 16
 _KINDS: Final = (stat.S_IFDIR, stat.S_IFREG)
 
 
-def lacking(node: Node, believed_s: float) -> bytes:
-    """The message of what `node` lacks; empty when that is not known."""
+def keeps_labels(root: Node) -> bool:
+    """Whether SELinux is, or once was, in use on the files below `root`."""
+    try:
+        return bool(os.getxattr(b"%d" % root.fd, SELINUX))
+    except OSError:
+        return False
+
+
+def lacking(node: Node, believed_s: float, *, has_labels: bool) -> bytes:
+    """The message of what `node` lacks; empty when that is not known.  `has_labels`: see `keeps_labels`."""
+    what = _lacked(node)
+    return b"" if what is None else lacks(node.id, what if has_labels else what | KNOWS_NO_LABELS, believed_s)
+
+
+def may_have_list(node: Node) -> bool:
+    """False when it is known to have no access list."""
+    return not (_lacked(node) or 0) & LACKS_LIST
+
+
+def _lacked(node: Node) -> int | None:
     if node.kind not in _KINDS:
-        return b""
+        return None
     try:
         if node.used_fd >= 0:
             names = os.listxattr(node.used_fd)
@@ -45,13 +67,13 @@ def lacking(node: Node, believed_s: float) -> bytes:
         elif node.parent is not None and node.parent.fd >= 0:
             names = os.listxattr(b"%d/%s" % (node.parent.fd, node.name), follow_symlinks=False)
         else:
-            return b""
+            return None
     except OSError as error:
-        return lacks(node.id, LACKS_LIST | LACKS_CAPABILITY, believed_s) if error.errno == errno.EOPNOTSUPP else b""
+        return LACKS_LIST | LACKS_CAPABILITY if error.errno == errno.EOPNOTSUPP else None
     what = _BARE
     for name in names:
         what &= ~(LACKS_ALL | _kind_of(os.fsencode(name)))
-    return lacks(node.id, what, believed_s)
+    return what
 
 
 def lacks(node_id: int, what: int, believed_s: float) -> bytes:
@@ -91,7 +113,11 @@ class PlainFiles:
         if now >= until_s:
             return b""
         if opcode == Opcode.GETXATTR:
-            return error_reply(unique, errno.ENODATA) if what & _kind_of(bytes(request[_NAME_AT:])) else b""
+            name = bytes(request[_NAME_AT:-1])
+            if not what & _kind_of(name):
+                return b""
+            is_unknown = name == SELINUX and what & KNOWS_NO_LABELS
+            return error_reply(unique, errno.EOPNOTSUPP if is_unknown else errno.ENODATA)
         if not what & LACKS_ALL:
             return b""
         asks_for_size = not GETXATTR_IN.unpack(request, HEADER_BYTES).value

@@ -8,15 +8,24 @@ from __future__ import annotations
 
 import os
 import pwd
+import stat
 import time
 from typing import Final
 
 from migrated.mfs import syscalls
+from migrated.mfs.access_lists import may_have_list
+from migrated.mfs.node import Node
 
 REMEMBERED_S: Final = 60.0
 """How long the groups of a user are believed."""
 MAX_REMEMBERED: Final = 4096
 NO_GROUP: Final = 65534
+
+
+def is_searched_by_mode(directory: Node) -> bool:
+    """Whether another node's kernel, which does not know who is in which group here, can tell who may search it."""
+    searchers = os.stat(directory.fd).st_mode & (stat.S_IXGRP | stat.S_IXOTH)
+    return not searchers or (searchers == stat.S_IXGRP | stat.S_IXOTH and not may_have_list(directory))
 
 
 class Asker:
@@ -27,6 +36,11 @@ class Asker:
         self._since_s = time.monotonic()
         self._known: dict[int, tuple[float, int, list[int]]] = {}
         os.setgroups([])
+
+    @property
+    def uid(self) -> int:
+        """Who it is now."""
+        return self._now[0]
 
     def become(self, uid: int, gid: int) -> None:
         """Act as user `uid`; with group `gid` if the user is in it here, else with the user's own.  Raises OSError."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from os import O_TRUNC
 from typing import Final
 
-from migrated.mfs.fuse_constants import Opcode
+from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_structs import (
     ATTR,
     BATCH_FORGET_IN,
@@ -63,6 +63,9 @@ MAKES_OR_REMOVES_NAMES: Final = {
 }
 """Requests that change the directory which they name: where in the body the names begin, and how many there are."""
 _NO_ENTRY: Final = bytes(ENTRY_BYTES)
+_INODE: Final = struct.Struct("=Qqq")
+_NAME: Final = struct.Struct("=QII")
+_EXPIRE_ONLY: Final = 1
 
 
 def message_length(data: Buffer, offset: int = 0) -> int:
@@ -90,6 +93,21 @@ def error_reply(unique: int, error: int) -> bytes:
 def notification(code: int, body: Buffer = b"") -> bytes:
     """A whole unsolicited message (see fuse_constants.Notify)."""
     return REPLY_HEADER.pack(REPLY_HEADER_BYTES + len(body), code, 0) + bytes(body)
+
+
+def ask_for_name(directory: int, name: bytes) -> bytes:
+    """The message that makes the kernel look a name up again; it may have to wait for the directory."""
+    return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), _EXPIRE_ONLY) + name + b"\0")
+
+
+def forget_pages(node_id: int) -> bytes:
+    """The message that makes the kernel drop what it remembers of a file; an answer behind it waits until it has."""
+    return notification(Notify.INVAL_INODE, _INODE.pack(node_id, 0, 0))
+
+
+def ask_for_attributes(node_id: int) -> bytes:
+    """The same for attributes alone.  To drop pages it might wait for a read that waits for us: it compares times."""
+    return notification(Notify.INVAL_INODE, _INODE.pack(node_id, -1, 0))
 
 
 def changes_something(opcode: int, body: memoryview) -> bool:

@@ -62,8 +62,8 @@ class Ended(Exception):
 class Line:
     """`fuse_fd` and `stream` are non-blocking and stay the caller's.
 
-    `order`: small writes may be answered ahead.  `slowly` takes the messages at which the kernel may block; they come
-    only from a home that watches or has locks.  `for_everybody`: root is shown attributes that others are not.
+    `order`: small writes may be answered ahead.  `slowly` takes the messages at which the kernel may block.
+    `for_everybody`: root is shown attributes that others are not.
     """
 
     def __init__(

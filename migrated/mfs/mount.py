@@ -2,7 +2,7 @@
 
 Owns: opening /dev/fuse, mount(2) with the descriptor, detaching. The descriptor is the file system: when its
 last copy is closed the kernel aborts the connection and every waiting process gets an error, none hangs.
-It never touches a path below the mount point (that would wait for ourselves).
+Only `show_inner_root` touches a path below the mount point, which waits for whoever serves it.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import os
 import stat
 from typing import Final
 
+from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs import syscalls
 
 DEVICE: Final = "/dev/fuse"
@@ -48,6 +49,16 @@ def mount_fuse(
     if max_read is not None:
         options.append(f"max_read={max_read}")
     syscalls.mount(fsname, os.fspath(mountpoint), f"fuse.{subtype}", flags, ",".join(options))
+
+
+def show_inner_root(mountpoint: str | os.PathLike[str]) -> None:
+    """Put the inner root (see there) in the place of the mount.  Waits for whoever serves that; raises OSError."""
+    root_fd = syscalls.clone_tree(os.path.join(mountpoint, INNER_ROOT))
+    try:
+        detach(mountpoint)
+        syscalls.attach_tree(root_fd, os.fspath(mountpoint))
+    finally:
+        os.close(root_fd)
 
 
 def detach(mountpoint: str | os.PathLike[str]) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 Key = tuple[int, int]
 
 
@@ -11,7 +13,7 @@ class Node:
     """
 
     __slots__ = (
-        "fd", "handles", "id", "is_read_cached", "is_uncached", "key", "kind", "listed_until_s", "name", "parent",
+        "fd", "handles", "id", "is_read_cached", "is_uncached", "key", "kind", "listed", "name", "parent",
         "refs", "sent", "used", "used_fd",
     )  # fmt: skip
 
@@ -26,6 +28,10 @@ class Node:
         self.handles = 0
         self.is_uncached = self.is_read_cached = False  # by one of them, since there was none
         self.used = False
-        self.listed_until_s = 0.0  # monotonic: so long the guest's kernel may keep its names
+        self.listed = (0, 0.0)  # time of change at which the guest's kernel has listed it, and until when that is good
         self.sent = (0, 0)  # time of change and size of what the guest's kernel was given of it
         self.used_fd = -1  # of a file that the guest has open
+
+    def is_like(self, status: os.stat_result) -> bool:
+        """Whether that tells of this inode, as far as can be known: numbers are used again."""
+        return (status.st_dev, status.st_ino) == self.key and status.st_mode & 0o170000 == self.kind

@@ -345,8 +345,7 @@ class NodeTable:
         """By its name, else, where home has renamed it, through a file that the guest has open."""
         with contextlib.suppress(FileNotFoundError):
             fd = self._open_path(node.name, above.fd)
-            status = os.stat(fd)
-            if (status.st_dev, status.st_ino) == node.key and status.st_mode & 0o170000 == node.kind:
+            if node.is_like(os.stat(fd)):
                 return fd
             os.close(fd)
         if node.used_fd < 0:

@@ -8,7 +8,7 @@ import stat
 from typing import Final
 
 from migrated.mfs import syscalls
-from migrated.mfs.access_lists import ACCESS_LISTS, lacks
+from migrated.mfs.access_lists import ACCESS_LISTS, SELINUX, lacks
 from migrated.mfs.foretelling import DIRECTORIES_TOLD
 from migrated.mfs.fuse_constants import GETATTR_FH, Opcode, SetattrValid
 from migrated.mfs.fuse_structs import (
@@ -35,15 +35,14 @@ _V: Final = SetattrValid
 
 def getattr_(session: Session, header: Header, body: memoryview) -> bytes:
     wish = GETATTR_IN.unpack(body)
-    if (node := session.nodes.known(header.nodeid)) is not None:
+    file = session.files.get(wish.fh) if wish.flags & GETATTR_FH else None
+    node = session.nodes.known(header.nodeid)
+    answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
+    if node is not None:
         session.tells_of(node)
         if node.kind == stat.S_IFDIR:
             session.directories_to_tell = DIRECTORIES_TOLD
-    if wish.flags & GETATTR_FH:
-        file = session.files.get(wish.fh)
-        if file is not None:
-            return session.attr_out(os.stat(file.fd))
-    return session.attr_out(session.nodes.status(header.nodeid))
+    return answer
 
 
 def setattr_(session: Session, header: Header, body: memoryview) -> bytes:
@@ -100,12 +99,12 @@ def statfs(session: Session, header: Header, body: memoryview) -> bytes:
 
 def _tell_lacking(session: Session, node_id: int) -> None:
     """The guest's end did not know of this file: spare it the next questions."""
-    wanted = [node_id]
     if node_id in session.listed:
-        wanted = list(session.listed)
-        session.listed.clear()
-    for node in filter(None, map(session.nodes.known, wanted)):
-        session.tells_of(node)
+        session.listed.remove(node_id)
+        session.expect_questions()
+        session.listings_to_tell = DIRECTORIES_TOLD
+    session.to_tell.appendleft(node_id)
+    session.tell_listed()
 
 
 def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
@@ -118,6 +117,8 @@ def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
         # The kernel takes this answer for a failed check of permissions, not for a file without such a list.
         if error.errno == errno.EOPNOTSUPP and name.startswith(ACCESS_LISTS):
             raise OSError(errno.ENODATA, "this file system has no access lists") from error
+        if error.errno == errno.ENODATA and name == SELINUX and not session.has_labels:
+            raise OSError(errno.EOPNOTSUPP, "home keeps no labels") from error
         raise
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import statistics
 import struct
 import time
 from typing import Final
@@ -18,12 +19,14 @@ from migrated.mfs.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
 from migrated.mfs.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, WireError
 from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
 from migrated.mfs.node import Node
+from migrated.mfs.promises import PROMISED_S, is_settled
 from migrated.mfs.session import DIRECTORY, REGULAR, OpenDirectory, Operation, Session
 
 _GETDENTS_BYTES: Final = 32 << 10
 _MAX_READ_BYTES: Final = 1 << 20
 _HEAD: Final = struct.Struct("=QqHB")
 _DT_DIR: Final = 4
+_SAMPLE: Final = 9
 _DOTS: Final = (b".", b"..")
 
 
@@ -35,23 +38,27 @@ def opendir(session: Session, header: Header, body: memoryview) -> bytes:
         # The guest's kernel has checked its user's rights: this is CRIU, for a process that stands in the directory.
         # What it gets cannot be read.
         fd = os.dup(node.fd)
+        caching = 0
+    else:
+        caching = _caching(session, node)
     try:
         handle = session.new_handle()
     except OSError:
         os.close(fd)
         raise
     session.directories[handle] = OpenDirectory(fd, node)
-    return OPEN_OUT.pack(handle, _caching(session, node), 0)
+    return OPEN_OUT.pack(handle, caching, 0)
 
 
 def _caching(session: Session, node: Node) -> int:
     """The kernel keeps a listing no longer than the attributes that came with it, or it would ask for each of those."""
     if not session.options.keep_cache:
         return 0
-    now = time.monotonic()
-    if now < node.listed_until_s:
+    now, status = time.monotonic(), os.stat(node.fd)
+    if node.listed[0] == status.st_ctime_ns and now < node.listed[1]:
         return OpenReply.KEEP_CACHE | OpenReply.CACHE_DIR
-    node.listed_until_s = now + session.options.attr_timeout_s
+    is_lasting = session.promises.are_of_use and is_settled(status)
+    node.listed = status.st_ctime_ns, now + (PROMISED_S if is_lasting else session.options.attr_timeout_s)
     return OpenReply.CACHE_DIR
 
 
@@ -100,6 +107,8 @@ def _read(session: Session, body: memoryview, *, plus: bool, names_only: bool = 
     extra = ENTRY_BYTES if plus else 0
     nodes = session.nodes
     parent = nodes.get(directory.node.id) if plus else directory.node
+    may_promise = plus and session.may_promise(parent)
+    listed: list[Node] = []
     while True:
         if directory.index >= len(directory.entries):
             directory.entries = _next_entries(session, directory)
@@ -117,7 +126,9 @@ def _read(session: Session, body: memoryview, *, plus: bool, names_only: bool = 
             entry = None
             if name not in _DOTS and not nodes.crowded and not names_only:
                 try:
-                    entry = session.entry(*nodes.lookup(parent, name), is_listed=True)
+                    node, status = nodes.lookup(parent, name)
+                    entry = session.entry(node, status, (parent.id, name) if may_promise else None, is_listed=True)
+                    listed.append(node)
                 except OSError:
                     entry = None
             parts.append(dirent_plus(entry, ino, position, kind, name))
@@ -125,7 +136,17 @@ def _read(session: Session, body: memoryview, *, plus: bool, names_only: bool = 
             parts.append(dirent(ino, position, kind, name))
         directory.index += 1
         directory.position = position
+    if listed:
+        _has_listed(session, parent, listed)
     return b"".join(parts)
+
+
+def _has_listed(session: Session, directory: Node, nodes: list[Node]) -> None:
+    believed_s = statistics.median_low(map(session.believed_s, nodes[:_SAMPLE]))  # to ask for a few does no harm
+    directory.listed = directory.listed[0], min(directory.listed[1], time.monotonic() + believed_s)
+    if session.listings_to_tell:
+        session.listings_to_tell -= 1
+        session.expect_questions()
 
 
 def _next_entries(session: Session, directory: OpenDirectory) -> list[tuple[int, int, int, bytes]]:

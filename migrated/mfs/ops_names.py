@@ -53,7 +53,8 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         if session.watch is not None and _is_settled(session, parent) and session.watch.awaits(parent, name):
             return session.missing()
         raise
-    entry = session.entry(node, status, is_passing=is_contested)
+    slot = (parent.id, name) if name != b".." and session.may_promise(parent) else None
+    entry = session.entry(node, status, slot, is_passing=is_contested)
     if doors is not None and node.kind == SOCKET and not doors.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry
@@ -157,6 +158,7 @@ def _rename(session: Session, source: int, target: int, flags: int, names: memor
         syscalls.renameat2(old_fd, old, new_fd, new, flags)
     else:
         os.rename(old, new, src_dir_fd=old_fd, dst_dir_fd=new_fd)
+    session.promises.renamed((old_dir.id, old), (new_dir.id, new), time.monotonic())
     return b""
 
 

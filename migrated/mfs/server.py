@@ -33,6 +33,7 @@ from migrated.mfs.fuse_wire import (
     changed_names,
     changes_something,
     error_reply,
+    forget_pages,
     message_length,
     reply,
 )
@@ -43,7 +44,6 @@ from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.retelling import RETELLING, TELLER
 from migrated.mfs.session import AnsweredLater, Operation, ServerOptions, Session
 from migrated.mfs.view import View
-from migrated.mfs.watch import forget_pages
 from migrated.mfs.written_ahead import done
 
 FLAGS: Final = (
@@ -162,6 +162,11 @@ class Connection:
         """
         watch, locks = self.session.watch, self.session.locks
         late = bytearray(watch.take() if watch is not None else b"")
+        late += self.session.promises.look(time.monotonic())
+        if self.session.to_tell:
+            self.session.tell_listed()
+            late += self.session.asides
+            self.session.asides.clear()
         for gained in locks.take() if locks is not None else ():
             if gained.node_id:
                 late += forget_pages(gained.node_id) if watch is None else watch.gained(gained.node_id)
@@ -291,7 +296,7 @@ def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbe
     poller = _poller(stream, connection.session)
     try:
         while True:
-            if not filled and (late := connection.late()):  # not after each TLS record of a long request
+            while not filled and (late := connection.late()):  # not after each TLS record of a long request
                 stream.sendall(late)
             _await_request(stream, connection, poller)
             count = stream.recv_into(window[filled:])
@@ -347,7 +352,7 @@ def _poller(stream: socket.socket | ssl.SSLSocket, session: Session) -> select.p
 def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection, poller: select.poll) -> None:
     """Wait until the guest asks, and tell it meanwhile what home has changed, and what it waits for."""
     watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
-    if (watch is None and locks is None) or (isinstance(stream, ssl.SSLSocket) and stream.pending()):
+    if isinstance(stream, ssl.SSLSocket) and stream.pending():
         return
     sign_s = connection.session.options.heartbeat_s
     told_at = time.monotonic()
@@ -355,7 +360,9 @@ def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection
         if watch is not None and doors is not None:
             doors.tell_renamed(watch.take_renamed())
         waits_s = [] if locks is None or not locks.waiting else [sign_s, locks.wait_s()]
-        timeout_s = min((one for one in waits_s if one is not None), default=None) if waits_s else None
+        timeout_s = connection.session.promises.wait_s(time.monotonic())
+        if waits_s:
+            timeout_s = min(one for one in (*waits_s, timeout_s) if one is not None)
         ready = [fd for fd, _ in poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)]
         if ready == [stream.fileno()] and not waits_s:
             return

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from migrated.core.devices import told_apart
 from migrated.mfs import syscalls
-from migrated.mfs.access_lists import lacking
-from migrated.mfs.asker import Asker
+from migrated.mfs.access_lists import keeps_labels, lacking
+from migrated.mfs.asker import Asker, is_searched_by_mode
 from migrated.mfs.common_files import CommonFile
 from migrated.mfs.doors import SOCKET, Doors
 from migrated.mfs.fuse_constants import ROOT_ID
@@ -24,6 +25,7 @@ from migrated.mfs.fuse_structs import Header, WireError
 from migrated.mfs.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
 from migrated.mfs.node import Node
 from migrated.mfs.nodes import FD_MARGIN, NodeTable
+from migrated.mfs.promises import PROMISED_S, Promises, Slot
 from migrated.mfs.watch import watch
 from migrated.mfs.written_ahead import Credits
 
@@ -34,6 +36,7 @@ MAX_OPEN_FILES: Final = 1 << 20
 DIRECTORY: Final = 0o040000
 REGULAR: Final = 0o100000
 _LISTED_MAX: Final = 1024
+_TOLD_AT_ONCE: Final = 32
 _NS: Final = 1_000_000_000
 _NODE_SHIFT: Final = 47
 
@@ -51,7 +54,8 @@ class Credentials:
 class ServerOptions:
     """Policy of a file server; times in seconds, sizes in bytes.
 
-    entry_timeout_s, attr_timeout_s: how long the guest's kernel may believe names and attributes.
+    entry_timeout_s, attr_timeout_s: how long the guest's kernel may believe names and attributes that
+    are not promised (see promises).
     keep_cache: file pages stay cached over open while size and mtime stay. writeback: only for trees nobody else
     writes to. flush: None decides by the file systems exported (close() reports errors only on network ones).
     max_fds: O_PATH descriptors, None takes it from the process's limit. heartbeat_s: while one request takes longer,
@@ -145,8 +149,11 @@ class Session:
         self.gid = os.getegid()
         self.privileged = self.uid == 0
         self.asker = asker
-        self.watch = watch(max(options.entry_timeout_s, options.attr_timeout_s)) if options.watch else None
         self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
+        self.has_labels = keeps_labels(self.nodes.root)
+        self.promises = Promises(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s))
+        believed_s = max(options.entry_timeout_s, options.attr_timeout_s)
+        self.watch = watch(believed_s, self.promises) if options.watch else None
         self.doors: Doors | None = None
         self.common: dict[tuple[int, int], CommonFile] = {}
         self.files: dict[int, OpenFile] = {}
@@ -161,6 +168,10 @@ class Session:
         """The same, before the answer."""
         self.listed: deque[int] = deque(maxlen=_LISTED_MAX)
         """Who asks for the extended attributes of one of these nodes, as `ls -l` does, will ask for all."""
+        self.listings_to_tell = 0
+        """Since he has, so many more listings are followed by what their files lack."""
+        self.to_tell: deque[int] = deque(maxlen=_LISTED_MAX)
+        """Those of them that he is about to ask for."""
         self.directories_to_tell = 0
         """So many more times a changed directory is foretold, since the kernel has asked for one."""
         self.credits = Credits() if options.ahead else None
@@ -258,19 +269,35 @@ class Session:
             0,
         )
 
-    def entry(self, node: Node, st: os.stat_result, *, is_listed: bool = False, is_passing: bool = False) -> bytes:
+    def may_promise(self, directory: Node) -> bool:
+        """Whether the kernel may believe names in it for long: then nobody asks here before he uses them."""
+        return self.promises.are_of_use and (self.asker is None or is_searched_by_mode(directory))
+
+    def entry(
+        self,
+        node: Node,
+        st: os.stat_result,
+        slot: Slot | None = None,
+        *,
+        is_listed: bool = False,
+        is_passing: bool = False,
+    ) -> bytes:
         """Answer of LOOKUP, of everything that makes a name, and with `is_listed` part of that of READDIRPLUS.
 
-        `is_passing`: the name is to be looked up again at its next use.
+        `slot`: where it was found, if that may be promised.  `is_passing`: it is to be looked up at its next use.
         """
+        if is_passing or node.kind == SOCKET:  # whether somebody has bound that is to be asked each time
+            entry, attr, slot = (0, 0), self._attr, None
+        else:
+            entry, attr = self._entry, self._attr
+        if self.promises.told(node, st, slot, time.monotonic()):
+            entry = attr = PROMISED_S, 0
         if is_listed:
             self.listed.append(node.id)
-        # No access list counts for a file's owner, and the kernel of /mfs leaves them to us.
-        is_checked = self.asker is None and (node.kind == DIRECTORY or not (is_listed or st.st_uid == self.uid))
+        # No access list counts for a file's owner.
+        user = self.uid if self.asker is None else self.asker.uid
+        is_checked = node.kind == DIRECTORY or not (is_listed or st.st_uid == user)
         self.tells_of(node, with_lacking=is_checked)
-        entry, attr = self._entry, self._attr
-        if is_passing or node.kind == SOCKET:  # whether somebody has bound that is to be asked each time
-            entry = (0, 0)
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
     def missing(self) -> bytes:
@@ -282,11 +309,27 @@ class Session:
         if self.watch is not None:
             self.watch.told(node)
         if with_lacking and self.options.posix_acl:
-            self.asides += lacking(node, self.options.attr_timeout_s)
+            self.asides += lacking(node, self.believed_s(node), has_labels=self.has_labels)
 
-    def attr_out(self, st: os.stat_result) -> bytes:
-        """Answer of GETATTR and SETATTR."""
-        return pack_attr_out(*self._attr, *self.attributes(st))
+    def expect_questions(self) -> None:
+        """All that is `listed` will be asked about."""
+        self.to_tell += self.listed
+        self.listed.clear()
+
+    def tell_listed(self) -> None:
+        """Tell what the next few of `to_tell` lack: who asks for them one by one need not wait for the last."""
+        for _ in range(min(len(self.to_tell), _TOLD_AT_ONCE)):
+            if (node := self.nodes.known(self.to_tell.popleft())) is not None:
+                self.tells_of(node)
+
+    def believed_s(self, node: Node) -> float:
+        """For how long the kernel may believe what it is told of `node` now."""
+        return max(self.options.attr_timeout_s, self.promises.left_s(node, time.monotonic()))
+
+    def attr_out(self, st: os.stat_result, node: Node | None = None) -> bytes:
+        """Answer of GETATTR and SETATTR.  `node`: whose they are, if a promise of that may be renewed."""
+        is_promised = node is not None and self.promises.told_again(node, st, time.monotonic())
+        return pack_attr_out(*((PROMISED_S, 0) if is_promised else self._attr), *self.attributes(st))
 
 
 class AnsweredLater(Exception):

@@ -8,17 +8,16 @@ is no news. Where a directory may not be watched, the time of belief is all ther
 from __future__ import annotations
 
 import os
-import struct
 import time
 from collections import deque
 from collections.abc import Collection
 from typing import Final
 
 from migrated.mfs import syscalls
-from migrated.mfs.fuse_constants import Notify
-from migrated.mfs.fuse_wire import notification
+from migrated.mfs.fuse_wire import ask_for_attributes, ask_for_name, forget_pages
 from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.node import Node
+from migrated.mfs.promises import Promises
 
 MAX_DIRECTORIES: Final = 8192
 MAX_DOUBTS: Final = 4096
@@ -27,27 +26,25 @@ MODIFY, ATTRIB, MOVED, CREATE, DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
 _RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
 _RENAMED_MAX: Final = 64
 WISHES: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # and only directories
-_INODE: Final = struct.Struct("=Qqq")
-_NAME: Final = struct.Struct("=QII")
-_EXPIRE_ONLY: Final = 1
 _MISSING: Final = (1 << 64) - 1
 """The node of a name that is not there: the kernel knows none by this number."""
 
 
-def watch(believed_s: float) -> Watch | None:
+def watch(believed_s: float, promises: Promises) -> Watch | None:
     """A new watch; None when the user has as many inotify instances as the system allows."""
     try:
-        return Watch(believed_s)
+        return Watch(believed_s, promises)
     except OSError:
         return None
 
 
 class Watch:
-    """For one connection. `believed_s`: how long the kernel believes names and attributes."""
+    """For one connection. `believed_s`: how long the kernel believes what is not among `promises`."""
 
-    def __init__(self, believed_s: float) -> None:
+    def __init__(self, believed_s: float, promises: Promises) -> None:
         self.fd = syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
         self._believed_s = believed_s
+        self._promises = promises
         self._directories: dict[int, int] = {}
         self._watched: dict[int, bool] = {}  # by node: whether that has succeeded
         self._told: dict[tuple[int, bytes], int] = {}
@@ -127,11 +124,11 @@ class Watch:
             if mask & MODIFY:
                 self._doubt(node_id)
             if mask & (MOVED | CREATE | DELETE):
-                self._news += _ask_for_attributes(directory)
+                self._news += ask_for_attributes(directory)
                 if node_id is not None:
-                    self._news += _ask_for_name(directory, name) + _ask_for_attributes(node_id)
+                    self._news += ask_for_name(directory, name) + ask_for_attributes(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
-                self._news += _ask_for_attributes(node_id)
+                self._news += ask_for_attributes(node_id)
         if self.order is not None:
             self.order.has_taken(is_news=len(self._news) > known)
 
@@ -158,7 +155,8 @@ class Watch:
 
     def _node_of(self, directory: int, name: bytes) -> int | None:
         slot = directory, name
-        return self._told.get(slot) or self._told_before.get(slot) or self._foretold.get(slot)
+        told = self._told.get(slot) or self._told_before.get(slot) or self._foretold.get(slot)
+        return told or self._promises.node_at(slot)
 
     def _doubt(self, node_id: int | None) -> None:
         if node_id is not None and len(self._changed) < MAX_DOUBTS:
@@ -184,17 +182,3 @@ class Watch:
             self._turned_at = now
             if now > self._foretold_until:
                 self._foretold.clear()
-
-
-def _ask_for_name(directory: int, name: bytes) -> bytes:
-    return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), _EXPIRE_ONLY) + name + b"\0")
-
-
-def forget_pages(node_id: int) -> bytes:
-    """The message that makes the kernel drop what it remembers of a file; an answer behind it waits until it has."""
-    return notification(Notify.INVAL_INODE, _INODE.pack(node_id, 0, 0))
-
-
-def _ask_for_attributes(node_id: int) -> bytes:
-    """Without pages: to drop these, the kernel may have to wait for a read that waits for us. It compares times."""
-    return notification(Notify.INVAL_INODE, _INODE.pack(node_id, -1, 0))

@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 
+from migrated.mfs.promises import PROMISED_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start
@@ -99,9 +100,20 @@ def test_who_serves_no_files_is_left_alone(everywhere: Cluster) -> None:
     home.wait_for(lambda: says(home, "cat /mfs/2/tmp/which") == "node 2", "the files of node 2")
 
 
+def test_a_promised_name_that_goes_is_seen_to_be_gone(everywhere: Cluster) -> None:
+    home, other = everywhere.nodes[1], everywhere.nodes[2]
+    file = other.path_of("/tmp/promised")
+    file.touch()
+    other.wait_for(lambda: is_settled(file.stat()), "the file to settle")
+    assert says(home, "ls /mfs/2/tmp/promised") == "/mfs/2/tmp/promised"
+    file.unlink()
+    home.wait_for(lambda: "No such file" in says(home, "ls /mfs/2/tmp/promised"), "its end", PROMISED_S / 2)
+
+
 def test_nobody_hangs_on_a_node_that_is_gone(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
-    with start(home, "/bin/sh", "-c", "exec 3< /mfs/2/tmp/which; echo ready; read go; cat <&3") as reader:
+    other.path_of("/tmp/large").write_bytes(bytes(1 << 20))  # a small one would come along with its opening
+    with start(home, "/bin/sh", "-c", "exec 3< /mfs/2/tmp/large; echo ready; read go; cat <&3") as reader:
         assert reader.stdin is not None
         other.link("down")
         try:

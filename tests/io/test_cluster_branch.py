@@ -30,7 +30,7 @@ async def test_who_waits_for_a_silent_node_gets_an_error(monkeypatch: pytest.Mon
 
     kernel, device = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with kernel, device, socket.create_server(("127.0.0.1", 0)) as server:
-        silent = branch.Branch(1, 2, FuseDevice(device.fileno(), 0, lambda _: None))
+        silent = branch.Branch(1, 2, FuseDevice(device.fileno(), 0, lambda _: None), lambda _: None)
         for unique in WRITES:
             silent.ask(request(Opcode.WRITE, unique, 1, bytes(1 << 20)))
         running = silent.run(*server.getsockname(), client_context(Identity.create(KEY, 1)))

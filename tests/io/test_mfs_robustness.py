@@ -16,7 +16,7 @@ from migrated.mfs import ops_files, server, syscalls
 from migrated.mfs.access_lists import LACKS_LIST, lacks
 from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_structs import Header, WireError
-from migrated.mfs.fuse_wire import error_reply, notification, reply, request
+from migrated.mfs.fuse_wire import error_reply, forget_pages, notification, reply, request
 from migrated.mfs.line import PumpReason
 from migrated.mfs.locks import Locks
 from migrated.mfs.mount import detach, detach_stale, mount_fuse, open_device
@@ -24,7 +24,6 @@ from migrated.mfs.pump import pump
 from migrated.mfs.server import Connection
 from migrated.mfs.session import AnsweredLater, ServerOptions, Session
 from migrated.mfs.view import View
-from migrated.mfs.watch import forget_pages
 from migrated.survey.facts import state_of
 from tests.support.mfs_lab import AWAY, HOME, Lab, eventually, in_child, in_lab, mounted, wait_for
 from tests.support.mfs_processes import pump_reason

@@ -22,10 +22,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs import syscalls
 from migrated.mfs.locks import Locks
-from migrated.mfs.mount import detach, mount_fuse, open_device
+from migrated.mfs.mount import detach, mount_fuse, open_device, show_inner_root
 from migrated.mfs.order import Order
 from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
@@ -82,10 +81,7 @@ class Lab:
         self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order)
         os.close(fuse_fd)
         at_guest.close()
-        root_fd = syscalls.clone_tree(str(away / INNER_ROOT))
-        detach(away)
-        syscalls.attach_tree(root_fd, str(away))
-        os.close(root_fd)
+        show_inner_root(away)
 
     def server_fds(self) -> int:
         return len(os.listdir(f"/proc/{self.server_pid}/fd"))
