@@ -11,6 +11,7 @@ import contextlib
 import os
 import signal
 import struct
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -125,7 +126,7 @@ def hollow_family(
     Members that have been killed meanwhile are left out; ProcessGone is for the root.
     """
     try:
-        records = _hollow(pids, freezer, fault)
+        return _hollow(pids, freezer, fault)
     except HollowFailed:
         if thaw_on_failure:
             _release_quietly(freezer)
@@ -133,8 +134,6 @@ def hollow_family(
     except ProcessGone:
         _release_quietly(freezer)
         raise
-    _release_quietly(freezer)
-    return records
 
 
 def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Hollow]:
@@ -162,7 +161,10 @@ def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Ho
         if isinstance(error, ProcessGone) or not isinstance(error, Exception):
             raise
         raise HollowFailed(root, str(error)) from error
+    # To leave a group the kernel lets them wait for some 10 ms, about as long as it takes to drop their memory.
+    leaving = threading.Thread(target=_release_quietly, args=(freezer,), name="leave the freezer")
     try:
+        leaving.start()
         for pid, tracees in family.items():
             try:
                 if pid in records:
@@ -175,6 +177,8 @@ def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Ho
     except BaseException:
         release_all(everyone)
         raise
+    finally:
+        leaving.join()
     return records
 
 
