@@ -16,7 +16,10 @@ import subprocess
 import sys
 from collections.abc import Callable
 
+import msgspec
+
 from migrated.readiness import until_readable
+from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
 SHIM_NAMES = {name: f"om-{name}" for name in ("home", "guest", "hold", "mfs-client", "mfs-server", "mfs-digests")}
@@ -24,6 +27,8 @@ SHIM_NAMES = {name: f"om-{name}" for name in ("home", "guest", "hold", "mfs-clie
 START_TIMEOUT_S = 20.0
 REFUSED = "refused"
 """First word of a shim that will not work, before the reason."""
+IDENTITY = b"identity "
+"""Beginning of the request that the zygote make ready for TLS, which spares each shim 3 ms."""
 LOOK_AGAIN = signal.SIGURG
 """Tells a shim that a file of the daemon has changed; harmless for who does not listen yet."""
 _PASSED_ON = (
@@ -37,9 +42,10 @@ _LINE_BYTES = 4096
 
 
 class Shims:
-    """The shims this daemon has started, by way of the zygote."""
+    """The shims this daemon has started, by way of the zygote.  `identity` tells whose they will be."""
 
-    def __init__(self) -> None:
+    def __init__(self, identity: Callable[[], Identity] | None = None) -> None:
+        self._identity = identity
         self._running: dict[int, int] = {}
         self._zygote: _Zygote | None = None
         self._turn = asyncio.Lock()
@@ -48,6 +54,8 @@ class Shims:
         """Start the zygote, so that the first shim need not wait for it.  Returns at once."""
         if self._zygote is None:
             self._zygote = _Zygote()
+            if self._identity is not None:
+                self._zygote.requests.send(IDENTITY + msgspec.json.encode(self._identity()))
 
     async def start(self, name: str, specification: bytes, ended: Callable[[], None]) -> str:
         """Start the shim `name` ("home" or "guest") and return its first line; `ended` is called when it is gone.

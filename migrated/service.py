@@ -28,6 +28,7 @@ from migrated.processes import Shims
 from migrated.recovery import recover
 from migrated.shim.claim import is_free
 from migrated.shim.fate import Fate, ask_node
+from migrated.shim.fault_points import fault_point
 from migrated.shim.guest_main import NEVER_RAN, RAN
 from migrated.shim.guest_spec import GuestSpec
 from migrated.shim.home_state import Destination, HomeSpec
@@ -67,7 +68,7 @@ class MigrationService:
         self._node = node
         self._veto = veto
         self._journal = Journal(node.paths.journal_dir)
-        self.shims = Shims()
+        self.shims = Shims(lambda: node.identity)
         self._away: dict[int, Away] = {}
         self._moves: dict[tuple[int, int], int] = {}
         self._starting: set[int] = set()
@@ -170,8 +171,11 @@ class MigrationService:
             raise MosixError("no-such-process", f"No such process ({pid}).", 255)
         return answer.value()
 
-    async def accept_guest(self, home: int, offer: dict[str, Any]) -> dict[str, Any]:
-        """Start a guest shim for the process that node `home` offers; returns its ports.  Raises MosixError."""
+    async def accept_guest(self, home: int, offer: dict[str, Any], progress: Progress) -> dict[str, Any]:
+        """Start a guest shim for the process that node `home` offers; returns its ports.  Raises MosixError.
+
+        `progress` hears before that it is taken: home begins to copy it then.
+        """
         refusal = self._veto(offer)
         if refusal is not None:
             raise MosixError("blocked", refusal, 255)
@@ -198,6 +202,8 @@ class MigrationService:
         ):
             raise MosixError("bad-request", "The offer is not one.", 255)
         directory = paths.run_dir / "guests" / spec.migration_id
+        await progress({"phase": "accepted"})
+        await fault_point(paths.run_dir, "guest-offered")
         line = await self.shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
         ports: dict[str, Any] = json.loads(line)
         return ports

@@ -18,11 +18,14 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
+
 from migrated.cluster_files import client_main, identical, server_main
 from migrated.jail.own_groups import leave_service
-from migrated.processes import REFUSED, SHIM_NAMES
+from migrated.processes import IDENTITY, REFUSED, SHIM_NAMES
 from migrated.shim import guest_main, hold_main, home_main
 from migrated.warm_up import warm_up
+from omprotocol.certificates import Identity, client_context, server_context
 from omprotocol.errors import MosixError
 
 PRIORITY = -19
@@ -34,7 +37,7 @@ SHIMS: dict[str, Callable[[], int]] = {
     "mfs-server": server_main.main,
     "mfs-digests": identical.main,
 }
-_REQUEST_BYTES = 64
+_REQUEST_BYTES = 8192
 
 
 def main() -> int:
@@ -56,6 +59,11 @@ def main() -> int:
         name, descriptors, _, _ = socket.recv_fds(requests, _REQUEST_BYTES, 2)
         if not name:
             return 0
+        if name.startswith(IDENTITY):
+            identity = msgspec.json.decode(name.removeprefix(IDENTITY), type=Identity)
+            server_context(identity)
+            client_context(identity)
+            continue
         pid = os.fork()
         if pid == 0:
             _become(name.decode(), requests, descriptors)

@@ -1,6 +1,6 @@
 """Dump a process tree with libcriu, in a process of its own.
 
-`run_dump` forks one helper: own session, a `criu swrk` below it. Neither is ever killed by us: CRIU bounds the
+Each dump has a helper (see standby) with a `criu swrk` below it. Neither is ever killed by us: CRIU bounds the
 freezing by its timeout, and a page stream whose other end closes ends the dump with an error. A failed dump leaves
 the target as it was.
 
@@ -15,7 +15,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import signal
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -41,6 +40,7 @@ from .parted_pipes import part_pipes
 from .place import CriuPlace, find_criu
 from .questions import answered_questions, restricted_ids
 from .seccomp_images import forget_filter
+from .standby import Standby
 from .timer_descriptors import keep_descriptors_ticking
 from .timers import fire_lost_timers
 from .worker import start_worker, worker_socketpair
@@ -85,20 +85,17 @@ class DumpOutcome(msgspec.Struct, kw_only=True):
 class RunningDump:
     """A dump under way: poll `result_fd` for readability, then `collect`."""
 
-    def __init__(self, request: DumpRequest, pid: int, result_fd: int, started_s: float) -> None:
+    def __init__(self, request: DumpRequest, helper: Standby) -> None:
         self.request = request
-        self.pid = pid
-        self.result_fd = result_fd
-        self._started_s = started_s
+        self.pid = helper.pid
+        self.result_fd = helper.fileno()
+        self._helper = helper
+        self._started_s = time.monotonic()
+        helper.order(msgspec.json.encode(request), [*_stream(request), *request.hold_fds])
 
     def collect(self) -> DumpOutcome:
         """Wait for the end. CriuError when the dump failed: the target is then as it was before."""
-        with open(self.result_fd, "rb") as pipe:
-            raw = pipe.read()
-        try:
-            os.waitpid(self.pid, 0)
-        except ChildProcessError:
-            pass  # a caller that reaps everything was faster
+        raw = self._helper.answer()
         result: dict[str, Any] = json.loads(raw) if raw else dict(_DIED)
         if result["ret"] >= 0:
             if self.request.connections:
@@ -124,36 +121,34 @@ class RunningDump:
         raise failure(what, str(result["function"]), int(result["ret"]), int(result["errno"]), tail)
 
 
-def run_dump(request: DumpRequest, place: CriuPlace | None = None) -> DumpOutcome:
-    """Dump and wait for it. Blocks; CriuError when it failed, MosixError when there is no CRIU."""
-    place = place or find_criu()
+def dump_helper(place: CriuPlace, fork: Callable[[], int] = os.fork) -> Standby:
+    """The process for one dump, to be used or dismissed; the kernel-feature cache must be in place."""
+    libcriu.load(place.library)
+
+    def dump(order: bytes, fds: list[int]) -> bytes:
+        request = msgspec.json.decode(order, type=DumpRequest)
+        if request.page_server_fd is not None:
+            request.page_server_fd = fds[0]
+        return json.dumps(_dump_here(request, place)).encode()
+
+    return Standby(dump, fork)
+
+
+def local_helper() -> Standby:
+    """The same with this machine's CRIU.  MosixError when there is none."""
+    place = find_criu()
     ensure_kdat(place)
-    return start_dump(request, place).collect()
+    return dump_helper(place)
+
+
+def run_dump(request: DumpRequest, helper: Standby | None = None) -> DumpOutcome:
+    """Dump and wait for it. Blocks; CriuError when it failed, MosixError when there is no CRIU."""
+    return RunningDump(request, helper or local_helper()).collect()
 
 
 def start_dump(request: DumpRequest, place: CriuPlace, fork: Callable[[], int] = os.fork) -> RunningDump:
     """Begin a dump; the kernel-feature cache must be in place. Returns at once."""
-    libcriu.load(place.library)
-    started_s = time.monotonic()
-    reader, writer = os.pipe()
-    pid = fork()
-    if pid == 0:
-        status = 1
-        try:
-            # A copy of any descriptor of the caller's here, the far end of the page stream above all, would keep
-            # it open for the whole dump.
-            kernel.close_descriptors_except({0, 1, 2, writer, *_stream(request), *request.hold_fds})
-            os.setsid()
-            for signo in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                signal.signal(signo, signal.SIG_IGN)
-            signal.set_wakeup_fd(-1)
-            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-            os.write(writer, json.dumps(_dump_here(request, place)).encode())
-            status = 0
-        finally:
-            os._exit(status)
-    os.close(writer)
-    return RunningDump(request, pid, reader, started_s)
+    return RunningDump(request, dump_helper(place, fork))
 
 
 def _outer_inodes(external: list[str]) -> set[int]:

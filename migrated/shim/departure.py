@@ -19,9 +19,9 @@ from typing import Any
 from migrated.core.lease import certain_after_s
 from migrated.core.ledger import State
 from migrated.core.reasons import listed
-from migrated.criu.dump import DumpRequest
-from migrated.criu.images import pending_signals, signal_number
+from migrated.criu.dump import local_helper
 from migrated.criu.pagemap import Run
+from migrated.criu.standby import Standby
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.cut_short import finish_transfers, go_on
 from migrated.deputy.error import ProcessGone
@@ -35,27 +35,25 @@ from migrated.shim.claim import Claimed
 from migrated.shim.conversation import Conversation
 from migrated.shim.fate import ask_fate
 from migrated.shim.fault_points import fault_point_blocking
+from migrated.shim.home_dump import Dump, dumping
 from migrated.shim.home_family import HomeFamily
 from migrated.shim.home_locks import Phase
-from migrated.shim.home_memory import can_be_streamed, carried, dump_leaving_memory, dump_with_memory
+from migrated.shim.home_memory import can_be_streamed, carried, certain
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence, now
 from migrated.shim.image_parts import send_images
 from migrated.shim.link import LinkLost
-from migrated.shim.messages import AtGate, Go, Running
+from migrated.shim.messages import AtGate, Go, Prepare, Running
+from migrated.shim.offer import Offer
 from migrated.shim.old_events import OldEvents
 from migrated.shim.own_objects import OwnObjects
-from migrated.shim.packet_pipes import packet_pipes_at_home, plain
+from migrated.shim.packet_pipes import packet_pipes_at_home
 from migrated.shim.preparation import preparation
 from migrated.shim.residence import (
-    clear_directory,
     close_residence,
-    open_residence,
-    read_images,
     while_served,
 )
 from migrated.shim.terminal_readers import reader_elsewhere
-from migrated.shim.while_frozen import bring_up_to_date
 from migrated.survey.facts import descendants
 from migrated.survey.kinship import IN_VFORK
 from migrated.survey.other_ends import OtherEnds, flags_elsewhere
@@ -71,7 +69,6 @@ SLOWEST_BYTES_PER_S = 5e6
 """Memory that travels more slowly is given up: half of a 100 Mbit/s cable."""
 RUNNING_TIMEOUT_S = 10.0
 PATIENCE_S = 10.0
-DUMP_TIMEOUT_S = 10
 _TRIES = 10
 _PAUSE_S = 0.1
 _LOOKS = 100
@@ -125,60 +122,92 @@ async def _depart_now(
     if (reader := await asyncio.to_thread(reader_elsewhere, shim.survey)) is not None:
         raise CannotMove(shim.pid, [f"process {reader} of another session reads its terminal"])
     freezer = Freezer.create(shim.pid, f"{shim.pid}")
-    residence: Residence | None = None
+    offer: Offer | None = None
     try:
         shim.record.freezer = freezer.to_json()
         shim.record.node, shim.record.address = destination.node, destination.address
         shim.step(State.OFFERED)
         await shim.at("home-offered")
         entering = asyncio.create_task(asyncio.to_thread(freezer.enter), name="enter the freezer")
+        offer = Offer(shim, destination, streamed=may_stream)
         try:
-            residence = await open_residence(shim, destination, streamed=may_stream)
+            await offer.accepted()
+            helper = local_helper()
         finally:
-            await entering
-        shim.record.migration_id = residence.migration_id
-        await shim.at("home-accepted")
-        conversation = converse(residence)
-        conversation.patience_s = max(certain_after_s(shim.spec.lease_s), PATIENCE_S)
+            await asyncio.wait({entering})
         try:
-            report = await _copy_and_commit(shim, residence, freezer, elsewhere, conversation, progress)
-        except (MosixError, OSError):
-            conversation.blame()
-            raise
+            await entering
+            await shim.at("home-accepted")
+            report = await _move_frozen(shim, offer, freezer, helper, elsewhere, converse, progress)
+        finally:
+            helper.dismiss()
     except BaseException as failure:
+        residence = None if offer is None else offer.opened
         if shim.state is State.COMMITTED:
             assert residence is not None
             await _after_commit(shim, residence, freezer, failure)
         _undo(shim, residence, freezer)
+        if offer is not None:
+            await offer.withdraw()
         if isinstance(failure, TimeoutError):
             raise MosixError(
                 "timeout", f"Node {destination.node} took too long; process {shim.pid} goes on at home.", 5
             ) from None
         raise
-    conversation.patience_s = None  # from now on it is the lease that counts
-    shim.residence = residence
     report.total_ms = (time.monotonic() - began) * 1e3
-    report.bytes += residence.link.bytes_sent
     return report
 
 
-async def _copy_and_commit(
+async def _move_frozen(
     shim: HomeState,
-    residence: Residence,
+    offer: Offer,
     freezer: Freezer,
+    helper: Standby,
     elsewhere: dict[str, OtherEnds],
-    conversation: Conversation,
+    converse: Converse,
     progress: Progress,
 ) -> MoveReport:
-    report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=residence.destination.node)
     frozen_at = time.monotonic()
     await progress({"phase": "freeze"})
+    prepare = await _take_frozen(shim, freezer, elsewhere, streamed=offer.streamed)
+    await progress({"phase": "copy"})
+    assert shim.survey is not None
+    early = certain(shim.survey.facts) if offer.streamed else []
+    async with dumping(shim, offer, freezer, helper, prepare.packet_pipes) as dump:
+        residence = await offer.residence()
+        shim.record.migration_id = residence.migration_id
+        conversation = converse(residence)
+        conversation.patience_s = max(certain_after_s(shim.spec.lease_s), PATIENCE_S)
+        try:
+            await residence.link.send(prepare)
+            await _copy(shim, residence, dump, early, conversation, progress)
+            await _commit(shim, residence, conversation)
+            report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=residence.destination.node)
+            report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
+            _hollow_original(shim, freezer)
+            assert residence.locks is not None
+            residence.locks.enter(Phase.RUNNING)
+            await shim.at("home-away")
+            await progress({"phase": "running"})
+        except (MosixError, OSError):
+            conversation.blame()
+            raise
+    conversation.patience_s = None  # from now on it is the lease that counts
+    shim.residence = residence
+    report.bytes = residence.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.survey.everyone)
+    return report
+
+
+async def _take_frozen(
+    shim: HomeState, freezer: Freezer, elsewhere: dict[str, OtherEnds], *, streamed: bool
+) -> Prepare:
+    """Freeze the family and take over what it has with others; what the other node is to know of it."""
     shim.record.waits = await _freeze(shim.pid, freezer)
     shim.record.freezer = freezer.to_json()
     shim.step(State.FROZEN)
     await shim.at("home-frozen")
     found = survey(shim.pid)
-    if found.reasons == [IN_VFORK] or (found.members and residence.streamed):
+    if found.reasons == [IN_VFORK] or (found.members and streamed):
         raise _NotNow
     shim.survey = _movable(shim.pid, found)
     shim.family = _take_family(shim, shim.survey)
@@ -189,15 +218,18 @@ async def _copy_and_commit(
     shim.old_events = OldEvents.take(shim.survey)
     shim.network.keep(take_sockets(shim.survey))
     shim.addresses.shared = shim.network.shared
-    await progress({"phase": "copy"})
     undo = family_undo([shim.pid, *shim.family.pids], freezer, shim.objects.semaphores.all)
     if shim.objects.semaphores.all:
         freezer.freeze(FREEZE_TIMEOUT_S)
-    packet_pipes = packet_pipes_at_home(shim.survey)
-    await residence.link.send(preparation(shim, packet_pipes, undo))
-    async with carried(residence, shim.survey.facts) as left_in_process:
-        with plain(packet_pipes, {pid: pid for pid in (shim.pid, *shim.family.pids)}):
-            images, memory = await _dump(shim, residence, freezer, report)
+    return preparation(shim, packet_pipes_at_home(shim.survey), undo)
+
+
+async def _copy(
+    shim: HomeState, residence: Residence, dump: Dump, early: list[Run], conversation: Conversation, progress: Progress
+) -> None:
+    """Until the copy is complete at its gate."""
+    async with carried(residence, shim.pid, early) as left_in_process:
+        images, memory = await dump
         left_in_process(memory)
         images = shim.files.departs(images)
         await shim.at("home-dumped")
@@ -206,6 +238,10 @@ async def _copy_and_commit(
         await shim.at("home-prepared")
         patience_s = GATE_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
         await while_served(residence, conversation.answer(AtGate, patience_s))
+
+
+async def _commit(shim: HomeState, residence: Residence, conversation: Conversation) -> None:
+    """Until it runs."""
     shim.step(State.READY)
     await shim.at("home-ready")
     shim.attach_ends(residence)
@@ -220,12 +256,6 @@ async def _copy_and_commit(
     await shim.at("home-gone")
     await until_running(shim, conversation)
     await shim.at("home-running")
-    report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
-    _hollow_original(shim, freezer)
-    residence.locks.enter(Phase.RUNNING)
-    await shim.at("home-away")
-    await progress({"phase": "running"})
-    return report
 
 
 async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
@@ -275,40 +305,6 @@ def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
     shim.settle(State.AWAY)
     shim.channel = DeputyChannel.open_first(shim.pid, shim.hollow)
     shim.resume_ends()
-
-
-async def _dump(
-    shim: HomeState, residence: Residence, freezer: Freezer, report: MoveReport
-) -> tuple[dict[str, bytes], list[Run]]:
-    """The small images, and the memory that is still to be carried."""
-    assert shim.survey is not None
-    images = shim.work_dir / "images"
-    clear_directory(images)
-    images.mkdir(mode=0o700, parents=True)
-    request = DumpRequest(
-        pid=shim.pid,
-        images_dir=str(images),
-        freeze_cgroup=str(freezer.path),
-        external=[relay.descriptor.external for relay in shim.relays.relays if relay.descriptor.external],
-        parted_pipes=shim.survey.parted_pipes,
-        hold_fds=[shim.claim.fd, *(one.claim.fd for one in shim.family.members.values())],
-        system_v=bool(shim.objects),
-        system_v_shown=shim.objects.shown if shim.objects else None,
-        timeout_s=DUMP_TIMEOUT_S,
-    )
-    try:
-        if residence.streamed:
-            memory = await dump_leaving_memory(shim, residence, request)
-        else:
-            memory = []
-            await dump_with_memory(shim, residence, request)
-        report.bytes += sum(one.facts.rss_bytes for one in shim.survey.everyone)
-        bring_up_to_date(images, [one.facts.pid for one in shim.survey.everyone], shim.record.waits)
-        shim.family.read_images(images)
-        shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
-        return read_images(images), memory
-    finally:
-        clear_directory(images)
 
 
 def _movable(pid: int, found: Survey) -> Survey:

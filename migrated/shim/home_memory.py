@@ -15,6 +15,7 @@ from pathlib import Path
 
 from migrated.criu.dump import DumpRequest, run_dump
 from migrated.criu.pagemap import Run, take_memory_left, without
+from migrated.criu.standby import Standby
 from migrated.deputy.mappings import read_mappings
 from migrated.deputy.own_pages import own_pages
 from migrated.mfs.common_files import DELETED
@@ -23,6 +24,7 @@ from migrated.shim.fault_points import fault_point, fault_point_blocking
 from migrated.shim.home_state import HomeState, Residence
 from migrated.shim.memory_stream import STREAMS, MemoryCut, keys_of, send_memory
 from migrated.shim.messages import Hello, Images
+from migrated.shim.offer import Offer
 from migrated.shim.streams import CONNECT_TIMEOUT_S, dial, join
 from migrated.survey.facts import ProcessFacts
 from omprotocol.errors import MosixError
@@ -38,7 +40,7 @@ def can_be_streamed(facts: ProcessFacts) -> bool:
     return facts.shared_bytes + facts.locked_bytes <= _IMAGED_LIMIT_BYTES
 
 
-async def dump_leaving_memory(shim: HomeState, residence: Residence, request: DumpRequest) -> list[Run]:
+async def dump_leaving_memory(shim: HomeState, offer: Offer, request: DumpRequest, helper: Standby) -> list[Run]:
     """Dump the process, send the few pages that are in the images, and return where the others are.
 
     Raises MosixError, OSError, ValueError.
@@ -46,7 +48,7 @@ async def dump_leaving_memory(shim: HomeState, residence: Residence, request: Du
     ours, theirs = socket.socketpair()
     with ours, theirs:
         request.page_server_fd, request.leave_memory = ours.fileno(), True
-        dumping = asyncio.create_task(asyncio.to_thread(run_dump, request))
+        dumping = asyncio.create_task(asyncio.to_thread(run_dump, request, helper))
         await fault_point(shim.spec.run_dir, "home-pages")
         theirs.close()
         await dumping
@@ -57,24 +59,24 @@ async def dump_leaving_memory(shim: HomeState, residence: Residence, request: Du
         if one.is_file and not one.is_shared and one.flags[1] == "w" and not one.name.endswith(DELETED)
     ]
     memory = take_memory_left(request.images_dir, request.pid, changed)
+    link = (await offer.residence()).link
     for path in Path(request.images_dir).glob("pages-*.img"):
         with path.open("rb") as image:
             while data := image.read(_PART_BYTES):
-                await residence.link.send(Images({path.name: data}, are_complete=False))
+                await link.send(Images({path.name: data}, are_complete=False))
         path.unlink()
     return memory
 
 
 @contextlib.asynccontextmanager
-async def carried(residence: Residence, facts: ProcessFacts) -> AsyncIterator[Callable[[list[Run]], None]]:
-    """Send the memory of the frozen process, and be done with it at the end: what is large at once, the rest when the
-    dump has told where it is.  Yields whom to tell that.
+async def carried(residence: Residence, pid: int, early: list[Run]) -> AsyncIterator[Callable[[list[Run]], None]]:
+    """Send the memory of the frozen process, and be done with it at the end: what is `certain` at once, the rest when
+    the dump has told where it is.  Yields whom to tell that.
     """
     told: Future[list[Run]] = Future()
     if not residence.streamed:
         yield told.set_result
         return
-    early = _certain(facts)
     place = (residence.destination.address, residence.pages_port)
     keys = keys_of(residence.token, residence.migration_id)
     streams: list[socket.socket] = []
@@ -92,7 +94,7 @@ async def carried(residence: Residence, facts: ProcessFacts) -> AsyncIterator[Ca
             if over.is_set():
                 return
             stream.settimeout(None)
-            send_memory(stream, keys, number, facts.pid, memory())
+            send_memory(stream, keys, number, pid, memory())
 
     sending = asyncio.gather(*(asyncio.to_thread(send, number) for number in range(STREAMS)), return_exceptions=True)
     try:
@@ -107,8 +109,8 @@ async def carried(residence: Residence, facts: ProcessFacts) -> AsyncIterator[Ca
         await sending
 
 
-def _certain(facts: ProcessFacts) -> list[Run]:
-    """Memory that a dump leaves as it is: only where code is, CRIU puts some of its own for a moment.
+def certain(facts: ProcessFacts) -> list[Run]:
+    """Large memory that a dump leaves as it is: only where code is, CRIU puts some of its own for a moment.
 
     The page tables of terabytes that a program has merely reserved are not looked at: it stands still meanwhile.
     """
@@ -122,13 +124,13 @@ def _certain(facts: ProcessFacts) -> list[Run]:
         return [(start, end - start) for one in plain for start, end in own_pages(pagemap.fileno(), one)]
 
 
-async def dump_with_memory(shim: HomeState, residence: Residence, request: DumpRequest) -> None:
+async def dump_with_memory(shim: HomeState, residence: Residence, request: DumpRequest, helper: Standby) -> None:
     """Dump the process with all of its memory going to the guest's node.  Raises MosixError, TimeoutError."""
     ours, theirs = socket.socketpair()
     pages = _stream_pages(shim, residence, theirs)
     try:
         request.page_server_fd = ours.fileno()
-        await asyncio.to_thread(run_dump, request)
+        await asyncio.to_thread(run_dump, request, helper)
         ours.close()
         if await pages.wait(PAGES_TIMEOUT_S) != 0:
             raise MosixError(

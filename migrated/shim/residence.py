@@ -34,7 +34,7 @@ from migrated.shim.messages import Hello
 from migrated.shim.streams import dial
 from migrated.survey.facts import descendants
 from omprotocol.errors import MosixError
-from omprotocol.peer import call
+from omprotocol.peer import Progress, call
 
 OFFER_TIMEOUT_S = 10.0
 _LOOK_S = 0.2
@@ -42,11 +42,18 @@ _Answer = TypeVar("_Answer")
 
 
 async def open_residence(
-    shim: HomeState, destination: Destination, root: str = "mfs", pages_from: int = 0, *, streamed: bool = False
+    shim: HomeState,
+    destination: Destination,
+    root: str = "mfs",
+    pages_from: int = 0,
+    *,
+    streamed: bool = False,
+    on_accepted: Progress | None = None,
 ) -> Residence:
     """Ask the node to take the process, and connect to the guest shim it starts.
 
     `pages_from` is the node that will send the memory, 0 for this one; `streamed` says how (see guest_memory).
+    `on_accepted` hears that the node takes it, before that starts the shim.
     Raises MosixError as the node refuses, PeerUnreachable, PeerRefused; nothing stays open then.
     """
     assert shim.survey is not None
@@ -73,6 +80,7 @@ async def open_residence(
         "guest-offer",
         offer,
         timeout_s=OFFER_TIMEOUT_S,
+        on_progress=on_accepted,
     )
     ports = _ports(answer)
     news = NewsOrder(ServerOptions().attr_timeout_s)

@@ -55,6 +55,9 @@ def cases() -> Iterator[Case]:
         yield Case(step, "home daemon", frozenset({AWAY}), quiet=False)
         at_offer = step in ("home-offered",)
         yield Case(step, "host daemon", frozenset({HOME} if at_offer else {AWAY}), quiet=False)
+    for fault, end in (("home shim", HOME), ("cable", HOME), ("host daemon", HOME), ("home daemon", AWAY)):
+        yield Case("guest-offered", fault, frozenset({end}), quiet=False)
+    yield Case("guest-offered", "process", frozenset({KILLED}), quiet=False)
     yield Case("home-pages", "criu", frozenset({HOME}), quiet=False)
     yield Case("guest-gate", "criu", frozenset({HOME}), quiet=False)
     for step in DECIDED + ARRIVING[2:] + ARRIVED:

@@ -40,6 +40,20 @@ def test_a_home_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab
         program.ends()
 
 
+def test_a_host_that_accepts_and_starts_no_shim_leaves_it_at_home(lab: FaultLab) -> None:
+    with Program(lab, "accepted") as program:
+        with held(lab.host, "guest-offered") as accepted, held(lab.home, "home-pages") as dumping:
+            mover = program.move()
+            accepted()
+            dumping()
+            lab.host.kill_daemon()
+        assert "ended the connection without an answer" in mover.result().stderr
+        lab.host.start_daemon()
+        lab.wait_for_map()
+        program.goes_on()
+        program.ends()
+
+
 @pytest.mark.parametrize(("node", "step"), [("home", "home-frozen"), ("home", "home-committed"), ("host", "guest-go")])
 def test_a_family_is_left_whole_at_home(lab: FaultLab, node: str, step: str) -> None:
     there = lab.home if node == "home" else lab.host

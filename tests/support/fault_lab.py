@@ -24,7 +24,14 @@ PYTHON = "/usr/bin/python3"
 PROGRAM = Path(__file__).parents[1] / "e2e" / "programs" / "sequence.py"
 LEASE_S, GRACE_S = 2.0, 4.0
 _HOOKS = "/run/openmosix/fault-points"
+_BESIDE_THE_OFFER = ("home-accepted", "home-frozen")
+"""The guest shim starts meanwhile, and is waited for; the step guest-offered is for faults before that."""
 _CONFIG = f"[migration]\nlease_s = {LEASE_S}\ngrace_s = {GRACE_S}\naccept_root = false\n"
+
+
+def _children(node: Node, pid: int) -> list[int]:
+    """The oldest first."""
+    return [int(child) for child in node.path_of(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
 @contextlib.contextmanager
@@ -40,7 +47,10 @@ def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
     order.touch()
 
     def wait(is_in_vain: Callable[[], bool] = bool) -> int:
-        return int(node.wait_for(lambda: "0" if is_in_vain() else reached.read_text(), f"step {step}"))
+        pid = int(node.wait_for(lambda: "0" if is_in_vain() else reached.read_text(), f"step {step}"))
+        if pid and step in _BESIDE_THE_OFFER:
+            node.wait_for(lambda: len(_children(node, pid)) == 2, "the file server beside the dump's helper")
+        return pid
 
     try:
         yield wait
@@ -100,9 +110,7 @@ class FaultLab:
 
     def file_server(self, shim: int) -> int:
         """PID of the process that serves home's files for the guest of a home shim."""
-        children = self.home.path_of(f"/proc/{shim}/task/{shim}/children")
-        (found,) = self.home.wait_for(lambda: children.read_text().split(), "the file server")
-        return int(found)
+        return int(self.home.wait_for(lambda: _children(self.home, shim), "the file server")[-1])
 
     def body(self) -> int:
         """PID on the host of the one guest there."""

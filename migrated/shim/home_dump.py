@@ -1,0 +1,69 @@
+"""The dump of a frozen family at home, while its place at the other node is made."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Final
+
+from migrated.criu.dump import DumpRequest
+from migrated.criu.images import pending_signals, signal_number
+from migrated.criu.pagemap import Run
+from migrated.criu.standby import Standby
+from migrated.deputy.freezer import Freezer
+from migrated.shim.home_memory import dump_leaving_memory, dump_with_memory
+from migrated.shim.home_state import HomeState
+from migrated.shim.offer import Offer
+from migrated.shim.packet_pipes import PacketPipe, plain
+from migrated.shim.residence import clear_directory, read_images
+from migrated.shim.while_frozen import bring_up_to_date
+
+DUMP_TIMEOUT_S: Final = 10
+Dump = asyncio.Task[tuple[dict[str, bytes], list[Run]]]
+"""Its result: the small images, and the memory that is still to be carried."""
+
+
+@contextlib.asynccontextmanager
+async def dumping(
+    shim: HomeState, offer: Offer, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
+) -> AsyncIterator[Dump]:
+    """Have it done meanwhile.  The end waits for it, whatever has happened: nobody may thaw under CRIU's hands."""
+    dump = asyncio.create_task(_dump(shim, offer, freezer, helper, packet_pipes), name="dump")
+    try:
+        yield dump
+    finally:
+        await asyncio.gather(dump, return_exceptions=True)
+
+
+async def _dump(
+    shim: HomeState, offer: Offer, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
+) -> tuple[dict[str, bytes], list[Run]]:
+    assert shim.survey is not None
+    images = shim.work_dir / "images"
+    clear_directory(images)
+    images.mkdir(mode=0o700, parents=True)
+    request = DumpRequest(
+        pid=shim.pid,
+        images_dir=str(images),
+        freeze_cgroup=str(freezer.path),
+        external=[relay.descriptor.external for relay in shim.relays.relays if relay.descriptor.external],
+        parted_pipes=shim.survey.parted_pipes,
+        hold_fds=[shim.claim.fd, *(one.claim.fd for one in shim.family.members.values())],
+        system_v=bool(shim.objects),
+        system_v_shown=shim.objects.shown if shim.objects else None,
+        timeout_s=DUMP_TIMEOUT_S,
+    )
+    memory: list[Run] = []
+    try:
+        with plain(packet_pipes, {pid: pid for pid in (shim.pid, *shim.family.pids)}):
+            if offer.streamed:
+                memory = await dump_leaving_memory(shim, offer, request, helper)
+            else:
+                await dump_with_memory(shim, await offer.residence(), request, helper)
+        bring_up_to_date(images, [one.facts.pid for one in shim.survey.everyone], shim.record.waits)
+        shim.family.read_images(images)
+        shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
+        return read_images(images), memory
+    finally:
+        clear_directory(images)
