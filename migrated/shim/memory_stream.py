@@ -3,7 +3,7 @@
 Each byte is read once, sealed, sent, opened and written once: no pipe, no file, no second copy.
 It goes over STREAMS connections of plain TCP at once, each with every so-manyth record.  A connection begins with its
 number (1 byte); its key comes from the secret of the offer, which travelled by TLS.
-A record is its length (4 bytes) and, under AES-256-OCB with the record's number as nonce, the bytes of some runs, the
+A record is its length (4 bytes) and, under AES-128-OCB with the record's number as nonce, the bytes of some runs, the
 table of these runs (address, length), and their number.  One without runs is the last: what ends before it is no
 memory.  OCB (RFC 7253) took 0.7 of the time of GCM on an AMD Zen 2, which has no VAES.
 The bytes stand first, so that pages are copied to where pages begin: a little further the kernel takes twice the time.
@@ -40,6 +40,8 @@ STALL_S = 60
 """How long home may send nothing."""
 _LENGTH, _COUNT, _RUN = struct.Struct("!I"), struct.Struct("!I"), struct.Struct("!QQ")
 _TAG_BYTES = 16
+_KEY_BYTES = 16
+"""As strong as the secret and the TLS that it came by; twice as many take a third more time."""
 _PLAIN_LIMIT_BYTES = RECORD_BYTES + RUNS_LIMIT * _RUN.size + _COUNT.size
 _ROOM_BYTES = RECORD_BYTES + (32 << 10)
 """For one record, sealed or not, in whole pages."""
@@ -51,8 +53,8 @@ class MemoryCut(OSError):
 
 def keys_of(token: str, migration_id: str) -> list[bytes]:
     """The keys of one migration's streams."""
-    labels = [f"openmosix/memory/v2 {migration_id} {number}" for number in range(STREAMS)]
-    return [hmac.digest(token.encode(), label.encode(), "sha256") for label in labels]
+    labels = [f"openmosix/memory/v3 {migration_id} {number}" for number in range(STREAMS)]
+    return [hmac.digest(token.encode(), label.encode(), "sha256")[:_KEY_BYTES] for label in labels]
 
 
 def send_memory(stream: socket.socket, keys: Sequence[bytes], number: int, pid: int, runs: Iterable[Run]) -> int:
