@@ -33,6 +33,7 @@ SEGMENT_BYTES = 65000
 _SELECTIVE_ACKS, _SCALED_WINDOWS = 2, 4
 _INVENTORY_CLOSED = 10
 _FILE_INET = 4
+_FILES_OF_THE_NETWORK = (_FILE_INET, 6, 7)  # with packet and netlink sockets
 _INET_INODE, _INET_PROTOCOL, _INET_STATE, _INET_FAR_PORT, _INET_SHUTDOWN = 2, 5, 6, 8, 19
 _INET_HOST, _INET_FAR_HOST = 11, 12
 _SHUT_READ, _SHUT_WRITE = 1, 2
@@ -45,6 +46,12 @@ _STREAM_HEADER = struct.pack("<II", 0x54564319, 0x51465506)
 _SIZE = struct.Struct("<I")
 _STREAM_AT = len(_STREAM_HEADER) + _SIZE.size
 _SEQUENCES = (1 << 32) - 1
+
+
+def uses_network(images_dir: str) -> bool:
+    """Whether the restore makes a socket that needs interfaces, or hears of them.  Raises ValueError, OSError."""
+    files = read_entries(str(Path(images_dir, "files.img")))
+    return any(number in _FILES_OF_THE_NETWORK for entry in files for number, _, _ in fields(entry))
 
 
 def open_connections(images_dir: str) -> None:

@@ -1,8 +1,9 @@
-"""What a restored family must be given before it runs: terminal, semaphores to undo, personalities, CPU time."""
+"""What a restored family is given before it runs: network, terminal, semaphores to undo, personalities, CPU time."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Awaitable
 from typing import Any
 
 from migrated.criu.seccomp_images import NAME as GUESTS_FILTERS
@@ -11,6 +12,7 @@ from migrated.deputy.semaphores import give_undo
 from migrated.deputy.x86 import Call
 from migrated.jail.attributes import differ_from
 from migrated.jail.jail import Jail
+from migrated.network.guest_network import GuestNetwork
 from migrated.shim.guest_cpu_time import GuestCpuTime
 from migrated.shim.guest_terminal import take_terminal
 from migrated.shim.messages import Prepare
@@ -24,6 +26,13 @@ def facts_of(prepare: Prepare) -> dict[str, Any]:
     )
     # Who walks through directories would find others in this machine's own.
     return prepare.jail | {"lacks_state": lacks_state} | ({} if prepare.devices is None else {"identical": {}})
+
+
+async def furnish_network(network: GuestNetwork, jail: Jail, prepare: Prepare, built: Awaitable[None]) -> None:
+    """Give the jail home's addresses as soon as it is `built`.  Raises what that does, OSError."""
+    await built
+    if prepare.addresses is not None and jail.init_pid is not None:
+        await network.furnish(jail.init_pid, prepare.addresses)
 
 
 def furnish_frozen(jail: Jail, body: int, slave: int, prepare: Prepare, cpu_time: GuestCpuTime) -> None:

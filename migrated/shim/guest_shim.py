@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.lease import GuestLease, Standing
+from migrated.criu.connections import uses_network
 from migrated.deputy.cut_short import go_on
 from migrated.jail.jail import Jail
 from migrated.known import write_guest
@@ -28,7 +29,7 @@ from migrated.shim.guest_cpu_time import GuestCpuTime
 from migrated.shim.guest_departing import Departing, Stays
 from migrated.shim.guest_family import GuestFamily
 from migrated.shim.guest_files import Files
-from migrated.shim.guest_frozen import facts_of, furnish_frozen
+from migrated.shim.guest_frozen import facts_of, furnish_frozen, furnish_network
 from migrated.shim.guest_hearing import Hearing
 from migrated.shim.guest_lease import LeaseKeeper
 from migrated.shim.guest_memory import Memory
@@ -122,12 +123,15 @@ class GuestShim:
         prepare = await next_order(self._link, Prepare, self._images)
         await self._at("guest-prepare")
         try:
-            self._make_jail(prepare)
+            jail = self._make_jail(prepare)
             self._calls.file_systems.kinds = prepare.file_systems
             self._memory.begin(PAGES_TIMEOUT_S)
-            async with beside(self._furnish(prepare)) as furnished:  # while home dumps
+            async with (  # while home dumps
+                beside(self._expect("ready")) as built,
+                beside(furnish_network(self._network, jail, prepare, built)) as furnished,
+            ):
                 await next_order(self._link, Images, self._images)
-                word = await while_linked(self._link, self._restore(prepare, furnished))
+                word = await while_linked(self._link, self._restore(prepare, built, furnished))
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {error}"
             await self._link.send(Failed(why=why))
@@ -167,7 +171,7 @@ class GuestShim:
     async def _at(self, step: str) -> None:
         await fault_point(self._spec.run_dir, step)
 
-    def _make_jail(self, prepare: Prepare) -> None:
+    def _make_jail(self, prepare: Prepare) -> Jail:
         spec = jail_spec(self._spec, facts_of(prepare), str(self._directory / "jail"), str(self._images))
         own_terminal = spec.tty_index is not None
         self._relays = GuestRelays.build(prepare.relays, prepare.terminal, self._say, terminal_in_jail=own_terminal)
@@ -176,17 +180,12 @@ class GuestShim:
         self._files.close_device()
         self._events = JailEvents(self._jail, self._files.mounted, self._calls.listen)
         self._calls.relays = self._relays
+        return self._jail
 
-    async def _furnish(self, prepare: Prepare) -> None:
-        assert self._jail is not None
-        await self._expect("ready")
-        if prepare.addresses is not None and self._jail.init_pid is not None:
-            await self._network.furnish(self._jail.init_pid, prepare.addresses)
-
-    async def _restore(self, prepare: Prepare, furnished: asyncio.Task[None]) -> None:
+    async def _restore(self, prepare: Prepare, built: asyncio.Task[None], furnished: asyncio.Task[None]) -> None:
         assert self._jail is not None
         await self._memory.before_restore(PAGES_TIMEOUT_S)
-        await furnished
+        await (furnished if uses_network(str(self._images)) else built)
         assert self._jail.init_pid is not None
         if self._jail.spec.tty_index is not None:
             adopt_terminal(self._jail, self._relays)
@@ -207,7 +206,8 @@ class GuestShim:
         self._body = present[self._spec.pid]
         self._family.take(self._jail, prepare.members, present)
         finish_channels(prepare, self._relays, self._present)
-        await asyncio.gather(self._expect("gate"), self._memory.at_gate(self._body))  # home says when it takes too long
+        # Home says when it takes too long.
+        await asyncio.gather(self._expect("gate"), self._memory.at_gate(self._body), furnished)
         self._files.offsets.take(self._body, prepare.followed)
         self._link.before_words = lambda: (*self._files.offsets.changes(), *self._family.births())
         if prepare.terminal is not None:
