@@ -57,7 +57,7 @@ from migrated.shim.terminal_readers import reader_elsewhere
 from migrated.survey.facts import descendants
 from migrated.survey.kinship import IN_VFORK
 from migrated.survey.other_ends import OtherEnds, flags_elsewhere
-from migrated.survey.passing import is_unsettled, passing_reason
+from migrated.survey.passing import COMPARING_LOOKS, is_unsettled, may_compare_files, passing_reason
 from migrated.survey.patience import SETTLING_S, survey_patiently, until_settled
 from migrated.survey.survey import Survey, survey
 from migrated.survey.waits import Wait, put_down, read_waits
@@ -263,7 +263,7 @@ async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
     it does not pass.
     """
     soon_s = time.monotonic() + SETTLING_S
-    for _ in range(_LOOKS):
+    for look in range(_LOOKS):
         waits = read_waits([pid, *descendants(pid)])
         freezer.freeze_family(lambda: descendants(pid), FREEZE_TIMEOUT_S)
         waits = put_down(waits)
@@ -271,7 +271,8 @@ async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
         if finish_transfers(family, freezer):
             freezer.freeze(FREEZE_TIMEOUT_S)
         passing = passing_reason(family)
-        if not passing and (time.monotonic() > soon_s or not is_unsettled(family)):
+        compares = look < COMPARING_LOOKS and may_compare_files(family)
+        if not (passing or compares) and (time.monotonic() > soon_s or not is_unsettled(family)):
             return waits
         go_on(family, freezer, waits)
         await until_settled(is_unsettled, family)

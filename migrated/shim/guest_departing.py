@@ -35,7 +35,14 @@ from migrated.shim.while_frozen import bring_up_to_date
 from migrated.survey.descriptors import external_name
 from migrated.survey.facts import descendants, personality_of
 from migrated.survey.kinship import waits_in_vfork
-from migrated.survey.passing import acquired_reason, calls_itself, passing_reason, unasked_status_reason
+from migrated.survey.passing import (
+    COMPARING_LOOKS,
+    acquired_reason,
+    calls_itself,
+    may_compare_files,
+    passing_reason,
+    unasked_status_reason,
+)
 from migrated.survey.patience import SETTLING_S, until_settled
 from migrated.survey.system_v import objects
 from migrated.survey.waits import Wait, put_down, read_waits
@@ -187,18 +194,19 @@ async def freeze_settled(jail: Jail, body: int) -> list[Wait]:
     Returns who was waiting for a time.  Who waits for an answer of this shim has it before that.  Raises Stays,
     MosixError, TimeoutError.
     """
-    for _ in range(_TRIES):
+    for look in range(_TRIES):
         # It may be so for long: nobody is stopped to find that out.
         if not (why := _why_not_now(jail.family(), body)):
             waits = read_waits(jail.family())
             await _stand_still(jail)
             waits = put_down(waits)
-            if not (why := _why_not_now(jail.family(), body)):
+            why = _why_not_now(jail.family(), body)
+            if not why and not (look < COMPARING_LOOKS and may_compare_files(jail.family())):
                 if finish_transfers([body, *(pid for pid in jail.family() if pid != body)], jail):
                     await _stand_still(jail)
                 return waits
             go_on(jail.family(), jail, waits)
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_PAUSE_S if why else _LOOK_S)
     raise Stays(why)
 
 

@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 from collections.abc import Callable, Collection, Iterable
+from pathlib import Path
 
 from migrated.survey.descriptors import socket_links
 from migrated.survey.facts import ProcessVanished, read_facts, stat_fields
@@ -14,6 +15,10 @@ from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
 
+COMPARING_LOOKS = 10
+"""So often a family is let go on for a moment because it `may_compare_files`: one that walks a tree always may."""
+_CALLS_BY_NAME = frozenset(b"%d" % number for number in (2, 4, 6, 257, 262, 332))
+"""open, stat, lstat, openat, newfstatat and statx of x86-64."""
 _STATUS_MAX = 127
 _EXIT_CODE = 49  # field 52 of proc_pid_stat(5), counted from the state
 _FAULTS = sum(
@@ -76,6 +81,20 @@ def is_unsettled(pids: Collection[int], asking: socket.socket | None = None) -> 
     that it is about to listen.
     """
     return _has(pids, asking, lambda one: _is_called(one) or one.is_begun)
+
+
+def may_compare_files(pids: Iterable[int]) -> bool:
+    """Whether one of them, frozen, has just asked what a name is, or has just opened one.
+
+    `cp` and others make sure that both are the same file, and elsewhere that has another device number.  Who is
+    stopped between his calls, which is rare with those who do this all the time, is not found out.
+    """
+    for pid in pids:
+        for call in Path(f"/proc/{pid}/task").glob("*/syscall"):
+            with contextlib.suppress(OSError):
+                if call.read_bytes().partition(b" ")[0] in _CALLS_BY_NAME:
+                    return True
+    return False
 
 
 def has_callers(pids: Iterable[int], asking: socket.socket | None = None) -> bool:

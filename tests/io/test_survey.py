@@ -15,8 +15,10 @@ import pytest
 
 from migrated.mfs.grants import Grants, uses_of
 from migrated.survey.facts import children
+from migrated.survey.passing import may_compare_files
 from migrated.survey.survey import survey
 from migrated.survey.unix_sockets import UnixSocket, messages, parse_socket, unix_sockets
+from tests.support.mfs_lab import eventually
 
 SEMAPHORE = """
 import ctypes
@@ -43,6 +45,18 @@ def program(text: str, *prefix: str, pass_fds: tuple[int, ...] = (), at_end: str
         finally:
             process.stdin.write(b"\n")
             process.stdin.close()
+
+
+@pytest.mark.parametrize(("script", "may"), [("read line < fifo", True), ("exec sleep 600", False)])
+def test_who_stands_in_a_call_with_a_name_may_compare_files(tmp_path: Path, script: str, may: bool) -> None:
+    os.mkfifo(tmp_path / "fifo")
+    with subprocess.Popen(["sh", "-c", script], cwd=tmp_path) as process:
+        try:
+            waits_in = Path(f"/proc/{process.pid}/wchan")
+            eventually(lambda: any(word in waits_in.read_text() for word in ("partner", "fifo", "nanosleep")), "a wait")
+            assert may_compare_files([process.pid]) == may
+        finally:
+            process.kill()
 
 
 def test_a_socketpair_of_its_own_travels_and_a_shared_one_stays() -> None:
