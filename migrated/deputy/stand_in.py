@@ -17,8 +17,8 @@ from migrated.deputy.error import ProcessGone
 from migrated.deputy.hollow import Hollow
 from migrated.deputy.ptrace import InjectedCallFailed, Tracee
 from migrated.deputy.x86 import Call
+from migrated.survey.kinship import STAND_IN
 
-NAME = b"om-children"
 _CLONE_VM, _PR_SET_NAME = 0x100, 15
 _SCRATCH = 256
 """From the bottom of the deputy's stack, which it does not reach."""
@@ -37,7 +37,7 @@ class StandIn:
             tracee.die_with_us()
             tracee.prepare(hollow.site)
             tracee.call(Call.CLOSE_RANGE, 0, 0xFFFF_FFFF, 0)
-            tracee.write(self._at, NAME + b"\0")
+            tracee.write(self._at, STAND_IN.encode() + b"\0")
             tracee.call(Call.PRCTL, _PR_SET_NAME, self._at)
         except BaseException:
             self.close()

@@ -11,6 +11,8 @@ from migrated.survey.facts import ProcessFacts, ProcessVanished, children
 
 IN_VFORK = "clone_vm"
 """openMosix's word: here, that a child has not yet begun its own program."""
+STAND_IN = "om-children"
+"""Name of the process that a deputy gets for its children born away."""
 _SYS_KCMP = 312
 _KCMP_VM = 1
 _WAITING = (["61"], ["130"], ["247"])

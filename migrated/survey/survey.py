@@ -22,7 +22,7 @@ from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, re
 from migrated.survey.facts import ProcessFacts, ProcessVanished, descendants, namespaces, personality_of, read_facts
 from migrated.survey.family_sockets import inner_sockets, known_sockets, name_reasons, with_outer_sockets
 from migrated.survey.inet_sockets import listening_sockets
-from migrated.survey.kinship import family_reasons
+from migrated.survey.kinship import STAND_IN, family_reasons
 from migrated.survey.open_sockets import socket_reasons, unix_reasons
 from migrated.survey.quiet_stat import quiet_stat
 from migrated.survey.system_v import own_queues, own_semaphores, shared_memory_reasons
@@ -189,6 +189,8 @@ def _without_common(family: set[int], pairs: set[int], known: dict[int, UnixSock
 
 def _class_reasons(facts: ProcessFacts) -> list[str]:
     reasons = []
+    if facts.tracer_pid and facts.comm == STAND_IN:
+        return [f"it only stands for children that are away with process {facts.ppid}"]
     if facts.tracer_pid:
         reasons.append(f"traced by process {facts.tracer_pid}")
     if facts.policy in _REALTIME_POLICIES:
