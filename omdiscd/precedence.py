@@ -1,7 +1,8 @@
 """Who may move a process next while a move of it is under way.
 
 As in openMosix, a request gives way unless it is stronger than the one under way.  A stronger one is carried out as
-soon as the other has ended: a move cannot be turned round in the middle.
+soon as the other has ended: a move cannot be turned round in the middle.  Who wants a process home that is on its way
+there waits, too: it is not sent elsewhere, and he is to hear when it has arrived.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ class Turns:
     async def turn(self, pid: int, rank: Rank) -> AsyncIterator[None]:
         """Hold the turn of process `pid`; waits for a weaker request to end.
 
-        Raises MosixError when an equal or stronger one is under way, or does not end in WAIT_S.
+        Raises MosixError when it gives way, or the other does not end in WAIT_S.
         """
         try:
             async with asyncio.timeout(WAIT_S):
                 while (other := self._under_way.get(pid)) is not None:
-                    if rank <= other[0]:
+                    if rank <= other[0] and rank is not Rank.HOME:
                         raise MosixError("busy", "Process was already sent elsewhere.", 255)
                     await other[1].wait()
         except TimeoutError:

@@ -33,3 +33,17 @@ async def test_a_stronger_request_waits_and_an_equal_one_gives_way() -> None:
             may_end.set()
     assert order == ["balancer", "HOME"]
     await somebody(Rank.BALANCER)  # nothing is left behind
+
+
+async def test_who_wants_it_home_waits_when_it_is_on_its_way_there() -> None:
+    turns, order = Turns(), []
+
+    async def second() -> None:
+        async with turns.turn(7, Rank.HOME):
+            order.append("second")
+
+    async with asyncio.TaskGroup() as tasks, turns.turn(7, Rank.HOME):
+        tasks.create_task(second())
+        await asyncio.sleep(0)
+        order.append("first")
+    assert order == ["first", "second"]
