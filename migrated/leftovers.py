@@ -35,6 +35,7 @@ def forget_guest(directory: Path) -> None:
     with contextlib.suppress(OSError):
         if not guest_cgroup.end(directory.name, _CGROUP_TIMEOUT_S):
             _log.error("guest.cgroup_busy", extra={"migration": directory.name})
+    shutil.rmtree(directory, ignore_errors=True)  # the jail may have written there until it ended
     _drop_old_fates(directory.parent)
 
 
