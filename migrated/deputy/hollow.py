@@ -163,8 +163,9 @@ def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Ho
         raise HollowFailed(root, str(error)) from error
     # To leave a group the kernel lets them wait for some 10 ms, about as long as it takes to drop their memory.
     leaving = threading.Thread(target=_release_quietly, args=(freezer,), name="leave the freezer")
-    try:
+    with contextlib.suppress(RuntimeError):  # no thread is to be had: an error here would let the original run
         leaving.start()
+    try:
         for pid, tracees in family.items():
             try:
                 if pid in records:
@@ -178,7 +179,9 @@ def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Ho
         release_all(everyone)
         raise
     finally:
-        leaving.join()
+        if leaving.is_alive():
+            leaving.join()
+        _release_quietly(freezer)
     return records
 
 

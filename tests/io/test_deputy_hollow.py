@@ -130,6 +130,23 @@ def test_a_deputy_is_small_quiet_and_looks_like_the_original(
     channel.close()
 
 
+def test_it_becomes_a_deputy_when_no_thread_is_to_be_had(
+    originals: list[Original], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_thread: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    original = Original()
+    originals.append(original)
+    groups = Path(f"/proc/{original.pid}/cgroup")
+    before = groups.read_text()
+    monkeypatch.setattr("threading.Thread.start", refuse)
+    _, channel = original.hollow()
+    assert channel.ping(20.0)
+    assert groups.read_text() == before
+    channel.close()
+
+
 def test_signals_are_forwarded_with_their_sender(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
