@@ -1,17 +1,17 @@
 """The processes of a jail before the guest is in it, so that PID, PPID, PGID and SID can be as at home.
 
-    top (host's PID namespace) -> 1: own init -> session leader, PID = SID -> shepherd, PID = PPID -> the
-    guest
+    supervisor (host's PID namespace) -> 1: own init -> session leader, PID = SID -> shepherd, PID = PPID -> the guest
 
 Leader and shepherd are one where SID = PPID; without a leader the guest makes its own session; where the
 parent at home was init, PID 1 is the shepherd itself and the guest is handed over to it (`launcher`). Init
-reaps everything and ends, and the whole namespace with it, when the shepherd does; it ends with `top`, and
-that with the supervisor. When the parent at home dies, the shepherd does, too, and leaves its work to init,
-which the guest gets for a parent.
+reaps everything and ends, and the whole namespace with it, when the shepherd does; it ends with the supervisor,
+too. When the parent at home dies, the shepherd does, too, and leaves its work to init, which the guest gets for a
+parent.
 """
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import signal
@@ -60,48 +60,41 @@ class Chain:
         return self.is_init and self.spec.sid not in (0, 1, self.spec.pid)
 
 
-def run_top(
-    spec: JailSpec,
-    sock: socket.socket,
-    fuse_fd: int | None,
-    tty_fd: int | None,
-    runtime_dir: str | None,
-    supervisor: int,
-    shepherd: Callable[[Chain], None],
-) -> None:
-    """The life of the top process; never returns. Errors before the guest is there are sent as "failed"."""
-    try:
-        _die_with(supervisor)
-        os.chdir("/")
-        os.umask(0o022)
+def fork_init() -> int:
+    """Fork PID 1 of a new namespace, which ends with the calling thread.  Returns 0 in it.  Raises OSError."""
+    with contextlib.ExitStack() as opened:
+        own = os.open("/proc/self/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
+        opened.callback(os.close, own)
+        supervisor = os.pidfd_open(os.getpid())  # its PID cannot be seen from in there
+        opened.callback(os.close, supervisor)
         kernel.unshare(kernel.CLONE_NEWPID)
-        held, hold = os.pipe()
-        init = os.fork()
+        init = -1
+        try:
+            init = os.fork()
+        finally:
+            if init:
+                kernel.set_namespace(own, kernel.CLONE_NEWPID)  # for the caller's other children, and its threads
         if init == 0:
-            try:
-                os.close(hold)
-                os.read(held, 1)  # its PID is told before anything that it does
-                os.close(held)
-                _run_init(Chain(spec, sock, tty_fd), fuse_fd, runtime_dir, shepherd)
-            except BaseException as error:
-                _report(sock, error)
-            finally:
+            kernel.set_parent_death_signal(signal.SIGKILL)
+            if readable([supervisor], 0):
                 os._exit(1)
-        wire.send(sock, {"ev": "init", "pid": init})
-        os.close(hold)
-        kernel.close_descriptors_except({0, 1, 2})
-        os.waitpid(init, 0)
-        os._exit(0)
+    return init
+
+
+def run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[Chain], None]) -> None:
+    """The life of PID 1; never returns. Errors before the guest is there are sent as "failed"."""
+    try:
+        _run_init(chain, fuse_fd, runtime_dir, shepherd)
     except BaseException as error:
-        _report(sock, error)
+        _report(chain.sock, error)
     finally:
         os._exit(1)
 
 
 def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[Chain], None]) -> None:
     spec = chain.spec
-    _die_with(0)  # the parent's PID is not visible in here
-    # Not before the fork: pivot_root would move top, which must stay outside, as well.
+    os.chdir("/")
+    os.umask(0o022)
     kernel.unshare(kernel.CLONE_NEWNS | kernel.CLONE_NEWNET)
     if spec.root != "local":
         kernel.unshare(kernel.CLONE_NEWIPC | kernel.CLONE_NEWUTS)
@@ -223,12 +216,6 @@ def _reap_until_left(child: int, ear: socket.socket) -> tuple[dict[str, Any], li
         while (ended := os.waitpid(-1, os.WNOHANG)[0]) != 0:
             if ended == child:
                 return None
-
-
-def _die_with(supervisor: int) -> None:
-    kernel.set_parent_death_signal(signal.SIGKILL)
-    if supervisor and os.getppid() != supervisor:
-        os._exit(1)
 
 
 def _take_terminal(chain: Chain) -> None:

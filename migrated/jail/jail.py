@@ -8,6 +8,7 @@ supervisor kills the jail.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
@@ -27,7 +28,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 
 from . import kernel, wire
-from .chain import Chain, run_top
+from .chain import Chain, fork_init, run_init
 from .guest_cgroup import GuestCgroup
 from .guest_limits import GuestLimits
 from .root import IMAGES_DIR, WORK_DIR
@@ -53,7 +54,7 @@ class Jail:
       leave()                                  the guest's parent has died: it gets PID 1 for one
       offsets() · kill() SIGKILL to the guest · quit() end of the jail
     Events, by `receive`:
-      init(pid) on this host, always first · ready(pid, tty_key) · failed(message)   the building of the jail
+      ready(pid, tty_key) · failed(message)   the building of the jail
       listener() + the descriptor by which the signals that the guest sends are heard (see heard_calls)
       made() its memory may be written to · gate(pid) complete, not one instruction run · restored(pid) it runs ·
       refused() · restore-failed(message, log)
@@ -64,15 +65,14 @@ class Jail:
     failed the jail is of no more use. tty_key is the terminal's external name for a dump.
     """
 
-    def __init__(self, spec: JailSpec, sock: socket.socket, top_pid: int) -> None:
+    def __init__(self, spec: JailSpec, sock: socket.socket, init_pid: int) -> None:
         self.spec = spec
         self.sock = sock
-        self.top_pid = top_pid
+        self.init_pid = init_pid  # on this host
         self._why_ended = ""
         self.mounted = False  # the FUSE root is mounted; before that its descriptor is no connection
-        self.init_pid: int | None = None
         self.tty_master_fd: int | None = None  # closed by kill, unless the caller has taken it and put None here
-        self._init_pidfd: int | None = None
+        self._init_pidfd = os.pidfd_open(init_pid)  # -1 when the jail is gone
         self._cgroup: GuestCgroup | None = None
         self._limits = GuestLimits([])
         self._waiting: deque[tuple[dict[str, Any], list[int]]] = deque()
@@ -106,20 +106,19 @@ class Jail:
             runtime_dir = gather(place, run_dir)
         libcriu.load(place.library)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        supervisor = os.getpid()
-        top_pid = os.fork()
-        if top_pid == 0:
+        init_pid = fork_init()
+        if init_pid == 0:
             try:
                 signal.set_wakeup_fd(-1)
                 keep = {theirs.fileno(), *keep_fds}
                 keep.update(fd for fd in (fuse_fd, tty_slave_fd) if fd is not None)
                 _own_stdio(spec.work_dir, keep)
                 limits.join()
-                run_top(spec, theirs, fuse_fd, tty_slave_fd, runtime_dir, supervisor, _shepherd(place))
+                run_init(Chain(spec, theirs, tty_slave_fd), fuse_fd, runtime_dir, _shepherd(place))
             finally:
                 os._exit(1)
         theirs.close()
-        jail = cls(spec, ours, top_pid)
+        jail = cls(spec, ours, init_pid)
         jail._cgroup, jail._limits = cgroup, limits
         return jail
 
@@ -188,12 +187,6 @@ class Jail:
                 self._why_ended = f" ({message.get('message')})"
             case "mounted":
                 self.mounted = True
-            case "init":
-                self.init_pid = int(message["pid"])
-                try:
-                    self._init_pidfd = os.pidfd_open(self.init_pid)
-                except ProcessLookupError:
-                    self._init_pidfd = None
             case "ready" if fds:
                 self.tty_master_fd = fds.pop()
         return message, fds
@@ -212,7 +205,7 @@ class Jail:
         """PID in the jail -> PID on this host, of everything in the jail (its own helpers too). Reads all
         of /proc.
         """
-        if self.init_pid is None:
+        if self._init_pidfd < 0:
             return {}
         found = {}
         try:
@@ -273,12 +266,11 @@ class Jail:
         the home node may be gone: a guest that waits for it cannot die before. Idempotent. False when it
         would not die in time.
         """
-        if self.top_pid == 0:
+        if self._init_pidfd < 0:
             return True
         if self._cgroup is not None:
             self._cgroup.kill()  # before init, whose end would let the others run for a moment more
-        self._kill_init()
-        gone = self._reap_top(timeout_s)
+        gone = self._end_init(timeout_s)
         if self._cgroup is not None:
             gone = self._cgroup.remove(timeout_s) and gone
         gone = self._limits.remove(timeout_s) and gone
@@ -291,38 +283,20 @@ class Jail:
             os.close(self.tty_master_fd)
             self.tty_master_fd = None
         if gone:
-            self.top_pid = 0
-            if self._init_pidfd is not None:
-                os.close(self._init_pidfd)
-                self._init_pidfd = None
+            os.close(self._init_pidfd)
+            self._init_pidfd = -1
             shutil.rmtree(self.spec.work_dir, ignore_errors=True)
         return gone
 
-    def _kill_init(self) -> None:
-        # Top dies of its own accord when init has; killing it kills init if that is not known yet.
-        try:
-            if self._init_pidfd is not None:
-                signal.pidfd_send_signal(self._init_pidfd, signal.SIGKILL)
-            else:
-                os.kill(self.top_pid, signal.SIGKILL)
-        except ProcessLookupError:
-            pass
-
-    def _reap_top(self, timeout_s: float) -> bool:
-        try:
-            pidfd = os.pidfd_open(self.top_pid)
-        except ProcessLookupError:
-            return True
-        try:
-            if not readable([pidfd], timeout_s):
-                return False
-            os.waitpid(self.top_pid, 0)
-        except ChildProcessError:
-            pass
-        finally:
-            os.close(pidfd)
-        # A top that was killed does not wait for init; the namespace is gone when init is.
-        return self._init_pidfd is None or bool(readable([self._init_pidfd], timeout_s))
+    def _end_init(self, timeout_s: float) -> bool:
+        """The namespace is gone when init is."""
+        with contextlib.suppress(ProcessLookupError):
+            signal.pidfd_send_signal(self._init_pidfd, signal.SIGKILL)
+        if not readable([self._init_pidfd], timeout_s):
+            return False
+        with contextlib.suppress(ChildProcessError):  # at an earlier try
+            os.waitid(os.P_PIDFD, self._init_pidfd, os.WEXITED)
+        return True
 
 
 def _cgroup_of(spec: JailSpec, parent: str | None) -> GuestCgroup | None:

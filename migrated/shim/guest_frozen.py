@@ -31,7 +31,7 @@ def facts_of(prepare: Prepare) -> dict[str, Any]:
 async def furnish_network(network: GuestNetwork, jail: Jail, prepare: Prepare, built: Awaitable[None]) -> None:
     """Give the jail home's addresses as soon as it is `built`.  Raises what that does, OSError."""
     await built
-    if prepare.addresses is not None and jail.init_pid is not None:
+    if prepare.addresses is not None:
         await network.furnish(jail.init_pid, prepare.addresses)
 
 

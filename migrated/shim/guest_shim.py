@@ -186,7 +186,6 @@ class GuestShim:
         assert self._jail is not None
         await self._memory.before_restore(PAGES_TIMEOUT_S)
         await (furnished if uses_network(str(self._images)) else built)
-        assert self._jail.init_pid is not None
         if self._jail.spec.tty_index is not None:
             adopt_terminal(self._jail, self._relays)
         is_at_home = self._spec.root == "local"

@@ -34,8 +34,7 @@ class JailEvents:
     async def expect(self, wanted: str, timeout_s: float) -> dict[str, Any]:
         """The next event, which must be this one.  Raises MosixError, TimeoutError."""
         async with asyncio.timeout(timeout_s):
-            while (event := await self.next())["ev"] == "init":
-                pass
+            event = await self.next()
         if event["ev"] != wanted:
             raise MosixError("restore-failed", str(event.get("message") or event["ev"]))
         return event

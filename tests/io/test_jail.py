@@ -149,7 +149,6 @@ def test_a_lost_supervisor_at_the_gate_refuses(guest: Guest, room: Path, jails: 
     before = guest.beat()
     restore(jail, guest)
     jail.sock.shutdown(2)
-    assert jail.init_pid is not None
     pidfd = os.pidfd_open(jail.init_pid)
     try:
         assert select.select([pidfd], [], [], LIMIT_S)[0]
@@ -173,7 +172,7 @@ def test_signals_go_in_and_every_change_comes_out(guest: Guest, room: Path, jail
     end = jail.wait_for("signaled", "exit", timeout_s=LIMIT_S)
     assert (end["ev"], end["signo"], end["core"]) == ("signaled", signal.SIGTERM, False)
     assert end["others"] == []
-    assert not [event for event, _ in jail._waiting if event["ev"] not in ("init", "ready", "made")]
+    assert not [event for event, _ in jail._waiting if event["ev"] not in ("ready", "made")]
 
 
 def test_a_queued_signal_keeps_its_value(guest: Guest, room: Path, jails: list[Jail]) -> None:
