@@ -117,12 +117,13 @@ def own_library() -> tuple[int, list[tuple[int, Call]]]:
 
 def _pointers(mappings: list[Mapping], read: Read, value: bytes) -> list[int]:
     """Where the loader has put `value` into what it has made read-only afterwards (RELRO), its last such mapping."""
-    return [
-        one.start + match.start()
-        for one in [part for part in _parts(mappings, _LOADER) if part.flags == "r--p"][-1:]
-        for match in re.finditer(re.escape(value), read(one.start, one.end - one.start))
-        if match.start() % len(value) == 0
-    ]
+    found = []
+    for one in [part for part in _parts(mappings, _LOADER) if part.flags == "r--p"][-1:]:
+        content, at = read(one.start, one.end - one.start), -1
+        while (at := content.find(value, at + 1)) >= 0:
+            if at % len(value) == 0:
+                found.append(one.start + at)
+    return found
 
 
 def _place(mappings: list[Mapping], code: Mapping) -> int:

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from pathlib import Path
 
-from migrated.criu.images import numbers_of, replace_bytes, rewrite, set_varints
+from migrated.criu.images import images_of, numbers_of, replace_bytes, rewrite, set_varints
 
 _CLOCKS = ((1, time.CLOCK_MONOTONIC), (2, time.CLOCK_BOOTTIME))
 _SECONDS, _FRACTION = 1, 2
@@ -31,7 +30,7 @@ def go_on(images_dir: str, ahead_ns: tuple[int, int]) -> None:
             entry = replace_bytes(entry, field, partial(_at_least, now_ns))
         return entry
 
-    for image in Path(images_dir).glob("timens-*.img"):
+    for image in images_of(images_dir, "timens-"):
         rewrite(image, moved_on)
 
 

@@ -39,6 +39,12 @@ class Task(msgspec.Struct, frozen=True):
     threads: tuple[int, ...]
 
 
+def images_of(images_dir: str | Path, kind: str = "") -> list[Path]:
+    """The images whose names begin with `kind`.  A glob would compile its pattern anew in every shim."""
+    names = (name for name in sorted(os.listdir(images_dir)) if name.startswith(kind) and name.endswith(".img"))
+    return [Path(images_dir, name) for name in names]
+
+
 def tasks(images_dir: str) -> list[Task]:
     """The dumped processes, the root first."""
     found = []
@@ -111,8 +117,12 @@ def _zeros(number: int, inner: Sequence[int]) -> bytes:
 
 def rewrite(path: Path, change: Callable[[bytes], bytes]) -> None:
     """Replace each message of an image that has nothing but messages.  Nothing happens when there is no such image."""
-    if path.exists():
-        path.write_bytes(rewritten(path.name, path.read_bytes(), change))
+    try:
+        raw = path.read_bytes()
+    except FileNotFoundError:
+        return
+    if (changed := rewritten(path.name, raw, change)) != raw:
+        path.write_bytes(changed)
 
 
 def filter_entries(path: Path, is_kept: Callable[[bytes], bool]) -> None:

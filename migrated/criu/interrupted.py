@@ -19,6 +19,7 @@ from migrated.survey.waits import RESTARTED, Wait
 
 from .images import (
     fields,
+    images_of,
     numbers_of,
     pending_signals,
     read_entries,
@@ -56,7 +57,7 @@ def begin_calls_again(images_dir: str) -> int:
 
     Raises ValueError for an image that is cut short, OSError.
     """
-    return sum(rewrite_core(path, _core) for path in Path(images_dir).glob("core-*.img") if not _is_disturbed(path))
+    return sum(rewrite_core(path, partial(_core, path)) for path in images_of(images_dir, "core-"))
 
 
 def go_on_waiting(images_dir: str, waits: Iterable[Wait]) -> None:
@@ -148,8 +149,9 @@ def _disturbing(path: Path, fired: Iterable[int] = ()) -> list[int]:
     return [signo for signo in [*map(signal_number, waiting), *fired] if not blocked >> (signo - 1) & 1]
 
 
-def _core(core: bytes) -> bytes:
-    return _with_registers(core, _begun_again)
+def _core(path: Path, core: bytes) -> bytes:
+    again = _with_registers(core, _begun_again)
+    return core if again == core or _is_disturbed(path) else again
 
 
 def _with_registers(core: bytes, change: Callable[[bytes], bytes]) -> bytes:

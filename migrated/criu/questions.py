@@ -24,12 +24,12 @@ import os
 import struct
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from pathlib import Path
 
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.open_files import read_limits
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.readiness import readable
+from migrated.survey.facts import read_of_threads
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE = 317, 302, 101
 _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 0x4200, 0x420C, 1 << 21
@@ -86,11 +86,10 @@ def _listener(instructions: list[tuple[int, int, int, int]]) -> int:
 def restricted_ids(pids: Iterable[int]) -> tuple[int, int] | None:
     """Real user and group of the first of these processes that has a seccomp filter of its own; None: nobody has."""
     for pid in pids:
-        for path in Path(f"/proc/{pid}/task").glob("*/status"):
-            with contextlib.suppress(OSError):  # it has ended
-                status = dict(line.split(":", 1) for line in path.read_text().splitlines() if ":" in line)
-                if int(status.get("Seccomp_filters", "0")) > FILTERS_OF_A_JAIL:
-                    return int(status["Uid"].split()[0]), int(status["Gid"].split()[0])
+        for text in read_of_threads(pid, "status"):
+            status = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+            if int(status.get("Seccomp_filters", "0")) > FILTERS_OF_A_JAIL:
+                return int(status["Uid"].split()[0]), int(status["Gid"].split()[0])
     return None
 
 

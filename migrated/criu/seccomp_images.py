@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable
 from pathlib import Path
 
-from .images import fields, read_entries, replace_bytes, rewrite, rewrite_core, without_field
+from .images import fields, images_of, read_entries, replace_bytes, rewrite, rewrite_core, without_field
 
 NAME = "seccomp.img"
 _PASS = struct.pack("=HBBI", 0x06, 0, 0, 0x7FFF0000)
@@ -27,7 +27,7 @@ def forget_filter(images_dir: str, is_ours: Callable[[bytes], bool]) -> None:
         rewrite(path, lambda entry: replace_bytes(entry, _FILTERS, lambda one: _passing(one, is_ours)))
         return
     path.unlink()
-    for core in Path(images_dir).glob("core-*.img"):
+    for core in images_of(images_dir, "core-"):
         rewrite_core(core, lambda entry: replace_bytes(entry, _THREAD, _free))
 
 

@@ -66,13 +66,14 @@ class GuestLimits:
 
 def _places() -> list[tuple[int, str]]:
     """(version, directory) in which a group can be limited: one of version 2, or one per controller."""
-    for version, own in own_groups("memory"):
+    groups = own_groups(*_CONTROLLERS)
+    for version, own in groups:
         if version == 2:
             parent = own if os.path.ismount(own) else os.path.dirname(own)
             with contextlib.suppress(OSError):
                 _write(parent, "cgroup.subtree_control", " ".join(f"+{name}" for name in _CONTROLLERS))
                 return [(2, parent)]
-    return [place for name in _CONTROLLERS for place in own_groups(name) if place[0] == 1]
+    return [place for place in groups if place[0] == 1]
 
 
 def _write(path: str, name: str, text: str) -> None:

@@ -10,13 +10,14 @@ _SERVICE = "omdiscd.service"
 _SHIMS = "openmosix/shims"  # a leaf: in version 2 the guests' groups, with their limits, are made beside it
 
 
-def own_groups(controller: str) -> list[tuple[int, str]]:
-    """(version, directory) of the caller's own group in each hierarchy that may have `controller`, version 2 first.
+def own_groups(*controllers: str) -> list[tuple[int, str]]:
+    """(version, directory) of the caller's own group in each hierarchy that may have one of these, version 2 first.
 
     The one of version 2 always may: whether it does, its files tell. For the daemon as a service of systemd it is the
     group of its shims (see `leave_service`).
     """
-    found = [(version, _outside(path)) for version, names, path in _own() if version == 2 or controller in names]
+    wanted = set(controllers)
+    found = [(version, _outside(path)) for version, names, path in _own() if version == 2 or wanted & set(names)]
     return sorted(found, reverse=True)
 
 

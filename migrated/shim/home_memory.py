@@ -11,9 +11,9 @@ import socket
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
-from pathlib import Path
 
 from migrated.criu.dump import DumpRequest, run_dump
+from migrated.criu.images import images_of
 from migrated.criu.pagemap import Run, take_memory_left, without
 from migrated.criu.standby import Standby
 from migrated.deputy.mappings import read_mappings
@@ -60,7 +60,7 @@ async def dump_leaving_memory(shim: HomeState, offer: Offer, request: DumpReques
     ]
     memory = take_memory_left(request.images_dir, request.pid, changed)
     link = (await offer.residence()).link
-    for path in Path(request.images_dir).glob("pages-*.img"):
+    for path in images_of(request.images_dir, "pages-"):
         with path.open("rb") as image:
             while data := image.read(_PART_BYTES):
                 await link.send(Images({path.name: data}, are_complete=False))

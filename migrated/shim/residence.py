@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from migrated.cluster_files.identical import fingerprints
+from migrated.criu.images import images_of
 from migrated.known import read_guests
 from migrated.mfs.common_files import DELETED
 from migrated.mfs.foretelling import NAMES_OF_A_JAIL
@@ -150,7 +151,7 @@ def close_residence(residence: Residence) -> None:
 
 def read_images(directory: Path) -> dict[str, bytes]:
     """The small images of a dump whose pages went elsewhere, by file name."""
-    return {path.name: path.read_bytes() for path in sorted(directory.glob("*.img"))}
+    return {path.name: path.read_bytes() for path in images_of(directory)}
 
 
 def clear_directory(directory: Path) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -132,6 +133,14 @@ def namespaces(pid: int | str) -> dict[str, int]:
         return {name: os.stat(f"/proc/{pid}/ns/{name}").st_ino for name in _NAMESPACES}
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(int(pid) if str(pid).isdigit() else 0) from gone
+
+
+def read_of_threads(pid: int, name: str) -> Iterator[str]:
+    """The file `name` in /proc of each thread of the process; nothing of those that have ended."""
+    with contextlib.suppress(OSError):
+        for tid in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{tid}/{name}", "rb", buffering=0) as file:
+                yield file.read().decode(errors="replace")
 
 
 def children(pid: int) -> list[int]:

@@ -7,17 +7,16 @@ import os
 import signal
 import socket
 from collections.abc import Callable, Collection, Iterable
-from pathlib import Path
 
 from migrated.survey.descriptors import socket_links
-from migrated.survey.facts import ProcessVanished, read_facts, stat_fields
+from migrated.survey.facts import ProcessVanished, read_facts, read_of_threads, stat_fields
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
 
 COMPARING_LOOKS = 10
 """So often a family is let go on for a moment because it `may_compare_files`: one that walks a tree always may."""
-_CALLS_BY_NAME = frozenset(b"%d" % number for number in (2, 4, 6, 257, 262, 332))
+_CALLS_BY_NAME = frozenset(map(str, (2, 4, 6, 257, 262, 332)))
 """open, stat, lstat, openat, newfstatat and statx of x86-64."""
 _STATUS_MAX = 127
 _EXIT_CODE = 49  # field 52 of proc_pid_stat(5), counted from the state
@@ -89,12 +88,7 @@ def may_compare_files(pids: Iterable[int]) -> bool:
     `cp` and others make sure that both are the same file, and elsewhere that has another device number.  Who is
     stopped between his calls, which is rare with those who do this all the time, is not found out.
     """
-    for pid in pids:
-        for call in Path(f"/proc/{pid}/task").glob("*/syscall"):
-            with contextlib.suppress(OSError):
-                if call.read_bytes().partition(b" ")[0] in _CALLS_BY_NAME:
-                    return True
-    return False
+    return any(call.partition(" ")[0] in _CALLS_BY_NAME for pid in pids for call in read_of_threads(pid, "syscall"))
 
 
 def has_callers(pids: Iterable[int], asking: socket.socket | None = None) -> bool:
