@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from migrated.core.lease import Terms
+from migrated.shim.home_state import HomeSpec
+from migrated.survey.facts import ProcessFacts
 from omprotocol.certificates import Identity
 from omprotocol.paths import Paths
 
@@ -33,3 +36,18 @@ class Node(Protocol):
 
     def address_of(self, node: int) -> str:
         """The address of a live node.  Raises MosixError when it is unknown or down."""
+
+
+def home_spec(node: Node, terms: Terms, facts: ProcessFacts) -> HomeSpec:
+    """What the home shim of a process of this node is told."""
+    return HomeSpec(
+        pid=facts.pid,
+        start_ticks=facts.start_ticks,
+        node=node.number,
+        run_dir=str(node.paths.run_dir),
+        state_dir=str(node.paths.state_dir),
+        identity=node.identity,
+        lease_s=terms.lease_s,
+        grace_s=terms.grace_s,
+        carry_cpu_time=terms.carry_cpu_time,
+    )

@@ -170,6 +170,15 @@ class _Zygote:
         self._process.wait()
 
 
+def answer_daemon(line: str) -> None:
+    """In a shim: say the line that `Shims.start` returns, and keep nothing of the daemon after that."""
+    print(line, flush=True)
+    null = os.open("/dev/null", os.O_RDWR)
+    for number in (0, 1):
+        os.dup2(null, number)
+    os.close(null)
+
+
 async def _first_line(fd: int) -> bytes:
     """One line of the pipe `fd`; empty at its end."""
     os.set_blocking(fd, False)

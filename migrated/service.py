@@ -23,17 +23,18 @@ from migrated.core.ledger import Recovery, State, recovery
 from migrated.journal import Journal, Record
 from migrated.known import Away, Guest, known_guests, members_told, read_guests
 from migrated.leftovers import forget_guest, guest_names, sweep_away, sweep_guests
-from migrated.node import Node
+from migrated.node import Node, home_spec
 from migrated.processes import Shims
 from migrated.recovery import recover
+from migrated.shim.booking import booked_ahead
 from migrated.shim.claim import is_free
 from migrated.shim.fate import Fate, ask_node
 from migrated.shim.fault_points import fault_point
 from migrated.shim.guest_main import NEVER_RAN, RAN
 from migrated.shim.guest_spec import GuestSpec
 from migrated.shim.home_state import Destination, HomeSpec
-from migrated.shim_client import Progress, ShimOver, ask_shim
-from migrated.survey.facts import ProcessFacts, ProcessVanished, boot_id, descendants, read_facts
+from migrated.shim_client import Progress, Sequel, ShimOver, ask_shim
+from migrated.survey.facts import ProcessFacts, ProcessVanished, boot_id, children, descendants, read_facts
 from migrated.survey.patience import ends_within
 from migrated.survey.survey import survey
 from migrated.terminal_care import TerminalCare
@@ -143,16 +144,17 @@ class MigrationService:
             return {"pid": pid, "origin": to, "target": to, "already": True}
         address = self._node.address if going_home else self._node.address_of(to)
         destination = Destination(node=to, address=address, port=self._node.peer_port)
-        if going_home:
-            request = {"op": "home", "destination": msgspec.to_builtins(destination), "hints": hints or {}}
+        op, hints = "home" if going_home else "move", hints or {}
+        request = {"op": op, "destination": msgspec.to_builtins(destination), "hints": hints}
+        if pid in self._away:
+            if not going_home and self._away[pid].node == to:
+                return {"pid": pid, "origin": to, "target": to, "already": True}
             return await self._ask_shim(pid, facts, request, progress, to)
-        if pid not in self._away:
-            await self._gather(pid, progress)
-            await self._start_home_shim(pid, facts)
-        elif self._away[pid].node == to:
-            return {"pid": pid, "origin": to, "target": to, "already": True}
-        request = {"op": "move", "destination": msgspec.to_builtins(destination), "hints": hints or {}}
-        return await self._ask_shim(pid, facts, request, progress, to)
+        await self._gather(pid, progress)
+        spec = home_spec(self._node, self._terms, facts)
+        async with contextlib.nullcontext() if children(pid) else booked_ahead(spec, facts, hints, destination) as told:
+            await self._start_home_shim(spec, facts)
+            return await self._ask_shim(pid, facts, request, progress, to, told)
 
     async def _gather(self, head: int, progress: Progress) -> None:
         """Bring home those descendants that are away by themselves: the family moves as one.  Raises MosixError."""
@@ -166,16 +168,13 @@ class MigrationService:
     async def status(self, pid: int) -> dict[str, Any]:
         """What the shim of a process away says of it.  Raises MosixError."""
         async with asyncio.timeout(STATUS_TIMEOUT_S):
-            answer = await ask_shim(self._work_dir(pid), pid, {"op": "status"}, None)
+            answer = await ask_shim(self._work_dir(pid), {"op": "status"}, None)
         if answer is None:
             raise MosixError("no-such-process", f"No such process ({pid}).", 255)
         return answer.value()
 
-    async def accept_guest(self, home: int, offer: dict[str, Any], progress: Progress) -> dict[str, Any]:
-        """Start a guest shim for the process that node `home` offers; returns its ports.  Raises MosixError.
-
-        `progress` hears before that it is taken: home begins to copy it then.
-        """
+    async def accept_guest(self, home: int, offer: dict[str, Any]) -> dict[str, Any]:
+        """Start a guest shim for the process that node `home` offers; returns its ports.  Raises MosixError."""
         refusal = self._veto(offer)
         if refusal is not None:
             raise MosixError("blocked", refusal, 255)
@@ -202,7 +201,6 @@ class MigrationService:
         ):
             raise MosixError("bad-request", "The offer is not one.", 255)
         directory = paths.run_dir / "guests" / spec.migration_id
-        await progress({"phase": "accepted"})
         await fault_point(paths.run_dir, "guest-offered")
         line = await self.shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
         ports: dict[str, Any] = json.loads(line)
@@ -223,22 +221,11 @@ class MigrationService:
         """The process with which `pid` has moved; `pid` itself when it is nobody's companion."""
         return next((entry.pid for entry in self._away.values() if pid in entry.members and pid in entry.living()), pid)
 
-    async def _start_home_shim(self, pid: int, facts: ProcessFacts) -> None:
+    async def _start_home_shim(self, spec: HomeSpec, facts: ProcessFacts) -> None:
+        pid = spec.pid
         if pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         self._starting.add(pid)
-        paths = self._node.paths
-        spec = HomeSpec(
-            pid=pid,
-            start_ticks=facts.start_ticks,
-            node=self._node.number,
-            run_dir=str(paths.run_dir),
-            state_dir=str(paths.state_dir),
-            identity=self._node.identity,
-            lease_s=self._terms.lease_s,
-            grace_s=self._terms.grace_s,
-            carry_cpu_time=self._terms.carry_cpu_time,
-        )
         shim = self._shim_of[pid] = object()
         try:
             await self.shims.start("home", msgspec.json.encode(spec), lambda: self._shim_ended(pid, shim))
@@ -250,9 +237,15 @@ class MigrationService:
             self._starting.discard(pid)
 
     async def _ask_shim(
-        self, pid: int, facts: ProcessFacts, request: dict[str, Any], progress: Progress, to: int
+        self,
+        pid: int,
+        facts: ProcessFacts,
+        request: dict[str, Any],
+        progress: Progress,
+        to: int,
+        sequel: Sequel | None = None,
     ) -> dict[str, Any]:
-        report = await self._request(pid, request, progress)
+        report = await self._request(pid, request, progress, sequel)
         key = (pid, facts.start_ticks)
         self._moves[key] = self._moves.get(key, 0) + 1
         if report["in_place"] and to == self._node.number:
@@ -269,9 +262,11 @@ class MigrationService:
             )
         return report
 
-    async def _request(self, pid: int, request: dict[str, Any], progress: Progress) -> dict[str, Any]:
+    async def _request(
+        self, pid: int, request: dict[str, Any], progress: Progress, sequel: Sequel | None
+    ) -> dict[str, Any]:
         self._outcomes.pop(pid, None)
-        answer = await ask_shim(self._work_dir(pid), pid, request, progress)
+        answer = await ask_shim(self._work_dir(pid), request, progress, sequel)
         if answer is not None:
             if answer.over:
                 await self._wait_for_claim(pid)

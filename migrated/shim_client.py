@@ -14,6 +14,7 @@ from omprotocol.errors import MosixError
 
 _LINE_BYTES = 1 << 20
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
+Sequel = Awaitable[dict[str, Any]]
 
 
 class Answer(msgspec.Struct):
@@ -42,17 +43,23 @@ class ShimOver(MosixError):
         super().__init__("busy", f"Process {pid} is being moved already.", 255)
 
 
-async def ask_shim(work_dir: Path, pid: int, request: dict[str, Any], progress: Progress | None) -> Answer | None:
-    """Ask the shim of process `pid`; None when there is none, or it went away without an answer.
+async def ask_shim(
+    work_dir: Path, request: dict[str, Any], progress: Progress | None, sequel: Sequel | None = None
+) -> Answer | None:
+    """Ask the shim that works in `work_dir`; None when there is none, or it went away without an answer.
 
-    Waits as long as it lives.
+    `sequel` is said as soon as it is known, while the shim works.  Waits as long as that lives.
     """
     try:
         reader, writer = await asyncio.open_unix_connection(work_dir / "control", limit=_LINE_BYTES)
     except OSError:
         return None
     try:
-        writer.write(json.dumps(request).encode() + b"\n")
+        writer.write(json.dumps(request | {"has_sequel": sequel is not None}).encode() + b"\n")
+        if sequel is not None:
+            line = json.dumps(await sequel).encode() + b"\n"
+            if not writer.is_closing():
+                writer.write(line)
         while line := await _line(reader):
             answer = json.loads(line)
             if "progress" not in answer:

@@ -241,7 +241,7 @@ class Migration:
         return {"guests": [msgspec.to_builtins(guest) for guest in self.service.guests()]}
 
     async def _guest_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
-        return await self.service.accept_guest(peer.node, args, peer.progress)
+        return await self.service.accept_guest(peer.node, args)
 
     async def _guest_fate(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return {"fate": self.service.fate(str(args.get("migration_id", "")))}

@@ -31,6 +31,7 @@ from migrated.deputy.pending import PendingFilter
 from migrated.deputy.semaphores import family_undo
 from migrated.network.kept import take_sockets
 from migrated.network.spaces import home_addresses
+from migrated.shim.booking import Booking, as_told, book, can_be_streamed
 from migrated.shim.claim import Claimed
 from migrated.shim.conversation import Conversation
 from migrated.shim.fate import ask_fate
@@ -38,21 +39,17 @@ from migrated.shim.fault_points import fault_point_blocking
 from migrated.shim.home_dump import Dump, dumping
 from migrated.shim.home_family import HomeFamily
 from migrated.shim.home_locks import Phase
-from migrated.shim.home_memory import can_be_streamed, carried, certain
+from migrated.shim.home_memory import carried, certain
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence, now
 from migrated.shim.image_parts import send_images
 from migrated.shim.link import LinkLost
 from migrated.shim.messages import AtGate, Go, Prepare, Running
-from migrated.shim.offer import Offer
 from migrated.shim.old_events import OldEvents
 from migrated.shim.own_objects import OwnObjects
 from migrated.shim.packet_pipes import packet_pipes_at_home
 from migrated.shim.preparation import preparation
-from migrated.shim.residence import (
-    close_residence,
-    while_served,
-)
+from migrated.shim.residence import close_residence, open_residence, while_served
 from migrated.shim.terminal_readers import reader_elsewhere
 from migrated.survey.facts import descendants
 from migrated.survey.kinship import IN_VFORK
@@ -115,40 +112,36 @@ async def _depart_now(
     """`has_forked`: it had a child that was not expected; whoever forks once does so again."""
     began = time.monotonic()
     shim.survey = _movable(shim.pid, await survey_patiently(shim.pid))
-    may_stream = can_be_streamed(shim.survey.facts) and not shim.survey.members and not has_forked
     await progress({"phase": "offer"})
     shim.addresses = home_addresses()
     elsewhere = await asyncio.to_thread(flags_elsewhere, shim.survey)
     if (reader := await asyncio.to_thread(reader_elsewhere, shim.survey)) is not None:
         raise CannotMove(shim.pid, [f"process {reader} of another session reads its terminal"])
     freezer = Freezer.create(shim.pid, f"{shim.pid}")
-    offer: Offer | None = None
+    residence: Residence | None = None
     try:
         shim.record.freezer = freezer.to_json()
         shim.record.node, shim.record.address = destination.node, destination.address
         shim.step(State.OFFERED)
         await shim.at("home-offered")
-        entering = asyncio.create_task(asyncio.to_thread(freezer.enter), name="enter the freezer")
-        offer = Offer(shim, destination, streamed=may_stream)
+        entering = asyncio.get_running_loop().run_in_executor(None, freezer.enter)
         try:
-            await offer.accepted()
+            residence = await open_residence(shim, await _booking(shim, destination, has_forked=has_forked))
+            shim.record.migration_id = residence.migration_id
             helper = local_helper()
         finally:
             await asyncio.wait({entering})
         try:
             await entering
             await shim.at("home-accepted")
-            report = await _move_frozen(shim, offer, freezer, helper, elsewhere, converse, progress)
+            report = await _move_frozen(shim, residence, freezer, helper, elsewhere, converse, progress)
         finally:
             helper.dismiss()
     except BaseException as failure:
-        residence = None if offer is None else offer.opened
         if shim.state is State.COMMITTED:
             assert residence is not None
             await _after_commit(shim, residence, freezer, failure)
         _undo(shim, residence, freezer)
-        if offer is not None:
-            await offer.withdraw()
         if isinstance(failure, TimeoutError):
             raise MosixError(
                 "timeout", f"Node {destination.node} took too long; process {shim.pid} goes on at home.", 5
@@ -158,9 +151,18 @@ async def _depart_now(
     return report
 
 
+async def _booking(shim: HomeState, destination: Destination, *, has_forked: bool) -> Booking:
+    assert shim.survey is not None
+    booked, shim.booked = shim.booked, None
+    if booked is not None and (told := await booked()):
+        return as_told(told)
+    streamed = can_be_streamed(shim.survey.facts) and not shim.survey.members and not has_forked
+    return await book(shim.spec, shim.survey.facts, shim.hints, destination, streamed=streamed)
+
+
 async def _move_frozen(
     shim: HomeState,
-    offer: Offer,
+    residence: Residence,
     freezer: Freezer,
     helper: Standby,
     elsewhere: dict[str, OtherEnds],
@@ -169,17 +171,15 @@ async def _move_frozen(
 ) -> MoveReport:
     frozen_at = time.monotonic()
     await progress({"phase": "freeze"})
-    prepare = await _take_frozen(shim, freezer, elsewhere, streamed=offer.streamed)
+    prepare = await _take_frozen(shim, freezer, elsewhere, streamed=residence.streamed)
     await progress({"phase": "copy"})
     assert shim.survey is not None
-    early = certain(shim.survey.facts) if offer.streamed else []
-    async with dumping(shim, offer, freezer, helper, prepare.packet_pipes) as dump:
-        residence = await offer.residence()
-        shim.record.migration_id = residence.migration_id
+    residence.link.post(prepare)
+    early = certain(shim.survey.facts) if residence.streamed else []
+    async with dumping(shim, residence, freezer, helper, prepare.packet_pipes) as dump:
         conversation = converse(residence)
         conversation.patience_s = max(certain_after_s(shim.spec.lease_s), PATIENCE_S)
         try:
-            await residence.link.send(prepare)
             await _copy(shim, residence, dump, early, conversation, progress)
             await _commit(shim, residence, conversation)
             report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=residence.destination.node)

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 from migrated.network.refused_calls import refuse_again
 from migrated.shim.guest_relays import GuestRelays, HostPids
-from migrated.shim.link import Link, LinkLost
-from migrated.shim.messages import AnyMessage, BadMessage, Images, LeaseAsked, Prepare
+from migrated.shim.link import CalledOff, Link, LinkLost
+from migrated.shim.messages import AnyMessage, BadMessage, Images, LeaseAsked, Prepare, Refuse
 from migrated.shim.packet_pipes import restore_packets
 
 PULSE_S = 1.0
@@ -29,6 +29,8 @@ async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
             write_images(images, order.images)
             if order.are_complete:
                 break
+    if isinstance(order, Refuse):
+        raise CalledOff("home has called it off")
     if not isinstance(order, kind):
         raise LinkLost("home did not send the process")
     return order

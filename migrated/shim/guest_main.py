@@ -26,6 +26,7 @@ from migrated.known import write_guest
 from migrated.mfs.line import PumpReason
 from migrated.mfs.order import Order
 from migrated.mfs.pump import pump
+from migrated.processes import answer_daemon
 from migrated.shim.children import Child, fork_child
 from migrated.shim.guest_files import Files
 from migrated.shim.guest_memory import ImagedMemory, Memory, StreamedMemory
@@ -56,6 +57,7 @@ def main() -> int:
     (directory / "images").mkdir(mode=0o700, parents=True)
     identity = spec.identity
     listeners = {name: _listen(spec.address, spec.ports) for name in ("control", "pages", "files")}
+    answer_daemon(json.dumps({name: listener.getsockname()[1] for name, listener in listeners.items()}))
     hello = Hello(migration_id=spec.migration_id, token=spec.token)
     server_context(identity)  # made before the forks, which then have it too
     fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
@@ -81,17 +83,10 @@ def main() -> int:
         carrier = fork_child("files", keep, lambda: _carry_files(spec, identity, hello, files, fuse, mounted, writes))
         os.close(mounted)
         os.close(writes.tell)
-    ports = {name: listener.getsockname()[1] for name, listener in listeners.items()}
     listeners["files"].close()
     if not spec.streamed:
         listeners["pages"].close()
     write_guest(directory, spec, os.getpid(), 0)
-    sys.stdout.write(json.dumps(ports) + "\n")
-    sys.stdout.flush()
-    null = os.open("/dev/null", os.O_RDWR)
-    for number in (0, 1):
-        os.dup2(null, number)
-    os.close(null)
     try:
         files_of_home = Files(fuse_fd, carrier, tell_mounted)
         asyncio.run(_serve(spec, identity, hello, listeners["control"], directory, files_of_home, memory, order))

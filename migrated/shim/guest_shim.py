@@ -41,7 +41,7 @@ from migrated.shim.guest_terminal import adopt_terminal
 from migrated.shim.guest_usage import renice, usage_of
 from migrated.shim.home_state import now
 from migrated.shim.jail_events import JailEvents
-from migrated.shim.link import Link
+from migrated.shim.link import CalledOff, Link
 from migrated.shim.messages import (
     AnyMessage,
     AtGate,
@@ -113,7 +113,10 @@ class GuestShim:
             if arrived:
                 await self._live()
         except (MosixError, OSError, TimeoutError) as error:
-            _log.warning("guest.home_lost", extra={"pid": self._spec.pid, "home": self._spec.home, "why": str(error)})
+            level = logging.DEBUG if isinstance(error, CalledOff) else logging.WARNING
+            _log.log(
+                level, "guest.home_lost", extra={"pid": self._spec.pid, "home": self._spec.home, "why": str(error)}
+            )
         finally:
             self._clean_up()
             await self._link.finish(_FAREWELL_S)
@@ -175,8 +178,7 @@ class GuestShim:
         spec = jail_spec(self._spec, facts_of(prepare), str(self._directory / "jail"), str(self._images))
         own_terminal = spec.tty_index is not None
         self._relays = GuestRelays.build(prepare.relays, prepare.terminal, self._say, terminal_in_jail=own_terminal)
-        slave = self._relays.slave if self._relays.slave >= 0 else None
-        self._jail = Jail.start(spec, self._files.device, slave)
+        self._jail = Jail.start(spec, self._files.device, self._relays.slave if self._relays.slave >= 0 else None)
         self._files.close_device()
         self._events = JailEvents(self._jail, self._files.mounted, self._calls.listen)
         self._calls.relays = self._relays

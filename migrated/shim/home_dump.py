@@ -1,4 +1,4 @@
-"""The dump of a frozen family at home, while its place at the other node is made."""
+"""The dump of a frozen family at home, while its jail is built at the other node."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from migrated.criu.pagemap import Run
 from migrated.criu.standby import Standby
 from migrated.deputy.freezer import Freezer
 from migrated.shim.home_memory import dump_leaving_memory, dump_with_memory
-from migrated.shim.home_state import HomeState
-from migrated.shim.offer import Offer
+from migrated.shim.home_state import HomeState, Residence
 from migrated.shim.packet_pipes import PacketPipe, plain
 from migrated.shim.residence import clear_directory, read_images
 from migrated.shim.while_frozen import bring_up_to_date
@@ -26,10 +25,10 @@ Dump = asyncio.Task[tuple[dict[str, bytes], list[Run]]]
 
 @contextlib.asynccontextmanager
 async def dumping(
-    shim: HomeState, offer: Offer, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
+    shim: HomeState, residence: Residence, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
 ) -> AsyncIterator[Dump]:
     """Have it done meanwhile.  The end waits for it, whatever has happened: nobody may thaw under CRIU's hands."""
-    dump = asyncio.create_task(_dump(shim, offer, freezer, helper, packet_pipes), name="dump")
+    dump = asyncio.create_task(_dump(shim, residence, freezer, helper, packet_pipes), name="dump")
     try:
         yield dump
     finally:
@@ -37,7 +36,7 @@ async def dumping(
 
 
 async def _dump(
-    shim: HomeState, offer: Offer, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
+    shim: HomeState, residence: Residence, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
 ) -> tuple[dict[str, bytes], list[Run]]:
     assert shim.survey is not None
     images = shim.work_dir / "images"
@@ -57,10 +56,10 @@ async def _dump(
     memory: list[Run] = []
     try:
         with plain(packet_pipes, {pid: pid for pid in (shim.pid, *shim.family.pids)}):
-            if offer.streamed:
-                memory = await dump_leaving_memory(shim, offer, request, helper)
+            if residence.streamed:
+                memory = await dump_leaving_memory(shim, residence, request, helper)
             else:
-                await dump_with_memory(shim, await offer.residence(), request, helper)
+                await dump_with_memory(shim, residence, request, helper)
         bring_up_to_date(images, [one.facts.pid for one in shim.survey.everyone], shim.record.waits)
         shim.family.read_images(images)
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]

@@ -16,6 +16,7 @@ import msgspec
 
 from migrated.core.ledger import State
 from migrated.journal import Journal, Record
+from migrated.processes import answer_daemon
 from migrated.shim.claim import Claim
 from migrated.shim.home_shim import HomeShim
 from migrated.shim.home_state import HomeSpec, HomeState
@@ -73,12 +74,7 @@ async def _serve(shim: HomeState, socket_path: Path) -> None:
     serving = asyncio.create_task(HomeShim(shim).run(socket_path), name="home shim")
     while not socket_path.exists() and not serving.done():
         await asyncio.sleep(0)
-    sys.stdout.write("ready\n")
-    sys.stdout.flush()
-    null = os.open("/dev/null", os.O_RDWR)
-    for number in (0, 1):
-        os.dup2(null, number)
-    os.close(null)
+    answer_daemon("ready")
     await serving
 
 

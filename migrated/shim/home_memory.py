@@ -24,23 +24,18 @@ from migrated.shim.fault_points import fault_point, fault_point_blocking
 from migrated.shim.home_state import HomeState, Residence
 from migrated.shim.memory_stream import STREAMS, MemoryCut, keys_of, send_memory
 from migrated.shim.messages import Hello, Images
-from migrated.shim.offer import Offer
 from migrated.shim.streams import CONNECT_TIMEOUT_S, dial, join
 from migrated.survey.facts import ProcessFacts
 from omprotocol.errors import MosixError
 
 PAGES_TIMEOUT_S = 120.0
-_IMAGED_LIMIT_BYTES = 16 << 20
 _PART_BYTES = 64 << 10
 _LARGE_BYTES = 4 << 20
 
 
-def can_be_streamed(facts: ProcessFacts) -> bool:
-    """Whether next to all of its memory can be left in the process."""
-    return facts.shared_bytes + facts.locked_bytes <= _IMAGED_LIMIT_BYTES
-
-
-async def dump_leaving_memory(shim: HomeState, offer: Offer, request: DumpRequest, helper: Standby) -> list[Run]:
+async def dump_leaving_memory(
+    shim: HomeState, residence: Residence, request: DumpRequest, helper: Standby
+) -> list[Run]:
     """Dump the process, send the few pages that are in the images, and return where the others are.
 
     Raises MosixError, OSError, ValueError.
@@ -59,11 +54,10 @@ async def dump_leaving_memory(shim: HomeState, offer: Offer, request: DumpReques
         if one.is_file and not one.is_shared and one.flags[1] == "w" and not one.name.endswith(DELETED)
     ]
     memory = take_memory_left(request.images_dir, request.pid, changed)
-    link = (await offer.residence()).link
     for path in images_of(request.images_dir, "pages-"):
         with path.open("rb") as image:
             while data := image.read(_PART_BYTES):
-                await link.send(Images({path.name: data}, are_complete=False))
+                await residence.link.send(Images({path.name: data}, are_complete=False))
         path.unlink()
     return memory
 

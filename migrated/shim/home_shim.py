@@ -13,6 +13,7 @@ import json
 import logging
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -130,7 +131,11 @@ class HomeShim:
         try:
             while line := await reader.readline():
                 self._requests += 1
-                await self._answer(json.loads(line), writer)
+                request = json.loads(line)
+                if request.get("has_sequel"):
+                    self._shim.booked = partial(_sequel, reader)
+                if "op" in request:  # else the sequel to one that was refused before it was needed
+                    await self._answer(request, writer)
         except (ValueError, OSError):
             pass  # the daemon went away, or it was not the daemon
         finally:
@@ -290,6 +295,12 @@ class HomeShim:
         node = self._shim.residence.destination.node if self._shim.residence is not None else 0
         words = {State.AWAY: f"running on node {node}", State.DEAD: "gone"}
         return words.get(self._shim.state, "running at home")
+
+
+async def _sequel(reader: asyncio.StreamReader) -> dict[str, Any]:
+    with contextlib.suppress(ValueError, OSError):  # the daemon went away
+        return dict(json.loads(await reader.readline()))
+    return {}
 
 
 def _as_dict(report: MoveReport) -> dict[str, Any]:

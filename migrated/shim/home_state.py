@@ -10,6 +10,7 @@ import contextlib
 import logging
 import termios
 import time
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -158,6 +159,8 @@ class HomeState:
     """Set when something waits here that only the process itself can take."""
     hints: dict[str, Any] = field(default_factory=dict)
     """What the balancer that asked for the present move wants its colleague at the destination to know."""
+    booked: Callable[[], Awaitable[dict[str, Any]]] | None = None
+    """Waits for what the daemon tells of its booking for the present move; empty when it has died first."""
 
     def __post_init__(self) -> None:
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)

@@ -38,6 +38,10 @@ class LinkLost(MosixError):
         super().__init__("link-lost", f"The connection to the other node was lost: {why}.")
 
 
+class CalledOff(LinkLost):
+    """Home has booked the place before it knew that the process cannot come."""
+
+
 class Link:
     """One authenticated connection.  Not safe for two concurrent readers; sending from several tasks is.
 

@@ -19,6 +19,7 @@ from migrated.criu.lock_images import has_file_locks, with_file_locks
 from migrated.criu.opened import opened_files
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
+from migrated.shim.booking import book
 from migrated.shim.conversation import Conversation
 from migrated.shim.departure import GATE_TIMEOUT_S, ProcessLost, until_running
 from migrated.shim.fate import ask_fate
@@ -60,10 +61,12 @@ async def move_on(
     """
     origin = shim.residence
     assert origin is not None
+    assert shim.survey is not None
     began = time.monotonic()
     report = MoveReport(pid=shim.pid, origin=origin.destination.node, target=destination.node, in_place=False)
     await progress({"phase": "offer"})
-    residence = await open_residence(shim, destination, root, origin.destination.node)
+    booking = await book(shim.spec, shim.survey.facts, shim.hints, destination, root=root, pages_from=report.origin)
+    residence = await open_residence(shim, booking)
     shim.step(State.ONWARD)
     shim.relays.pause_input()
     shim.network.pause_input()

@@ -1,4 +1,4 @@
-"""Opening a place for a body on a node: the offer, the connections, the file server.
+"""Opening a place for a body that is booked at a node: the connections, the file server.
 
 Shared by the first departure and by going on from guest to guest.  Nothing here touches the original.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import secrets
 import socket
 from collections.abc import Coroutine
 from functools import partial
@@ -26,6 +25,7 @@ from migrated.mfs.server import serve
 from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
 from migrated.readiness import readable
+from migrated.shim.booking import Booking
 from migrated.shim.children import Child, fork_child
 from migrated.shim.home_doors import HomeDoors
 from migrated.shim.home_locks import HomeLocks
@@ -35,58 +35,17 @@ from migrated.shim.messages import Hello
 from migrated.shim.streams import dial
 from migrated.survey.facts import descendants
 from omprotocol.errors import MosixError
-from omprotocol.peer import Progress, call
 
-OFFER_TIMEOUT_S = 10.0
 _LOOK_S = 0.2
 _Answer = TypeVar("_Answer")
 
 
-async def open_residence(
-    shim: HomeState,
-    destination: Destination,
-    root: str = "mfs",
-    pages_from: int = 0,
-    *,
-    streamed: bool = False,
-    on_accepted: Progress | None = None,
-) -> Residence:
-    """Ask the node to take the process, and connect to the guest shim it starts.
-
-    `pages_from` is the node that will send the memory, 0 for this one; `streamed` says how (see guest_memory).
-    `on_accepted` hears that the node takes it, before that starts the shim.
-    Raises MosixError as the node refuses, PeerUnreachable, PeerRefused; nothing stays open then.
-    """
-    assert shim.survey is not None
-    facts = shim.survey.facts
-    hello = Hello(migration_id=secrets.token_hex(16), token=secrets.token_hex(16))
-    offer = {
-        "migration_id": hello.migration_id,
-        "token": hello.token,
-        "root": root,
-        "pages_from": pages_from or shim.spec.node,
-        "pid": facts.pid,
-        "uid": facts.uid,
-        "command": facts.comm,
-        "rss_bytes": facts.rss_bytes,
-        "hints": shim.hints,
-        "streamed": streamed,
-        "silence_s": shim.spec.lease_s + shim.spec.grace_s,
-    }
-    answer = await call(
-        destination.address,
-        destination.port,
-        shim.identity,
-        destination.node,
-        "guest-offer",
-        offer,
-        timeout_s=OFFER_TIMEOUT_S,
-        on_progress=on_accepted,
-    )
-    ports = _ports(answer)
+async def open_residence(shim: HomeState, booking: Booking) -> Residence:
+    """Connect to the guest shim.  Raises PeerUnreachable, PeerRefused; nothing stays open then."""
+    destination, hello, ports = booking.destination, booking.hello, booking.ports
     news = NewsOrder(ServerOptions().attr_timeout_s)
     try:
-        link = await connect(destination.address, ports["control"], shim.identity, destination.node, hello, news)
+        link = await connect(destination.address, ports.control, shim.identity, destination.node, hello, news)
     except BaseException:
         os.close(news.tell)
         news.close()
@@ -94,11 +53,11 @@ async def open_residence(
     server: Child | None = None
     locks: HomeLocks | None = None
     ours: socket.socket | None = None
-    if root == "mfs":
+    if booking.root == "mfs":
         locks = HomeLocks(lambda: shim.hollows, shim.claim.effect)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         keep = {shim.claim.fd, locks.server_end.fileno(), theirs.fileno(), news.asked, news.tell}
-        job = partial(_serve_files, shim, destination, ports["files"], hello, locks, theirs, news)
+        job = partial(_serve_files, shim, destination, ports.files, hello, locks, theirs, news)
         server = fork_child("files", keep, job)
         news.server_pid = server.pid
         locks.server_end.close()
@@ -112,9 +71,9 @@ async def open_residence(
         news=news,
         file_server=server,
         locks=locks,
-        pages_port=ports["pages"],
-        files_port=ports["files"],
-        streamed=streamed,
+        pages_port=ports.pages,
+        files_port=ports.files,
+        streamed=booking.streamed,
         doors=HomeDoors(ours, link.post),
     )
 
@@ -198,11 +157,3 @@ def _bodies_here(shim: HomeState) -> list[int]:
     guests = read_guests(Path(shim.spec.run_dir))
     bodies = [guest.host_pid for guest in guests if guest.migration_id == residence.migration_id]
     return [pid for body in bodies for pid in (body, *descendants(body))]
-
-
-def _ports(answer: dict[str, Any]) -> dict[str, int]:
-    ports = {name: answer.get(name) for name in ("control", "pages", "files")}
-    checked = {name: port for name, port in ports.items() if isinstance(port, int) and 0 < port < 65536}
-    if len(checked) != len(ports):
-        raise MosixError("bad-message", "The other node answered the offer with no usable ports.")
-    return checked

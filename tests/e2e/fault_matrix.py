@@ -47,14 +47,13 @@ def cases() -> Iterator[Case]:
     """All of them."""
     for step in BEFORE + ARRIVING[:2]:
         for fault in ("home shim", "guest shim", "cable"):
-            if not (fault == "guest shim" and step == "home-offered"):
-                yield Case(step, fault, frozenset({HOME}), quiet=False)
+            yield Case(step, fault, frozenset({HOME}), quiet=False)
         yield Case(step, "cable mended", frozenset({HOME, AWAY}), quiet=False)
         yield Case(step, "process", frozenset({KILLED}), quiet=False)
     for step in BEFORE + DECIDED + RUNS + ARRIVING + ARRIVED:
         yield Case(step, "home daemon", frozenset({AWAY}), quiet=False)
-        at_offer = step in ("home-offered",)
-        yield Case(step, "host daemon", frozenset({HOME} if at_offer else {AWAY}), quiet=False)
+        at_offer = step == "home-offered"  # its answer may be on its way
+        yield Case(step, "host daemon", frozenset({HOME, AWAY} if at_offer else {AWAY}), quiet=False)
     for fault, end in (("home shim", HOME), ("cable", HOME), ("host daemon", HOME), ("home daemon", AWAY)):
         yield Case("guest-offered", fault, frozenset({end}), quiet=False)
     yield Case("guest-offered", "process", frozenset({KILLED}), quiet=False)
@@ -97,6 +96,8 @@ def run(lab: FaultLab, case: Case, *, family: bool = False) -> str:
         with held(node, case.step) as reached:
             mover = program.move("home" if returns else 2)
             at = reached()
+            if not family:
+                lab.wait_for_both_shims(case.step)
             mend = make(lab, case, program, at)
         program.message = mover.result().stderr.strip()
         end = settled(lab, program)

@@ -11,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from migrated.shim.guest_main import CONNECT_TIMEOUT_S, NEVER_RAN
 from omlab.cluster import Cluster
-from tests.support.fault_lab import GRACE_S, LEASE_S, FaultLab, Mover, Program, held
+from omlab.process import PIPE
+from tests.support.fault_lab import GRACE_S, LEASE_S, PYTHON, FaultLab, Mover, Program, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -42,16 +44,30 @@ def test_a_home_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab
 
 def test_a_host_that_accepts_and_starts_no_shim_leaves_it_at_home(lab: FaultLab) -> None:
     with Program(lab, "accepted") as program:
-        with held(lab.host, "guest-offered") as accepted, held(lab.home, "home-pages") as dumping:
+        with held(lab.host, "guest-offered") as accepted:
             mover = program.move()
             accepted()
-            dumping()
+            program.goes_on()
             lab.host.kill_daemon()
         assert "ended the connection without an answer" in mover.result().stderr
         lab.host.start_daemon()
         lab.wait_for_map()
         program.goes_on()
         program.ends()
+
+
+def test_the_place_that_was_booked_for_an_unmovable_process_is_given_back(lab: FaultLab) -> None:
+    guests = lab.host.path_of("/run/openmosix/guests")
+    fates = set(guests.glob("*.fate"))
+    traced = "import ctypes, os; ctypes.CDLL(None).ptrace(0, 0, 0, 0); os.write(1, b'.'); os.read(0, 1)"
+    with lab.home.popen([PYTHON, "-c", traced], stdin=PIPE, stdout=PIPE) as process:
+        assert process.stdout is not None
+        process.stdout.read(1)
+        refused = lab.home.run(["migrate", str(process.pid), "2"], check=False)
+        assert "traced" in refused.stderr
+        (fate,) = lab.host.wait_for(lambda: set(guests.glob("*.fate")) - fates, "its end", CONNECT_TIMEOUT_S / 2)
+        lab.wait_clean()
+        assert fate.read_text() == NEVER_RAN
 
 
 @pytest.mark.parametrize(("node", "step"), [("home", "home-frozen"), ("home", "home-committed"), ("host", "guest-go")])

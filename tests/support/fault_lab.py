@@ -24,8 +24,6 @@ PYTHON = "/usr/bin/python3"
 PROGRAM = Path(__file__).parents[1] / "e2e" / "programs" / "sequence.py"
 LEASE_S, GRACE_S = 2.0, 4.0
 _HOOKS = "/run/openmosix/fault-points"
-_BESIDE_THE_OFFER = ("home-accepted", "home-frozen")
-"""The guest shim starts meanwhile, and is waited for; the step guest-offered is for faults before that."""
 _CONFIG = f"[migration]\nlease_s = {LEASE_S}\ngrace_s = {GRACE_S}\naccept_root = false\n"
 
 
@@ -47,10 +45,7 @@ def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
     order.touch()
 
     def wait(is_in_vain: Callable[[], bool] = bool) -> int:
-        pid = int(node.wait_for(lambda: "0" if is_in_vain() else reached.read_text(), f"step {step}"))
-        if pid and step in _BESIDE_THE_OFFER:
-            node.wait_for(lambda: len(_children(node, pid)) == 2, "the file server beside the dump's helper")
-        return pid
+        return int(node.wait_for(lambda: "0" if is_in_vain() else reached.read_text(), f"step {step}"))
 
     try:
         yield wait
@@ -108,9 +103,16 @@ class FaultLab:
         assert len(found) == 1, found
         return int(json.loads(found[0].read_text())["shim_pid"])
 
+    def wait_for_both_shims(self, step: str) -> None:
+        """At a step of the offer the other shim may still be starting: wait until it has got as far as it can."""
+        if step == "home-offered":
+            self.host.wait_for(lambda: list(self.host.path_of("/run/openmosix/guests").glob("*/guest.json")), "a shim")
+        elif step == "guest-offered":
+            self.home.wait_for(lambda: _inside(self.home, "/var/lib/openmosix/journal"), "the record of the offer")
+
     def file_server(self, shim: int) -> int:
         """PID of the process that serves home's files for the guest of a home shim."""
-        return int(self.home.wait_for(lambda: _children(self.home, shim), "the file server")[-1])
+        return int(self.home.wait_for(lambda: _children(self.home, shim), "the file server")[0])
 
     def body(self) -> int:
         """PID on the host of the one guest there."""

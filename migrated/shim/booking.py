@@ -1,0 +1,127 @@
+"""Asking a node for a place for a body: the offer, and the ports of the guest shim that it starts.
+
+For the first move of a single process the daemon asks, so that both shims start at the same time, and tells the home
+shim the answer when it has come.  For all other moves the home shim asks itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import AsyncIterator
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from migrated.shim.home_state import Destination, HomeSpec
+from migrated.shim.link import connect
+from migrated.shim.messages import Hello, Refuse
+from migrated.survey.facts import ProcessFacts
+from omprotocol.errors import MosixError
+from omprotocol.peer import call
+
+OFFER_TIMEOUT_S: Final = 10.0
+_CALL_OFF_TIMEOUT_S: Final = 1.0
+_IMAGED_LIMIT_BYTES: Final = 16 << 20
+_Port = Annotated[int, msgspec.Meta(gt=0, lt=65536)]
+
+
+class Ports(msgspec.Struct, frozen=True):
+    """Those of a guest shim."""
+
+    control: _Port
+    pages: _Port
+    files: _Port
+
+
+class Booking(msgspec.Struct, frozen=True):
+    """A guest shim that waits, for half a minute, for who says `hello`.  `streamed`: see guest_memory."""
+
+    destination: Destination
+    hello: Hello
+    ports: Ports
+    root: str
+    streamed: bool
+
+
+def can_be_streamed(facts: ProcessFacts) -> bool:
+    """Whether next to all of the memory of a process without children can be left in it by the dump."""
+    return facts.shared_bytes + facts.locked_bytes <= _IMAGED_LIMIT_BYTES
+
+
+async def book(
+    home: HomeSpec,
+    facts: ProcessFacts,
+    hints: dict[str, Any],
+    destination: Destination,
+    *,
+    root: str = "mfs",
+    pages_from: int = 0,
+    streamed: bool = False,
+) -> Booking:
+    """Ask the node to take the process.  `pages_from` is the node that will send the memory, 0 for this one.
+
+    Raises MosixError as the node refuses, PeerUnreachable, PeerRefused.
+    """
+    hello = Hello(migration_id=secrets.token_hex(16), token=secrets.token_hex(16))
+    offer = {
+        "migration_id": hello.migration_id,
+        "token": hello.token,
+        "root": root,
+        "pages_from": pages_from or home.node,
+        "pid": facts.pid,
+        "uid": facts.uid,
+        "command": facts.comm,
+        "rss_bytes": facts.rss_bytes,
+        "hints": hints,
+        "streamed": streamed,
+        "silence_s": home.lease_s + home.grace_s,
+    }
+    where = destination.address, destination.port, home.identity, destination.node
+    answer = await call(*where, "guest-offer", offer, timeout_s=OFFER_TIMEOUT_S)
+    try:
+        return Booking(destination, hello, msgspec.convert(answer, Ports), root, streamed)
+    except msgspec.ValidationError:
+        raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
+
+
+@contextlib.asynccontextmanager
+async def booked_ahead(
+    home: HomeSpec, facts: ProcessFacts, hints: dict[str, Any], destination: Destination
+) -> AsyncIterator[asyncio.Task[dict[str, Any]]]:
+    """In the daemon: book meanwhile; the result is for `as_told`.  After a MosixError the place is given back."""
+
+    async def ask() -> dict[str, Any]:
+        try:
+            booking = await book(home, facts, hints, destination, streamed=can_be_streamed(facts))
+        except MosixError as error:
+            return {"refusal": error.to_wire()}
+        return {"booking": msgspec.to_builtins(booking)}
+
+    asking = asyncio.create_task(ask(), name=f"offer to node {destination.node}")
+    try:
+        yield asking
+    except MosixError:
+        # A guest shim that is not reached ends by itself, and one that was used listens no more.
+        with contextlib.suppress(MosixError, TimeoutError):
+            await _call_off(home, as_told(await asking))
+        raise
+    finally:
+        asking.cancel()
+        await asyncio.wait({asking})
+
+
+def as_told(told: dict[str, Any]) -> Booking:
+    """What the daemon has booked.  Raises what `book` has raised there."""
+    if "refusal" in told:
+        raise MosixError.from_wire(told["refusal"])
+    return msgspec.convert(told["booking"], Booking)
+
+
+async def _call_off(home: HomeSpec, booking: Booking) -> None:
+    there = booking.destination
+    async with asyncio.timeout(_CALL_OFF_TIMEOUT_S):
+        link = await connect(there.address, booking.ports.control, home.identity, there.node, booking.hello, None)
+        link.post(Refuse())
+        await link.finish(_CALL_OFF_TIMEOUT_S)
