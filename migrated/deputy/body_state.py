@@ -71,9 +71,32 @@ class Timer(msgspec.Struct, array_like=True):
     setting: bytes
 
 
+class Program(msgspec.Struct, array_like=True):
+    """What execve(2) has left with the kernel.  `bounds`: those of struct prctl_mm_map but for the break; `vector`: the
+    auxiliary one; `versions`: size and time of change (ns) of each file whose code is mapped, by name.
+    """
+
+    path: str
+    bounds: list[int]
+    vector: bytes
+    versions: dict[str, tuple[int, int]]
+
+
+class Kin(msgspec.Struct, array_like=True):
+    """Where a process stands among others.  `exit_signal`: what its parent gets when it ends."""
+
+    parent: int
+    group: int
+    session: int
+    has_terminal: bool
+    is_stopped: bool
+    exit_signal: int
+
+
 class BodyState(msgspec.Struct):
     """A stopped process without its memory.  `filters`: how many seccomp filters its threads have at most;
-    `confined`: what it has shut itself off from; `ceilings`: hard limits of its node, by RLIMIT_ number.
+    `confined`: what it has shut itself off from; `ceilings`: hard limits of its node, by RLIMIT_ number; `kin`: for
+    the head of a family, of all of that by PID, also of those that have ended.
     """
 
     pid: int
@@ -92,10 +115,12 @@ class BodyState(msgspec.Struct):
     dumpable: int
     nice: int
     is_subreaper: int
+    program: Program
     locked: list[tuple[int, int]] = []
     filters: int = 0
     confined: list[str] = []
     ceilings: dict[int, int] = {}
+    kin: dict[int, Kin] = {}
 
 
 def encode_state(state: BodyState) -> bytes:

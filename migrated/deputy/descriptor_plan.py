@@ -22,7 +22,8 @@ SEEKABLE_KINDS = frozenset({"file", "directory"})
 
 class DescriptorPlan(msgspec.Struct):
     """What to do, in this order: copies (from, to), closes, opens, then twins (from, to), then offsets.  `events`:
-    those for events that stay, but must be set anew.
+    those for events that stay, but must be set anew; `marks`: those that stay, but differ in O_CLOEXEC.  All copies are
+    of what is there before the first of them.
     """
 
     copies: list[tuple[int, int]]
@@ -32,6 +33,7 @@ class DescriptorPlan(msgspec.Struct):
     seeks: list[OpenFile]
     reasons: list[str]
     events: list[OpenFile] = msgspec.field(default_factory=list)
+    marks: list[int] = msgspec.field(default_factory=list)
 
     @property
     def replaced(self) -> set[int]:
@@ -63,6 +65,8 @@ def plan_descriptors(
             sources[entry.fd] = _place_events(plan, ours.get(entry.fd), entry, wanted)
         else:
             sources[entry.fd] = _place_relay(plan, ours, entry, relays)
+    staying = ours.keys() - plan.replaced - set(given)
+    plan.marks = [one.fd for one in body if one.fd in staying and (one.flags ^ ours[one.fd].flags) & os.O_CLOEXEC]
     return plan
 
 

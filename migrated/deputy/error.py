@@ -37,6 +37,7 @@ class RefillFailed(MosixError):
 
     def __init__(self, pid: int, why: str) -> None:
         super().__init__("refill-failed", f"Process {pid} could not be refilled at home ({why}).", EXIT_FAILED)
+        self.why = why
 
 
 class ThreadIdTaken(RefillFailed):

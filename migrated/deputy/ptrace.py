@@ -237,6 +237,11 @@ class Tracee:
                 raise ProcessGone(self.tid) from error
         return self._memory
 
+    @property
+    def site(self) -> int:
+        """Address of the `syscall` instruction that `call` uses."""
+        return self._site
+
     def move_site(self) -> None:
         """Use the vdso's `syscall` instruction from now on."""
         self._site = self._find_site()

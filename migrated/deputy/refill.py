@@ -31,6 +31,7 @@ from migrated.deputy.hollow import Hollow, become_deputy
 from migrated.deputy.layout import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.deputy.mappings import Mapping, read_locked, read_mappings, read_status, read_threads, without
 from migrated.deputy.open_files import read_open_files
+from migrated.deputy.program import become_program, emptied, is_other_program, program_reasons
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.put_pages import put_pages
 from migrated.deputy.refill_threads import match_threads
@@ -85,6 +86,8 @@ class Refill:
         self._mapped = mapped or {}
         self._tracees: list[Tracee] = []
         self._descriptors: DescriptorPlan | None = None
+        self.is_other_program = False
+        """Whether the body has begun one; known from `plan` on."""
 
     def plan(self) -> list[str]:
         """Why it is not possible, for people; empty when it is. Changes nothing. Raises ProcessGone."""
@@ -97,11 +100,12 @@ class Refill:
         if loses_lock(home, state.files, read_file_locks(self.pid)):
             reasons.append("it has closed a file at home that it has locked")
         reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in hollow.own_fds]
-        present = self._present()
-        reasons += layout_reasons(present, state.mappings)
+        self.is_other_program = is_other_program(hollow, state.program)
+        reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
+        reasons += layout_reasons(*self.layouts())
         if without(state.mappings, *hollow.own_ranges) != state.mappings:
             reasons.append("its memory lies where the deputy is")
-        if state.vdso_digest != vdso_digest_of(self.pid, present):
+        if state.vdso_digest != vdso_digest_of(self.pid, self._present()):
             reasons.append("the other node's kernel differs")
         with Path(f"/proc/{self.pid}/mem").open("rb", buffering=0) as memory:
             memory.seek(hollow.code)
@@ -126,8 +130,9 @@ class Refill:
         return [(entry.fd, entry.link) for entry in opens if entry.kind == "anonymous"]
 
     def layouts(self) -> tuple[list[Mapping], list[Mapping]]:
-        """The mappings of the deputy, without its own pages, and those of the body."""
-        return self._present(), self._state.mappings
+        """The mappings that the deputy keeps, without its own pages, and those of the body."""
+        present, wanted = self._present(), self._state.mappings
+        return emptied(present, wanted) if self.is_other_program else present, wanted
 
     def begin(self) -> None:
         """Hold the deputy and give it the body's threads and layout. Raises RefillFailed, ProcessGone; abort() then."""
@@ -141,6 +146,8 @@ class Refill:
             match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
             main = self._tracees[0]
             show_own_arguments(main, self._hollow)
+            if self.is_other_program:
+                become_program(main, self._hollow, self._present(), self._state)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise RefillFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present(), self._state.mappings):
@@ -182,6 +189,7 @@ class Refill:
         self.restore()
         self.complete()
         self.take_locks()
+        self.end_deputy()
         self.let_go()
 
     def restore(self) -> None:
@@ -233,8 +241,8 @@ class Refill:
                     take_back(main, scratch, record)
                 raise
 
-    def let_go(self) -> None:
-        """Last part: it runs, as itself."""
+    def end_deputy(self) -> None:
+        """Fourth part: nothing of ours is left in it."""
         main, threads = self._tracees[0], {thread.tid: thread for thread in self._state.threads}
         with self._explained():
             main.move_site()
@@ -245,6 +253,9 @@ class Refill:
             for tracee in self._tracees:
                 tracee.set_registers(resumable(threads[tracee.tid]))
                 tracee.set_mask(threads[tracee.tid].mask)
+
+    def let_go(self) -> None:
+        """Last part: it runs, as itself.  Never raises."""
         tracees, self._tracees = self._tracees, []
         release_all(tracees)
 

@@ -13,9 +13,11 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 
+from migrated.deputy.body_state import Kin
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.error import ProcessGone, RefillFailed
 from migrated.deputy.hollow import Hollow
+from migrated.deputy.kin import changed_places, place_reasons, take_place
 from migrated.deputy.layout import sharing_reasons
 from migrated.deputy.mappings import read_stat
 from migrated.deputy.ptrace import Tracee
@@ -28,8 +30,14 @@ _POLL_S = 0.001
 class FamilyRefill:
     """One homecoming; `refills` by PID, the process itself first."""
 
-    def __init__(self, refills: dict[int, Refill], ended: Mapping[int, tuple[Hollow, int]]) -> None:
-        """`ended`: PID -> deputy and wait status of each member that has ended and is still a zombie away."""
+    def __init__(
+        self, refills: dict[int, Refill], ended: Mapping[int, tuple[Hollow, int]], kin: Mapping[int, Kin]
+    ) -> None:
+        """`ended`: PID -> deputy and wait status of each member that has ended and is still a zombie away; `kin`: of
+        all bodies.
+        """
+        self._kin = kin
+        self._regrouped: list[int] = []
         self._refills = refills
         self._ended = dict(ended)
         self._root = next(iter(refills))
@@ -40,10 +48,22 @@ class FamilyRefill:
         for pid, refill in self._refills.items():
             of_whom = "" if pid == self._root else f"child process {pid}: "
             reasons += [of_whom + reason for reason in refill.plan()]
+        self._regrouped = changed_places(self._kin, self._refills)
+        reasons += [reason for pid in self._regrouped for reason in place_reasons(pid, self._kin[pid])]
         makes = Counter(entry for refill in self._refills.values() for entry in refill.makes())
         if any(count > 1 for count in makes.values()):
             reasons.append("some of them may share a descriptor for events that was made while away")
         return reasons + sharing_reasons([refill.layouts() for refill in self._refills.values()])
+
+    @property
+    def other_programs(self) -> set[int]:
+        """Those who have begun one, from `plan` on."""
+        return {pid for pid, refill in self._refills.items() if refill.is_other_program}
+
+    @property
+    def is_daring(self) -> bool:
+        """Whether it takes what home's kernel may refuse although `plan` has found nothing."""
+        return bool(self.other_programs or self._regrouped)
 
     def begin(self) -> None:
         """As Refill.begin, for all."""
@@ -83,8 +103,17 @@ class FamilyRefill:
                 refill.forget_ended_children()
         for refill in self._refills.values():
             refill.complete()
+        for pid in self._regrouped:
+            try:
+                take_place(self._refills[pid].held, self._kin[pid])
+            except OSError as error:
+                raise RefillFailed(pid, str(error)) from error
         for refill in self._refills.values():
             refill.take_locks()
+        # Nobody runs while anything can fail: their bodies would go on then.
+        for refill in self._refills.values():
+            with contextlib.suppress(ProcessGone):  # it was killed, and others cannot be deputies again
+                refill.end_deputy()
         for refill in self._refills.values():
             refill.let_go()
 

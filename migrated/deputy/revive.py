@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from migrated.deputy.body_state import BodyState, OpenFile, ThreadState, Timer
@@ -55,8 +56,9 @@ def revive_process(
     cannot open: descriptors for events, and a file that it may not open any more, if it may have it.
     """
     flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in state.files}
-    for source, target in plan.copies:
-        main.call(Call.DUP3, source, target, flags[target])
+    _copy(main, plan, flags)
+    for fd in plan.marks:
+        main.call(Call.FCNTL, fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC if flags[fd] else 0)
     for fd in plan.closes:
         main.call(Call.CLOSE, fd)
     for entry in plan.opens:
@@ -143,6 +145,17 @@ def _create_timer(main: Tracee, timer: Timer, scratch: int) -> None:
         if number > timer.number:
             break
     raise OSError(errno.EEXIST, f"timer {timer.number} cannot be made again")
+
+
+def _copy(main: Tracee, plan: DescriptorPlan, flags: Mapping[int, int]) -> None:
+    """One may be copied to where another is still to be copied from, as after `3>&1 1>&2 2>&3`."""
+    targets = {target for _, target in plan.copies}
+    in_the_way = targets & {source for source, _ in plan.copies}
+    spares = {fd: main.call(Call.FCNTL, fd, fcntl.F_DUPFD, max(targets) + 1) for fd in in_the_way}
+    for source, target in plan.copies:
+        main.call(Call.DUP3, spares.get(source, source), target, flags[target])
+    for spare in spares.values():
+        main.call(Call.CLOSE, spare)
 
 
 def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:

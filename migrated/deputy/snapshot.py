@@ -32,6 +32,7 @@ from migrated.deputy.mappings import (
 from migrated.deputy.open_files import read_limits, read_open_files
 from migrated.deputy.own_pages import own_pages
 from migrated.deputy.own_view import read_own_links
+from migrated.deputy.program import read_program
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rights import read_rights
 from migrated.deputy.rseq import leave_critical_section
@@ -152,6 +153,7 @@ class BodySnapshot:
         finally:
             main.call(Call.MUNMAP, scratch, PAGE_BYTES)
         mappings = read_mappings(self.pid)
+        cwd, executable = read_own_links(self.pid, ["cwd", "exe"])
         return BodyState(
             pid=inside,
             threads=threads,
@@ -163,12 +165,13 @@ class BodySnapshot:
             timers=timers,
             pending=pending,
             files=read_open_files(self.pid),
-            cwd=read_own_links(self.pid, ["cwd"])[0],
+            cwd=cwd,
             umask=int(status["Umask"], 8),
             limits=read_limits(self.pid),
             dumpable=dumpable,
             nice=int(read_stat(self.pid)[16]),
             is_subreaper=is_subreaper,
+            program=read_program(self.pid, executable, mappings),
             locked=read_locked(self.pid),
             confined=read_confinement(self.pid),
             ceilings={number: hard for number, (_, hard) in read_limits(os.getpid()).items()},

@@ -86,6 +86,7 @@ class Call(IntEnum):
     RT_SIGACTION = 13
     IOCTL = 16
     PIPE2 = 293
+    MREMAP = 25
     MADVISE = 28
     DUP3 = 292
     GETITIMER = 36
@@ -107,6 +108,8 @@ class Call(IntEnum):
     GETRUSAGE = 98
     TIMES = 100
     RECVMSG = 47
+    SETPGID = 109
+    SETSID = 112
     SETGROUPS = 116
     SETRESUID = 117
     SETRESGID = 119

@@ -11,6 +11,7 @@ import os
 from migrated.core.packets import TCP, UDP
 from migrated.deputy.cut_short import go_on
 from migrated.deputy.error import ProcessGone
+from migrated.deputy.kin import read_kin
 from migrated.deputy.mappings import read_stat, read_status
 from migrated.deputy.resumed import with_time_left
 from migrated.deputy.snapshot import BodySnapshot, encode_state
@@ -69,7 +70,9 @@ class GuestCapture:
         everyone = [body, *(pid for pid in jail.family() if pid != body)]
         living = [pid for pid in everyone if read_stat(pid)[0] not in "ZX"]
         zombies = _zombies(living)
+        kin = read_kin({*living, *(child for pid in living for child in companions(pid))})
         snapshots = BodySnapshot.of_family(living, jail)
+        snapshots[body].state.kin = kin
         _go_on_waiting(snapshots, waits)
         return cls(snapshots, zombies, is_called=is_called)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -46,11 +46,13 @@ class HomeCpuTime:
         self._told = accounts_for(self._pid, used).get(self._pid, Account()).total  # at its earlier homecomings
         return used
 
-    def returns(self, used: Mapping[int, Used], held: Mapping[int, Tracee]) -> None:
-        """The originals, `held` by PID, have the memory of bodies that have `used` so much.  Blocks some ms."""
+    def returns(self, used: Mapping[int, Used], held: Mapping[int, Tracee], other_programs: Container[int]) -> None:
+        """The originals, `held` by PID, have the memory of bodies that have `used` so much.  Those that have begun
+        `other_programs` have lost their accounts by that.  Blocks some ms.
+        """
         accounts = accounts_for(self._pid, used) if self._is_carried else {}
         for pid in accounts.keys() & held.keys():
-            write_account(held[pid], pid, accounts[pid], may_hook=False)
+            write_account(held[pid], pid, accounts[pid], may_hook=pid in other_programs)
         self._tell_ancestors(accounts.get(self._pid, Account()).total)
 
     def ends(self, used: Times) -> None:

@@ -20,6 +20,7 @@ import msgspec
 from migrated.core.ledger import State
 from migrated.core.reasons import listed
 from migrated.criu.opened import Opened
+from migrated.deputy.error import RefillFailed
 from migrated.deputy.refill_family import FamilyRefill
 from migrated.deputy.snapshot import BodyState, decode_state
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
@@ -114,7 +115,7 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
         while not isinstance(part := await conversation.next_answer(PAGE_TIMEOUT_S), PagesEnd):
             if isinstance(part, Pages):
                 refill.write_pages(part.pid or shim.pid, part.address, part.data)
-        shim.cpu_time.returns(captured.used, refill.held)
+        shim.cpu_time.returns(captured.used, refill.held, refill.other_programs)
         fed = _put_back(shim, refill, captured)
         _set_terminals(shim, refill, captured)
         await shim.at("home-refilled")
@@ -138,6 +139,8 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
             raise MosixError(
                 "timeout", f"The guest's node took too long; process {shim.pid} goes on there.", 5
             ) from None
+        if isinstance(failure, RefillFailed) and refill is not None and refill.is_daring:
+            raise NotInPlace(shim.pid, [failure.why]) from failure
         raise
     finally:
         close_taken_locks(locks)

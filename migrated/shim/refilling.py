@@ -94,7 +94,7 @@ def family_refill(
     reasons += ["System V objects"] if captured.system_v else []
     if captured.devices is not None and captured.devices.instead:
         reasons.append("it walks through directories, whose numbers it knows from elsewhere")
-    return FamilyRefill(refills, ended), reasons
+    return FamilyRefill(refills, ended, states[0].kin), reasons
 
 
 def _keep_home_offsets(shim: HomeState, found: Survey, present: list[Descriptor], state: BodyState) -> None:

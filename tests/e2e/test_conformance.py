@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from omlab.cluster import Cluster
-from tests.conformance.conversation import Run, install
+from tests.conformance.conversation import Run, Verdict, install
 from tests.conformance.rows import Row, all_rows, build, chosen
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -101,6 +101,7 @@ ROWS = [
     ("rights/hard_limits", "away, home"),
     ("rights/takes_turns", "away, on, home"),
 ]
+IN_PLACE = [("families/executed_state", "away, home")]
 
 
 @pytest.fixture(scope="module")
@@ -108,13 +109,18 @@ def rows(whole_run_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -
     built: Path = tmp_path_factory.mktemp("conformance")
     build(built)
     install(whole_run_cluster.nodes[1], built)
-    return {row.title: row for row in chosen(all_rows(built), [title for title, _ in ROWS])}
+    return {row.title: row for row in chosen(all_rows(built), [title for title, _ in ROWS + IN_PLACE])}
 
 
 @pytest.mark.parametrize(("title", "way"), ROWS, ids=[title for title, _ in ROWS])
 def test_it_holds(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
     verdict = Run(cluster, rows[title], way).verdict()
     assert (verdict.result, verdict.text) == ("pass", "")
+
+
+@pytest.mark.parametrize(("title", "way"), IN_PLACE, ids=[title for title, _ in IN_PLACE])
+def test_it_comes_home_in_place(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
+    assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
 
 
 def test_what_is_refused_goes_on_at_home(cluster: Cluster, rows: dict[str, Row]) -> None:

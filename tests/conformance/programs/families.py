@@ -1,8 +1,10 @@
 """Parents, children, groups and sessions."""
 
 import ctypes
+import functools
 import os
 import select
+import shutil
 import signal
 import subprocess
 import sys
@@ -179,6 +181,33 @@ def executes() -> None:
         equal((os.getpid(), os.getppid()), (int(sys.argv[2]), int(sys.argv[3])))
     if step():
         os.execv("/usr/bin/python3", ["python3", sys.argv[0], "executes", str(os.getpid()), str(os.getppid())])
+
+
+@row("a program begun away is at home what it was there: its file, stack, heap, clocks, descriptors and group", "shell")
+def executed_state() -> None:
+    def state() -> tuple[object, ...]:
+        with open("/proc/self/auxv", "rb") as vector, open("/proc/self/environ", "rb") as environment:
+            told = vector.read(), environment.read(), os.readlink("/proc/self/exe"), os.getpgrp(), os.getsid(0)
+        return *told, [(os.get_inheritable(fd), os.fstat(fd).st_ino) for fd in (20, 21) if len(sys.argv) > 2]
+
+    turn = int(sys.argv[2]) if len(sys.argv) > 2 else 0
+    if not turn:
+        os.dup2(os.open("kept", os.O_CREAT | os.O_RDWR), 20, inheritable=False)
+        os.dup2(20, 21)
+    while time.process_time() < 0.1 * turn:
+        pass
+    before, used_s, now_s = state(), time.process_time(), time.monotonic()
+    is_moved = step()
+    equal(state(), before)
+    equal((time.process_time() >= used_s, time.monotonic() >= now_s), (True, True), "whether the clocks go on")
+    sys.setrecursionlimit(10_000)
+    equal(len(repr(functools.reduce(lambda inner, _: [inner], range(1200), []))), 2402, "what takes a deep stack")
+    equal(len([bytes(1000) for _ in range(10_000)]), 10_000)
+    if is_moved:
+        os.set_inheritable(20, True)
+        os.setpgid(0, 0)
+        program = shutil.copy(sys.executable, f"python-{turn}")
+        os.execve(program, [sys.executable, *sys.argv[:2], str(turn + 1)], {"TURN": "x" * 5000 * turn})
 
 
 @row("setpgid and setsid of children forked while away")

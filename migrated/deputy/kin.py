@@ -1,0 +1,67 @@
+"""Where each of a family stands: whose child it is, in which process group and session.
+
+Read from the bodies, in the numbers that they see, which are home's.  A group or session that one of them has founded
+while away is founded at home, too, when they come back in place.  Source: credentials(7).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable, Mapping
+
+from migrated.deputy.body_state import Kin
+from migrated.deputy.error import ProcessGone
+from migrated.deputy.mappings import read_stat, read_status
+from migrated.deputy.ptrace import Tracee
+from migrated.deputy.x86 import Call
+
+_STATE, _PARENT, _TERMINAL, _EXIT_SIGNAL = 0, 1, 4, 35
+
+
+def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
+    """Of these processes of this machine, which are frozen or have ended, by their own numbers."""
+    found = {}
+    for pid in pids:
+        with contextlib.suppress(ProcessGone):  # it was killed, which whoever reads the rest of it finds out
+            stat, status = read_stat(pid), read_status(pid)
+            found[_own(status, "NSpid")] = Kin(
+                parent=_own(read_status(int(stat[_PARENT])), "NSpid"),
+                group=_own(status, "NSpgid"),
+                session=_own(status, "NSsid"),
+                has_terminal=stat[_TERMINAL] != "0",
+                is_stopped=stat[_STATE] == "T",
+                exit_signal=int(stat[_EXIT_SIGNAL]),
+            )
+    return found
+
+
+def changed_places(kin: Mapping[int, Kin], pids: Iterable[int]) -> list[int]:
+    """Those of the deputies `pids` whose bodies are in a group or session that the family has founded, and they are
+    not; the founders first.  Raises ProcessLookupError.
+    """
+    changed = [
+        pid
+        for pid in pids
+        if (kin[pid].group in kin and kin[pid].group != os.getpgid(pid)) or kin[pid].session == pid != os.getsid(pid)
+    ]
+    return sorted(changed, key=lambda pid: kin[pid].group != pid)
+
+
+def place_reasons(pid: int, body: Kin) -> list[str]:
+    """Why the deputy `pid` cannot take the place of its body; empty when it can.  Raises ProcessLookupError."""
+    if body.session == os.getsid(pid) or (body.session == pid and not body.has_terminal):
+        return []
+    return [f"process {pid} is in a session that was begun while away"]
+
+
+def take_place(deputy: Tracee, body: Kin) -> None:
+    """Have a held deputy do that.  Raises OSError, ProcessGone."""
+    if body.session != os.getsid(deputy.tid):
+        deputy.call(Call.SETSID)
+    elif body.group != os.getpgid(deputy.tid):
+        deputy.call(Call.SETPGID, 0, body.group)
+
+
+def _own(status: Mapping[str, str], what: str) -> int:
+    return int(status[what].split()[-1])
