@@ -35,7 +35,7 @@ from migrated.shim.guest_spec import GuestSpec
 from migrated.shim.home_state import Destination, HomeSpec
 from migrated.shim_client import Progress, Sequel, ShimOver, ask_shim
 from migrated.survey.facts import ProcessFacts, ProcessVanished, boot_id, children, descendants, read_facts
-from migrated.survey.patience import ends_within
+from migrated.survey.patience import has_ended_for
 from migrated.survey.survey import survey
 from migrated.terminal_care import TerminalCare
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -52,8 +52,6 @@ _PUT_RIGHT_TIMEOUT_S = 60.0
 _STARTING_S = 60.0
 _RETRY_S = 0.5
 _POLL_S = 0.01
-_END_S = 1.0
-_PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
 
 
 class MigrationService:
@@ -131,8 +129,7 @@ class MigrationService:
         except ShimOver:  # it had just come to its end, with the process at home
             return await self._move(pid, to, progress, hints)
         except MosixError as error:
-            # Its end and the news of it race with what the move says of a process that answers no more.
-            if await ends_within(pid, _END_S if error.code in _PERHAPS_ENDED else 0.0):
+            if await has_ended_for(error, pid):
                 raise MosixError("ended", f"Process {pid} has ended.", EXIT_NOT_FOUND) from error
             raise
 
@@ -159,11 +156,13 @@ class MigrationService:
     async def _gather(self, head: int, progress: Progress) -> None:
         """Bring home those descendants that are away by themselves: the family moves as one.  Raises MosixError."""
         for pid in descendants(head):
-            if pid in self._away:
-                await self.move(pid, self._node.number, progress)
-            if pid in self._away:
-                text = f"Process #{head} is unmovable: its child process {pid} runs behind a deputy since it came home."
-                raise MosixError("unmovable", text, 255)
+            try:
+                if pid in self._away:
+                    await self._ask_shim(pid, read_facts(pid), {"op": "rejoin"}, progress, self._node.number)
+            except MosixError as error:
+                if not await has_ended_for(error, pid) and pid in self._away:
+                    text = f"Process #{head} is unmovable: a child of it is away. {error.message}"
+                    raise MosixError("unmovable", text, 255) from error
 
     async def status(self, pid: int) -> dict[str, Any]:
         """What the shim of a process away says of it.  Raises MosixError."""

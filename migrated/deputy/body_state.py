@@ -45,7 +45,8 @@ class TimerDescriptor(msgspec.Struct, array_like=True):
 class OpenFile(msgspec.Struct, array_like=True):
     """One descriptor. `kind`: file, directory, device, tty, pipe, socket, anonymous; `twin`: the lowest descriptor
     of the same open file description; `details`: what else tells whether two event descriptors are alike;
-    `inode`: its number, for a file the same at home and through MFS; `timer`: for a timerfd.
+    `inode`: its number, for a file the same at home and through MFS; `timer`: for a timerfd; `shared`: as `twin`
+    within a family of several, with the PID.
     """
 
     fd: int
@@ -57,6 +58,7 @@ class OpenFile(msgspec.Struct, array_like=True):
     details: list[str]
     inode: int = 0
     timer: TimerDescriptor | None = None
+    shared: tuple[int, int] | None = None
 
 
 class Timer(msgspec.Struct, array_like=True):

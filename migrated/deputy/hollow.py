@@ -225,7 +225,7 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
     undo.callback(_quietly, main.call, Call.MUNMAP, stack, PAGE_BYTES)
     main.write(code, CODE)
     fault("channel")
-    fds = _open_channel(main, stack, undo)
+    fds = open_channel(main, stack, undo)
     for tracee in tracees:
         fault("rseq")
         registration = tracee.rseq()
@@ -252,7 +252,7 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
     )
 
 
-def _open_channel(main: Tracee, scratch: int, undo: contextlib.ExitStack) -> list[int]:
+def open_channel(main: Tracee, scratch: int, undo: contextlib.ExitStack) -> list[int]:
     """Make the socket pair and the signalfd at numbers the process is unlikely to use itself."""
     base = max(min(_descriptor_limit(main.tid), _FD_CEILING) - 2 * _OWN_FDS, 3)
     main.call(Call.SOCKETPAIR, _AF_UNIX, _SOCK_SEQPACKET | _SOCK_CLOEXEC, 0, scratch)
@@ -309,6 +309,12 @@ def become_deputy(pid: int, tracees: list[Tracee], record: Hollow) -> None:
             _quietly(main.call, Call.MADVISE, mapping.start, mapping.end - mapping.start, _MADV_REMOVE)
     for start, end in _droppable(pid, record.own_ranges):
         _drop(main, start, end)
+    run_as_deputy(tracees, record)
+
+
+def run_as_deputy(tracees: list[Tracee], record: Hollow) -> None:
+    """Let the prepared threads go, into the deputy's code.  Raises ProcessGone."""
+    main = tracees[0]
     for tracee in tracees[1:]:
         with contextlib.suppress(ProcessGone):
             tracee.set_registers(_entry(tracee, record.code + PARK_OFFSET))

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Mapping
 
 from migrated.criu.timer_descriptors import SAME_CLOCKS
-from migrated.deputy.body_state import OpenFile
+from migrated.deputy.body_state import BodyState, OpenFile
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_text
 from migrated.deputy.own_view import read_own_links
@@ -51,7 +52,7 @@ def read_open_files(pid: int) -> list[OpenFile]:
         raise ProcessGone(pid) from error
     links = read_own_links(pid, [f"fd/{fd}" for fd in numbers])
     found: list[OpenFile] = []
-    firsts: dict[str, list[int]] = {}
+    firsts: dict[str, list[tuple[int, int]]] = {}
     for fd, link in zip(numbers, links, strict=True):
         try:
             mode = os.stat(f"/proc/{pid}/fd/{fd}")
@@ -59,12 +60,21 @@ def read_open_files(pid: int) -> list[OpenFile]:
             raise ProcessGone(pid) from error
         info = read_text(pid, f"fdinfo/{fd}")
         fields = dict(line.split(":", 1) for line in info.splitlines() if ":" in line)
-        twin = _first_of(pid, fd, firsts.setdefault(link, []))
+        _, twin = _first_of((pid, fd), firsts.setdefault(link, []))
         details = sorted(detail_of(line) for line in info.splitlines() if line.startswith(_DETAILS))
         flags, offset = int(fields["flags"], 8), int(fields["pos"])
         timer = read_timer_descriptor(fields)
         found.append(OpenFile(fd, link, _kind(mode, link), flags, offset, twin, details, mode.st_ino, timer))
     return found
+
+
+def find_shared(states: Mapping[int, BodyState]) -> None:
+    """Set `shared` in the files of a stopped family, whose states are told by PID on this machine."""
+    firsts: dict[str, list[tuple[int, int]]] = {}
+    for pid, state in states.items() if len(states) > 1 else ():
+        for file in state.files:
+            holder, fd = _first_of((pid, file.fd), firsts.setdefault(file.link, []))
+            file.shared = states[holder].pid, fd
 
 
 def detail_of(line: str) -> str:
@@ -80,19 +90,19 @@ def detail_of(line: str) -> str:
     return f"inotify {fields['wd']} {int(fields['mask'], 16) & _INOTIFY_EVENTS:x}"
 
 
-def _first_of(pid: int, fd: int, firsts: list[int]) -> int:
-    """The first descriptor of the process for the open file of `fd`.  `firsts`: those with its link, in the order that
-    the kernel has for open files; `fd` is added if it is a new one.
+def _first_of(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tuple[int, int]:
+    """The first descriptor, with its PID, for the open file of this one.  `firsts`: those with its link, in the order
+    that the kernel has for open files; it is added if it is a new one.
     """
     low, high = 0, len(firsts)
     while low < high:
         middle = (low + high) // 2
-        order = _compare((pid, fd), (pid, firsts[middle]))
+        order = _compare(descriptor, firsts[middle])
         if order == 0:
             return firsts[middle]
         low, high = (low, middle) if order == _LESS else (middle + 1, high)
-    firsts.insert(low, fd)
-    return fd
+    firsts.insert(low, descriptor)
+    return descriptor
 
 
 def is_same_open_file(first: tuple[int, int], second: tuple[int, int]) -> bool:

@@ -30,19 +30,20 @@ from migrated.deputy.held import release_all, seize_all
 from migrated.deputy.hollow import Hollow, become_deputy
 from migrated.deputy.layout import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.deputy.mappings import Mapping, read_locked, read_mappings, read_status, read_threads, without
-from migrated.deputy.open_files import read_open_files
+from migrated.deputy.open_files import is_same_open_file, read_open_files
 from migrated.deputy.program import become_program, emptied, is_other_program, program_reasons
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.put_pages import put_pages
 from migrated.deputy.refill_threads import match_threads
 from migrated.deputy.resumed import resumable
-from migrated.deputy.revive import CREATION_FLAGS, revive_process, revive_rights, revive_thread, start_timers
+from migrated.deputy.revive import CREATION_FLAGS, mark, revive_process, revive_rights, revive_thread, start_timers
 from migrated.deputy.session import set_foreground
 from migrated.deputy.shown_names import show_own_arguments
 from migrated.deputy.snapshot import vdso_digest_of
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
+from migrated.jail.kernel import copy_descriptor
 from migrated.mfs.grants import open_served
 from omprotocol.errors import MosixError
 
@@ -65,11 +66,13 @@ class Refill:
         file_server: int | None = None,
         locks: Sequence[TakenLock] = (),
         mapped: Table[str, int] | None = None,
+        inherited: Table[int, tuple[int, int]] | None = None,
     ) -> None:
         """`relays`: the body's link of each relay (as /proc/BODY/fd shows it) -> its descriptor at home; None: taken
         by number and kind.  `gifts`: the body's number of what the original does not have yet -> our descriptor for it.
         `file_server`: who has the body's files open at home.  `locks`: those that the body has taken while away.
-        `mapped`: our descriptors for what it has mapped and cannot open, by name.
+        `mapped`: our descriptors for what it has mapped and cannot open, by name.  `inherited`: by number, PID and
+        number of the same open file in a process that is restored earlier.
         """
         self.pid = pid
         self._hollow = hollow
@@ -79,6 +82,7 @@ class Refill:
         locked = {links[one.lock.fd]: one.fd for one in locks if one.lock.kind == FLOCK}
         self._locked = {entry.fd: locked[entry.link] for entry in state.files if entry.link in locked}
         self._gifts = {**(gifts or {}), **self._locked}
+        self._inherited = inherited or {}
         self._sets: list[OpenFile] = []
         self._records = [one for one in locks if one.lock.kind != FLOCK]
         self._to_close: list[int] = []
@@ -95,7 +99,7 @@ class Refill:
         home = [entry for entry in read_open_files(self.pid) if entry.fd not in hollow.own_fds]
         follow_renames(home, state.files, self._inode_at)
         self._sets = [entry for entry in home if entry.link == SET]
-        self._descriptors = plan_descriptors(home, state.files, self._relays, self._gifts)
+        self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._gifts, *self._inherited})
         reasons = list(self._descriptors.reasons)
         if loses_lock(home, state.files, read_file_locks(self.pid)):
             reasons.append("it has closed a file at home that it has locked")
@@ -219,6 +223,12 @@ class Refill:
 
     def _give(self) -> None:
         files = {entry.fd: entry for entry in self._state.files}
+        for number, holder in self._inherited.items():
+            if is_same_open_file(holder, (self.pid, number)):
+                mark(self._tracees[0], number, files[number].flags)
+            else:
+                self._to_close.append(number)
+                self._hand_over(copy_descriptor(*holder), files[number])
         for fd in set(self._gifts.values()):
             wanted = [files[number] for number, ours in self._gifts.items() if ours == fd]
             if wanted[0].fd in self._locked:

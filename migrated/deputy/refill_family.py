@@ -31,11 +31,16 @@ class FamilyRefill:
     """One homecoming; `refills` by PID, the process itself first."""
 
     def __init__(
-        self, refills: dict[int, Refill], ended: Mapping[int, tuple[Hollow, int]], kin: Mapping[int, Kin]
+        self,
+        refills: dict[int, Refill],
+        ended: Mapping[int, tuple[Hollow, int]],
+        kin: Mapping[int, Kin],
+        ancestors: Mapping[int, int],
     ) -> None:
         """`ended`: PID -> deputy and wait status of each member that has ended and is still a zombie away; `kin`: of
-        all bodies.
+        all bodies; `ancestors`: for each who was born away, the original whose descriptors its deputy has.
         """
+        self._ancestors = ancestors
         self._kin = kin
         self._regrouped: list[int] = []
         self._refills = refills
@@ -63,7 +68,7 @@ class FamilyRefill:
     @property
     def is_daring(self) -> bool:
         """Whether it takes what home's kernel may refuse although `plan` has found nothing."""
-        return bool(self.other_programs or self._regrouped)
+        return bool(self.other_programs or self._regrouped or self._ancestors)
 
     def begin(self) -> None:
         """As Refill.begin, for all."""
@@ -82,10 +87,10 @@ class FamilyRefill:
         self._refills[pid].write_pages(address, data)
 
     def put(self, fd: int, holders: Mapping[int, list[int]]) -> None:
-        """Put our descriptor `fd` at the descriptors of each of `holders`."""
-        for pid, numbers in holders.items():
-            if pid in self._refills:
-                self._refills[pid].put(fd, numbers)
+        """Put our descriptor `fd` at the descriptors of each of `holders`, and of those who have inherited them."""
+        for pid, refill in self._refills.items():
+            if numbers := holders.get(self._ancestors.get(pid, pid)):
+                refill.put(fd, numbers)
 
     def take_foreground(self, pid: int, number: int, group: int) -> None:
         """As Refill.take_foreground, for the session's leader `pid`."""

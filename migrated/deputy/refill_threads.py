@@ -35,7 +35,7 @@ def match_threads(pid: int, tracees: list[Tracee], wanted: set[int], prepare: Ca
 def _create(pid: int, tid: int, tracees: list[Tracee], prepare: Callable[[Tracee], None]) -> Tracee:
     deadline = time.monotonic() + _CLONE_TIMEOUT_S
     while time.monotonic() < deadline:
-        with _next_id(tid):
+        with next_id(tid):
             born = tracees[0].clone(_CLONE_THREAD)
         prepare(born)
         if born.tid == tid:
@@ -47,8 +47,10 @@ def _create(pid: int, tid: int, tracees: list[Tracee], prepare: Callable[[Tracee
 
 
 @contextlib.contextmanager
-def _next_id(tid: int) -> Iterator[None]:
-    """Afterwards the kernel counts on where it was: behind `tid` lie the numbers of others who were born away."""
+def next_id(tid: int) -> Iterator[None]:
+    """The next thread or process gets this number, if it is free.  Afterwards the kernel counts on where it was: behind
+    `tid` lie the numbers of others who were born away.
+    """
     with open("/proc/sys/kernel/ns_last_pid", "r+b", buffering=0) as counter:
         last = counter.read()
         os.pwrite(counter.fileno(), b"%d" % (tid - 1), 0)

@@ -58,7 +58,7 @@ def revive_process(
     flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in state.files}
     _copy(main, plan, flags)
     for fd in plan.marks:
-        main.call(Call.FCNTL, fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC if flags[fd] else 0)
+        mark(main, fd, flags[fd])
     for fd in plan.closes:
         main.call(Call.CLOSE, fd)
     for entry in plan.opens:
@@ -85,6 +85,11 @@ def revive_process(
         if int(read_stat(main.tid)[16]) != state.nice:
             main.call(Call.SETPRIORITY, 0, 0, state.nice)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
+
+
+def mark(main: Tracee, fd: int, flags: int) -> None:
+    """Have a descriptor be closed by execve(2) or not, as O_CLOEXEC in these flags says."""
+    main.call(Call.FCNTL, fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC if flags & _O_CLOEXEC else 0)
 
 
 def revive_rights(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> None:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import itertools
 import os
+import random
 from collections.abc import Callable
 
 HELPER_RUN = 64  # how many numbers a restore or dump may use for itself
 _CHILDREN = 4096
+_NEAR_THE_MIDDLE = (0.35, 0.65)
 _FIRST_HELPER_ID = 400
 _EVERYWHERE = 32768  # lower numbers may be given out by every kernel that the guest may go on to
 _NS_LAST_PID = "/proc/sys/kernel/ns_last_pid"
@@ -44,12 +46,13 @@ def keep_clear_of(taken: set[int], wanted: int = 0) -> None:
 def unused_here() -> range:
     """Numbers that no process of this namespace has, nor gets soon: for children that are born elsewhere.
 
-    Who signals one of them by mistake, as it has ended meanwhile, then reaches nobody.
+    Who signals one of them by mistake, as it has ended meanwhile, then reaches nobody.  They begin by chance, so
+    that those of two families, which may come home with them, are not the same.
     """
     limit = _limit()
     with open(_NS_LAST_PID, encoding="ascii") as file:
         taken = {int(file.read()), *(int(name) for name in os.listdir("/proc") if name.isdigit())}
-    start = free_run(taken, limit)
+    start = free_run(taken, limit, random.uniform(*_NEAR_THE_MIDDLE))
     return range(start, min([start + _CHILDREN, limit, *(one for one in taken if one > start)]))
 
 
@@ -63,15 +66,15 @@ def fork_clear_of(taken: set[int], wanted: int = 0) -> Callable[[], int]:
     return fork
 
 
-def free_run(taken: set[int], limit: int) -> int:
-    """The start of HELPER_RUN numbers below `limit`: the middle of the widest gap that `taken` leaves.
+def free_run(taken: set[int], limit: int, share: float = 0.5) -> int:
+    """The start of HELPER_RUN numbers below `limit`: after this `share` of the widest gap that `taken` leaves.
 
     The guest's own children get the numbers that follow. They must be far from the guest's, near which home gives out
     its next ones: the guest would take a process at home for a child of its own that has ended.
     """
     edges = [_FIRST_HELPER_ID - 1, *sorted(one for one in taken if _FIRST_HELPER_ID <= one < limit), limit]
     width, start = max((after - before, before + 1) for before, after in itertools.pairwise(edges))
-    return start + max(0, width - 1 - HELPER_RUN) // 2
+    return start + int(max(0, width - 1 - HELPER_RUN) * share)
 
 
 def _limit() -> int:

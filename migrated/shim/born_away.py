@@ -62,6 +62,14 @@ class BornAway:
             elif sender not in (os.getpid(), *self._hollows()):
                 yield Signal(signo=signo, info=info, pid=BORN_AWAY)
 
+    def last_signals(self) -> list[int]:
+        """What their group was sent and they were not, keys included; then as `close`."""
+        gets_keys, self._gets_keys = self._gets_keys, True
+        signals = [message.signo for message in self.signals()]
+        self._gets_keys = gets_keys
+        self.close()
+        return signals
+
     def close(self) -> None:
         """Nobody stands for them until the next `stand_in`.  Idempotent."""
         if self._stand_in is not None:

@@ -13,6 +13,7 @@ from migrated.deputy.cut_short import go_on
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.kin import read_kin
 from migrated.deputy.mappings import read_stat, read_status
+from migrated.deputy.open_files import find_shared
 from migrated.deputy.resumed import with_time_left
 from migrated.deputy.snapshot import BodySnapshot, encode_state
 from migrated.jail.attributes import read_attributes
@@ -86,6 +87,7 @@ class GuestCapture:
         holders = [pid for pid, one in self._snapshots.items() if any(f.link in MASTERS for f in one.state.files)]
         self._terminals = take_own_terminals(holders, groups)
         states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
+        find_shared(states)
         first, *members = map(encode_state, states.values())
         sockets: dict[str, OpenSocket] = {}
         options: dict[str, list[Option]] = {}

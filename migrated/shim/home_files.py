@@ -124,9 +124,9 @@ class HomeFiles(CommonFiles):
 
     def gifts(self, files: Iterable[OpenFile]) -> dict[int, int]:
         """For the way home in place: the body's number of each log that it writes on -> our descriptor."""
-        ours = {(_path(file), file.key[1], file.next_offset): file for file in self}
-        pairs = [(theirs, ours.get((theirs.link, theirs.inode, theirs.offset))) for theirs in files]
-        return {theirs.fd: file.fd for theirs, file in pairs if file is not None and file.is_log_with(theirs.flags)}
+        ours = {(_path(file), file.key[1]): file for file in self}
+        pairs = [(theirs, ours.get((theirs.link, theirs.inode))) for theirs in files]
+        return {theirs.fd: file.fd for theirs, file in pairs if file is not None and self._writes_on(file, theirs)}
 
     def agreed_offset(self, entry: Descriptor) -> int:
         """The offset of a file of the survey as far as home knows what the body has done with it."""
@@ -136,6 +136,14 @@ class HomeFiles(CommonFiles):
     def _log_of(self, entry: Descriptor) -> CommonFile | None:
         key = entry.device, entry.inode
         return next((file for file in self if file.key == key and file.is_log_with(entry.flags)), None)
+
+    def _writes_on(self, file: CommonFile, theirs: OpenFile) -> bool:
+        """Behind its deputy the body has the common open file itself, whose offset has gone on since it got that."""
+        if file.next_offset is None or not file.is_log_with(theirs.flags):
+            return False
+        is_handed = any(is_same_open_file((os.getpid(), fd), (os.getpid(), file.fd)) for fd in self._handed)
+        last = os.lseek(file.fd, 0, os.SEEK_CUR) if is_handed else file.next_offset
+        return file.next_offset <= theirs.offset <= last
 
     def _close_handed(self) -> None:
         while self._handed:

@@ -42,6 +42,7 @@ LOCK_PATIENCE_S = 5.0
 LOCK_TRIES = 30
 """Moves that may begin between two locks and find the process with the second."""
 DUMP_TRIES, DUMP_PAUSE_S = 4, 0.02
+REJOIN_TRIES, REJOIN_PAUSE_S = 5, 0.1
 _REQUEST_BYTES = 65536
 _FAREWELL_S = 5.0
 
@@ -169,6 +170,8 @@ class HomeShim:
         if self._busy.locked():
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
+            if request.get("op") == "rejoin":
+                return await self._between_locks(lambda: self._rejoin(progress))
             destination = msgspec.convert(request["destination"], Destination)
             self._shim.hints = request.get("hints") or {}
             if request.get("op") == "home":
@@ -224,16 +227,27 @@ class HomeShim:
         return _as_dict(report)
 
     async def _home(self, here: Destination, progress: Any) -> dict[str, Any]:
-        conversation = self._away_conversation()
-        await self._leave_alone()
         try:
-            report, self._fed = await come_home(self._shim, conversation, progress)
+            return await self._in_place(progress, with_newborns=False)
         except (NotInPlace, ThreadIdTaken) as reasons:
-            self._look_after()
             if self._shim.record.node == here.node:
                 return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))  # all that can be had
             _log.info("home.behind_the_deputy", extra={"pid": self._shim.pid, "why": reasons.message})
             return await self._move_on(here, progress, root="local")
+
+    async def _rejoin(self, progress: Any) -> dict[str, Any]:
+        """Home in place or not at all, for its parent is to move with it.  Much of what hinders that passes."""
+        for _ in range(REJOIN_TRIES):
+            with contextlib.suppress(NotInPlace, ThreadIdTaken):
+                return await self._in_place(progress, with_newborns=True)
+            await asyncio.sleep(REJOIN_PAUSE_S)
+        return await self._in_place(progress, with_newborns=True)
+
+    async def _in_place(self, progress: Any, *, with_newborns: bool) -> dict[str, Any]:
+        conversation = self._away_conversation()
+        await self._leave_alone()
+        try:
+            report, self._fed = await come_home(self._shim, conversation, progress, with_newborns=with_newborns)
         except BaseException:
             self._look_after()
             raise

@@ -32,8 +32,9 @@ from migrated.shim.home_locks import HoldsLock, Phase
 from migrated.shim.home_state import HomeState, MoveReport, Residence
 from migrated.shim.link import LinkLost
 from migrated.shim.messages import Capture, Captured, Finish, Pages, PagesEnd, WantPages
+from migrated.shim.newborns import Newborns
 from migrated.shim.own_terminals import fill_own_terminals
-from migrated.shim.refilling import OwnThings, family_refill
+from migrated.shim.refilling import OwnThings, born_away, family_reasons, family_refill
 from migrated.shim.relay_ends import hung_up
 from migrated.shim.terminal import type_in_front
 from migrated.shim.waiting_datagrams import put_back
@@ -70,8 +71,12 @@ class Fed:
         self.front = front
 
 
-async def come_home(shim: HomeState, conversation: Conversation, progress: Progress) -> tuple[MoveReport, list[Fed]]:
+async def come_home(
+    shim: HomeState, conversation: Conversation, progress: Progress, *, with_newborns: bool
+) -> tuple[MoveReport, list[Fed]]:
     """Bring the body home.  On success the original runs and the state is HOME; what is returned must be fed.
+
+    `with_newborns`: also when children that were born away are still there.
 
     Raises NotInPlace or another MosixError with the body running on at its host.
     """
@@ -88,6 +93,7 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
     refill: FamilyRefill | None = None
     locks: list[TakenLock] = []
     own: OwnThings | None = None
+    newborns = Newborns()
     try:
         await progress({"phase": "freeze"})
         await shim.at("home-returning")
@@ -96,19 +102,17 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
         captured = await conversation.answer(Captured, CAPTURE_TIMEOUT_S)
         states = [_decoded(shim.pid, raw) for raw in (captured.state, *captured.members)]
         locks = _locks_taken_away(shim, residence, states)
+        _give_all_deputies(shim, captured, states, newborns if with_newborns else None)
         own = OwnThings(shim, captured, states)
-        refill, reasons = family_refill(shim, captured, states, locks, own)
-        reasons += refill.plan()
-        reasons += shim.relays.reasons_against_return(captured.unread)
-        reasons += [f"{captured.calls} calls wait for it to accept them"] if captured.calls else []
-        if reasons:
+        refill = family_refill(shim, captured, states, locks, own, newborns)
+        if reasons := refill.plan():
             refill = None
             raise NotInPlace(shim.pid, reasons)
         if not (await shim.relays.written(OUTPUT_TIMEOUT_S) or shim.relays.widen()):
             raise NotInPlace(shim.pid, ["a reader of its output does not read"])
         await progress({"phase": "copy"})
         await shim.at("home-captured")
-        shim.born_away.close()
+        newborns.send(shim.born_away.last_signals(), os.getpgid(shim.pid))
         refill.begin()
         await shim.at("home-refilling")
         await residence.link.send(WantPages())
@@ -117,7 +121,7 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
                 refill.write_pages(part.pid or shim.pid, part.address, part.data)
         shim.cpu_time.returns(captured.used, refill.held, refill.other_programs)
         fed = _put_back(shim, refill, captured)
-        _set_terminals(shim, refill, captured)
+        _set_terminals(shim, refill, captured, newborns)
         await shim.at("home-refilled")
         shim.step(State.HOME)
         await shim.at("home-home")
@@ -126,15 +130,16 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
             raise NotInPlace(shim.pid, ["its unix sockets are sent more than they hold"])
         bring_again(captured.datagrams)  # before it can read later ones
         refill.finish()
+        newborns.close()
         if residence.file_server is not None:
             residence.file_server.kill()  # it has open, and perhaps locked, what the process itself has now
         if residence.locks is not None:
             residence.locks.enter(Phase.OVER)
         shim.network.close()  # before the body ends over there, which must not end connections here
-        follow_attributes([shim.pid, *shim.family.pids], captured.attributes, captured.processors)
+        follow_attributes([shim.pid, *shim.family.pids, *newborns.hollows], captured.attributes, captured.processors)
         await shim.at("home-finished")
     except BaseException as failure:
-        await _stay_away(shim, refill, conversation)
+        await _stay_away(shim, refill, newborns, conversation)
         if isinstance(failure, TimeoutError):
             raise MosixError(
                 "timeout", f"The guest's node took too long; process {shim.pid} goes on there.", 5
@@ -153,6 +158,20 @@ async def come_home(shim: HomeState, conversation: Conversation, progress: Progr
     with contextlib.suppress(LinkLost):
         await residence.link.send(Finish())
     return report, fed
+
+
+def _give_all_deputies(shim: HomeState, captured: Captured, states: list[BodyState], newborns: Newborns | None) -> None:
+    """`newborns`: None when nobody is to get one.  Raises NotInPlace, also where that would be in vain."""
+    born, reasons = born_away(shim, captured, states), family_reasons(shim, captured)
+    if born and newborns is None:
+        reasons.insert(0, f"{len(born)} of its child processes were born away")
+    if reasons:
+        raise NotInPlace(shim.pid, reasons)
+    if newborns is not None:
+        try:
+            newborns.bear(born, states[0].kin, shim.hollows)
+        except RefillFailed as failure:
+            raise NotInPlace(shim.pid, [failure.why]) from failure
 
 
 def _decoded(pid: int, raw: bytes) -> BodyState:
@@ -220,10 +239,10 @@ def _put_back(shim: HomeState, refill: FamilyRefill, captured: Captured) -> list
     return fed
 
 
-def _set_terminals(shim: HomeState, refill: FamilyRefill, captured: Captured) -> None:
+def _set_terminals(shim: HomeState, refill: FamilyRefill, captured: Captured, newborns: Newborns) -> None:
     """Modes and contents of the family's own terminals, and who is in the foreground of each."""
     assert shim.survey is not None
-    groups = {one.facts.pgid for one in shim.survey.everyone}
+    groups = {one.facts.pgid for one in shim.survey.everyone} | set(newborns.groups.values())
     for one in shim.survey.everyone:
         if captured.terminals:
             fill_own_terminals(one.facts.pid, captured.terminals)
@@ -236,10 +255,13 @@ def _set_terminals(shim: HomeState, refill: FamilyRefill, captured: Captured) ->
                 break
 
 
-async def _stay_away(shim: HomeState, refill: FamilyRefill | None, conversation: Conversation) -> None:
+async def _stay_away(
+    shim: HomeState, refill: FamilyRefill | None, newborns: Newborns, conversation: Conversation
+) -> None:
     """The homecoming failed: hollow again, and let the body run on."""
     if refill is not None:
         refill.abort()
+    newborns.give_up()
     if shim.state is State.HOME:
         shim.record.state = State.RETURNING
     shim.settle(State.AWAY)

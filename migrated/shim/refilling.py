@@ -8,8 +8,10 @@ from collections.abc import Mapping
 
 from migrated.core.packets import UDP
 from migrated.deputy.body_state import OpenFile
+from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.refill import Refill
 from migrated.deputy.refill_family import FamilyRefill
+from migrated.deputy.shared_files import first_holders, with_first_holder
 from migrated.deputy.snapshot import BodyState
 from migrated.deputy.taken_locks import TakenLock
 from migrated.network.options import Option, set_options
@@ -18,10 +20,11 @@ from migrated.shim.home_state import HomeState
 from migrated.shim.inner_pipes import End, kept_pipes, throw_away
 from migrated.shim.messages import Captured
 from migrated.shim.nameless_files import NamelessFiles
+from migrated.shim.newborns import Newborns
 from migrated.shim.offsets import rightful_offset
 from migrated.shim.own_channels import OwnChannels
 from migrated.shim.own_terminals import pair_own_terminals
-from migrated.shim.residence import file_server_of
+from migrated.shim.residence import bodies_here, file_server_of
 from migrated.survey.descriptors import Descriptor, read_descriptors
 from migrated.survey.open_sockets import REFUSED, OpenSocket
 from migrated.survey.survey import Survey, inner_pipes
@@ -59,42 +62,61 @@ Present = Mapping[int, list[Descriptor]]
 """What each original has open now, by PID."""
 
 
+def born_away(shim: HomeState, captured: Captured, states: list[BodyState]) -> list[int]:
+    """Those of the family, living or ended, of whom there is nothing at home."""
+    for pid in shim.family.pids:
+        if pid not in captured.zombies and all(state.pid != pid for state in states):
+            shim.member_gone(pid)  # the word of it may still be on its way
+    living = [state.pid for state in states if state.pid not in shim.hollows]
+    return living + [pid for pid in captured.zombies if pid not in shim.family.pids]
+
+
+def family_reasons(shim: HomeState, captured: Captured) -> list[str]:
+    """What speaks against a refill, whatever the deputies are like."""
+    reasons = ["System V objects"] if captured.system_v else []
+    if captured.devices is not None and captured.devices.instead:
+        reasons.append("it walks through directories, whose numbers it knows from elsewhere")
+    if any(any(read_file_locks(pid)) for pid in bodies_here(shim)):
+        reasons.append("it has locked a file behind its deputy")
+    reasons += shim.relays.reasons_against_return(captured.unread)
+    return reasons + ([f"{captured.calls} calls wait for it to accept them"] if captured.calls else [])
+
+
 def family_refill(
-    shim: HomeState, captured: Captured, states: list[BodyState], locks: list[TakenLock], own: OwnThings
-) -> tuple[FamilyRefill, list[str]]:
-    """The refill of all that have a deputy, and what speaks against it for those who have none.
+    shim: HomeState,
+    captured: Captured,
+    states: list[BodyState],
+    locks: list[TakenLock],
+    own: OwnThings,
+    newborns: Newborns,
+) -> FamilyRefill:
+    """The refill of a family all of whom have a deputy.
 
     `own`: what nobody else has.  Raises OSError, ProcessVanished.
     """
     assert shim.survey is not None
-    hollows = shim.hollows
-    for pid in shim.family.pids:
-        if pid not in captured.zombies and all(state.pid != pid for state in states):
-            shim.member_gone(pid)  # the word of it may still be on its way
-    born_away = [state.pid for state in states if state.pid not in hollows]
-    born_away += [pid for pid in captured.zombies if pid not in shim.family.pids]
+    hollows, kin = shim.hollows | newborns.hollows, states[0].kin
+    states = sorted(states, key=lambda state: state.pid in newborns.hollows)
+    inherited = first_holders(states, newborns.hollows)
+    locks = [with_first_holder(one, inherited) for one in locks]
     founds = {found.facts.pid: found for found in shim.survey.everyone}
-    present = {state.pid: read_descriptors(state.pid) for state in states if state.pid in hollows}
+    present = {state.pid: read_descriptors(state.pid) for state in states}
     kept = _kept_pipes(present, shim.survey.inner_pipes, captured, states)
     refills = {}
     for state in states:
-        if state.pid in hollows:
-            logs = shim.files.gifts(state.files)
-            _keep_home_offsets(shim, founds[state.pid], present[state.pid], state)
-            relays = _relays_at_home(shim, founds[state.pid], captured, state, kept)
-            others = [file for file in state.files if file.link not in relays]
-            gifts = _gifts(shim, captured, others, state.pid, present[state.pid], own) | logs
-            state.mappings, mapped = own.files.rename(state.mappings)
-            own_locks = [one for one in locks if one.lock.pid == state.pid]
-            refills[state.pid] = Refill(
-                state.pid, hollows[state.pid], state, relays, gifts, file_server_of(shim), own_locks, mapped
-            )
+        pid, original = state.pid, founds[newborns.ancestors.get(state.pid, state.pid)]
+        shared = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
+        files = [file for file in state.files if file.fd not in shared]
+        logs = shim.files.gifts(files)
+        _keep_home_offsets(shim, original, present[pid], state)
+        relays = _relays_at_home(shim, original, captured, state, kept)
+        others = [file for file in files if file.link not in relays]
+        gifts = _gifts(shim, captured, others, original.facts.pid, present[pid], own) | logs
+        state.mappings, mapped = own.files.rename(state.mappings)
+        own_locks = [one for one in locks if one.lock.pid == pid]
+        refills[pid] = Refill(pid, hollows[pid], state, relays, gifts, file_server_of(shim), own_locks, mapped, shared)
     ended = {pid: (hollows[pid], status) for pid, status in captured.zombies.items() if pid in hollows}
-    reasons = [f"{len(born_away)} of its child processes were born away"] if born_away else []
-    reasons += ["System V objects"] if captured.system_v else []
-    if captured.devices is not None and captured.devices.instead:
-        reasons.append("it walks through directories, whose numbers it knows from elsewhere")
-    return FamilyRefill(refills, ended, states[0].kin), reasons
+    return FamilyRefill(refills, ended, kin, newborns.ancestors)
 
 
 def _keep_home_offsets(shim: HomeState, found: Survey, present: list[Descriptor], state: BodyState) -> None:
@@ -111,7 +133,7 @@ def _relays_at_home(
     shim: HomeState, found: Survey, captured: Captured, state: BodyState, kept: set[str]
 ) -> dict[str, int]:
     """What a body's descriptors show for each relay -> the descriptor for it of its original, the one of `found`."""
-    by_number = {relay.number: relay.numbers.get(state.pid, []) for relay in shim.relays.relays}
+    by_number = {relay.number: relay.numbers.get(found.facts.pid, []) for relay in shim.relays.relays}
     links = {link: by_number[number][0] for number, link in captured.links.items() if by_number.get(number)}
     shim.relays.set_sockets({link: number for number, link in captured.links.items()}, state.files, captured.timeouts)
     links |= pair_own_terminals(found.descriptors, state.files, captured.terminals)
@@ -120,7 +142,7 @@ def _relays_at_home(
             links[file.link] = file.fd
             throw_away(state.pid, file.fd)
         quiet = captured.sockets.get(file.link)
-        if quiet is not None and (number := shim.network.original_of(quiet, state.pid, file)) is not None:
+        if quiet is not None and (number := shim.network.original_of(quiet, found.facts.pid, file)) is not None:
             links[file.link] = number
     return links
 

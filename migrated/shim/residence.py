@@ -136,7 +136,7 @@ def _serve_files(
     whose = Credentials(*facts.file_ids, facts.groups)
     # It opens files and has children until it is frozen; the first request comes after that.
     readable([stream])
-    family = [facts.pid, *descendants(facts.pid), *_bodies_here(shim)]
+    family = [facts.pid, *descendants(facts.pid), *bodies_here(shim)]
     in_use = [use for pid in family for use in uses_of(pid)]
     grants = Grants.collect(in_use, whose.uid, whose.gid, whose.groups, file_server_of(shim))
     local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))  # most likely there as well
@@ -149,7 +149,7 @@ def _serve_files(
     return 0
 
 
-def _bodies_here(shim: HomeState) -> list[int]:
+def bodies_here(shim: HomeState) -> list[int]:
     """The processes that live at home behind their deputies: nobody serves their files, they have opened them here."""
     residence = shim.residence
     if residence is None or residence.file_server is not None:

@@ -9,10 +9,12 @@ from collections.abc import Callable, Sequence
 from migrated.survey.facts import ProcessVanished, stat_fields
 from migrated.survey.open_sockets import BEGINS, CALLS
 from migrated.survey.survey import Survey, survey
+from omprotocol.errors import MosixError
 
 _TRIES = 20
 _PAUSE_S = 0.05
-_END_PAUSE_S = 0.01
+_END_S, _END_PAUSE_S = 1.0, 0.01
+_PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
 SETTLING_S = 1.0
 """How long a move waits for what may settle, or never does."""
 _CALL_LOOKS, _CALL_PAUSE_S = 20, 0.001
@@ -42,9 +44,11 @@ async def until_settled(is_unsettled: Callable[[Sequence[int]], bool], family: S
             return
 
 
-async def ends_within(pid: int, limit_s: float) -> bool:
-    """Whether the process has ended, now or in a moment."""
-    end = time.monotonic() + limit_s
+async def has_ended_for(error: MosixError, pid: int) -> bool:
+    """Whether the process has ended, whose move has failed so.  Its end and the news of it race with what a move says
+    of a process that answers no more.
+    """
+    end = time.monotonic() + (_END_S if error.code in _PERHAPS_ENDED else 0.0)
     while not (ended := _has_ended(pid)) and time.monotonic() < end:
         await asyncio.sleep(_END_PAUSE_S)
     return ended

@@ -47,6 +47,7 @@ ORDER = (
     "rivals",
     "families",
     "behind",
+    "rejoined",
     "identity",
     "rights",
     "exits",

@@ -87,6 +87,8 @@ ROWS = [
     ("sockets/unix_listening_away", "away, on, home"),
     ("memory/memfd", "away, home, away, home"),
     ("files/deleted", "away, home, away, home"),
+    ("families/renumbered", "away, home"),
+    ("rejoined/from_behind", "away, home"),
     ("behind/terminal", "away, home"),
     ("behind/begins_to_listen", "away, home, away, home"),
     ("identity/ids", "away, home"),

@@ -210,6 +210,33 @@ def executed_state() -> None:
         os.execve(program, [sys.executable, *sys.argv[:2], str(turn + 1)], {"TURN": "x" * 5000 * turn})
 
 
+@row("a file keeps its one offset for a process and its child that give it other numbers, as shells do")
+def renumbered() -> None:
+    file = os.open("written", os.O_WRONLY | os.O_CREAT)
+    (orders, order), (answers, answer) = os.pipe(), os.pipe()
+
+    def write_and_renumber(text: bytes) -> None:
+        nonlocal file
+        os.write(file, text)
+        old, file = file, os.dup2(file, max(file, 20) + 1)
+        os.close(old)
+
+    def serve() -> None:
+        os.close(order)
+        while os.read(orders, 1):
+            write_and_renumber(b"c")
+            os.write(answer, b".")
+
+    child, expected = child_that(serve), ""
+    for _ in turns():
+        write_and_renumber(b"p")
+        os.write(order, b"."), os.read(answers, 1)
+        expected += "pc"
+    os.close(order), os.waitpid(child, 0)
+    with open("written") as written:
+        equal(written.read(), expected)
+
+
 @row("setpgid and setsid of children forked while away")
 def groups() -> None:
     for _ in turns():
