@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from migrated.survey.facts import ProcessFacts, read_facts
+from migrated.survey.kinship import STAND_IN, in_vfork
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 
 
@@ -11,6 +12,13 @@ def find_process(pid: object) -> ProcessFacts:
     if not isinstance(pid, int) or isinstance(pid, bool) or not 0 < pid < 1 << 22:
         raise MosixError("no-such-process", f"No such process ({pid}).", 255)
     return read_facts(pid)
+
+
+def find_family(pid: object) -> ProcessFacts:
+    """As `find_process`, but who names the stand-in for children born away means the process that has got them."""
+    facts = find_process(pid)
+    # One that has outlived its deputy, in whose memory it stands, has a stranger for its parent.
+    return read_facts(facts.ppid) if facts.comm == STAND_IN and in_vfork(facts.ppid, facts.pid) else facts
 
 
 def find_node(text: object) -> int:

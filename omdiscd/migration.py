@@ -16,7 +16,7 @@ from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, Terms
 from migrated.holds import Holds
 from migrated.known import Guest
-from migrated.named import find_node, find_process
+from migrated.named import find_family, find_node, find_process
 from migrated.service import GUEST_PORTS, MigrationService
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
 from omdiscd.config import Seconds, bad_config, section
@@ -216,13 +216,13 @@ class Migration:
         return next((entry.node for entry in self.away() if pid in entry.family), self._node.number)
 
     async def _migrate(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        facts = find_process(args.get("pid"))
+        facts = find_family(args.get("pid"))
         if not caller.may_act_for(facts.uid):
             raise MosixError("permission", "Permission denied.", 255)
         return dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
 
     async def _where(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        facts = find_process(args.get("pid"))
+        facts = find_family(args.get("pid"))
         entry = next((one for one in self.away() if facts.pid in one.family), None)
         if entry is None:
             return {"pid": facts.pid, "node": 0, "nmigs": self.nmigs(facts.pid)}
@@ -231,7 +231,7 @@ class Migration:
         return {"pid": facts.pid, "node": entry.node, "nmigs": entry.nmigs, **usage}
 
     async def _cantmove(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        facts = find_process(args.get("pid"))
+        facts = find_family(args.get("pid"))
         return {"pid": facts.pid, "reasons": list(self.cantmove(facts.pid))}
 
     async def _list_away(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:

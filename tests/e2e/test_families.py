@@ -97,6 +97,20 @@ def test_who_is_away_alone_comes_along(home: Node, cluster: Cluster) -> None:
         assert shell.wait() == 0
 
 
+def test_the_stand_in_for_children_born_away_names_the_family(home: Node) -> None:
+    with start(home, "/bin/sh", "-c", "echo ready; read go; echo born; cat; true", user="om") as shell:
+        migrate(home, shell, 2, "om")
+        assert ask(shell, "go") == "born"
+        look = ["pgrep", "-P", str(shell.pid), "om-children"]
+        home.wait_for(lambda: home.run(look, check=False).stdout, "the stand-in")
+        done = home.run(["migrate", home.run(look).stdout.strip(), "3", "--json"], user="om")
+        assert json.loads(done.stdout)["data"]["pid"] == shell.pid
+        assert ask(shell, "two") == "two"
+        assert shell.stdin is not None
+        shell.stdin.close()
+        assert shell.wait() == 0
+
+
 def test_a_member_killed_at_home_is_dead_for_its_parent_away(family: Family, home: Node, cluster: Cluster) -> None:
     host = cluster.nodes[2]
     migrate(home, family.process, 2, "om")
