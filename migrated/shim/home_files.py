@@ -22,7 +22,7 @@ from migrated.shim.common_offsets import HomeOffsets
 from migrated.shim.own_memory import PREFIX
 from migrated.shim.relay_spec import LAST_NEW, RelaySpec
 from migrated.survey.descriptors import Descriptor, external_file
-from migrated.survey.survey import Survey, descriptors_elsewhere
+from migrated.survey.survey import Survey, descriptors_elsewhere, identity
 from omprotocol.errors import MosixError
 
 Images = dict[str, bytes]
@@ -52,8 +52,10 @@ class HomeFiles(CommonFiles):
             return any(is_same_open_file((pid, entry.fd), other) for other in others.get(entry.target, ()))
 
         self.tracked = {str(entry.fd): entry.fd for entry in found.files if is_shared(self._pid, entry)}
+        # Deleted files of one name may be as many files as processes: each of an MPI job has /dev/shm/open_mpi.0000.
+        theirs = {identity(_link(fd, pid)) for descriptors in others.values() for pid, fd in descriptors}
         wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # of each file the last descriptor counts
-        common = {(entry.device, entry.inode): (pid, entry) for pid, entry in wanted if entry.target in others}
+        common = {key: (pid, entry) for pid, entry in wanted if (key := (entry.device, entry.inode)) in theirs}
         if len(common) > FILES_MAX:
             raise self._refusal(f"more than {FILES_MAX} files")
         locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if common else set()

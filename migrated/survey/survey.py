@@ -318,7 +318,7 @@ def _shared_reasons(family: set[int], everything: list[Descriptor], common: set[
     if memory and _held_elsewhere(family, set(memory), set(memory.values())):
         reasons.append("monkey")
     own_terminals = inner_terminals(everything)
-    slaves = {_identity(f"/proc/{min(family)}/root{path}") for path in own_terminals}
+    slaves = {identity(f"/proc/{min(family)}/root{path}") for path in own_terminals}
     if slaves and _held_elsewhere(family, own_terminals, slaves):
         reasons.append("holds a terminal that others use")
     terminals = {entry.key for entry in everything if entry.kind == "tty" and entry.target not in own_terminals}
@@ -356,7 +356,7 @@ def _mapped_elsewhere(family: set[int], wanted: set[str]) -> bool:
     return False
 
 
-def _identity(path: str) -> tuple[int, int]:
+def identity(path: str) -> tuple[int, int]:
     """Device and inode; none of a file's where nothing is."""
     with contextlib.suppress(OSError):
         status = quiet_stat(path)
@@ -391,5 +391,5 @@ def descriptors_elsewhere(
             path = f"/proc/{name}/fd/{number}"
             with contextlib.suppress(OSError):
                 link = os.readlink(path)
-                if link in wanted and (files is None or _identity(path) in files):
+                if link in wanted and (files is None or identity(path) in files):
                     yield link, (int(name), int(number))

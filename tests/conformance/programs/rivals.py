@@ -141,6 +141,24 @@ def deleted_output() -> None:
     take_turns(log, lambda: os.read(reader, 4096), stays_behind=True)
 
 
+@row("deleted files that have nothing but their name in common with one of its parent's, as in MPI jobs", "forks")
+def deleted_namesakes() -> None:
+    def deleted(text: bytes) -> int:
+        file = os.open("file", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        os.unlink("file")
+        os.write(file, text)
+        return file
+
+    def mover() -> None:
+        os.close(parents)
+        files = {text: deleted(text) for text in (b"one", b"two")}
+        for _ in turns():
+            equal([os.pread(file, 10, 0) for file in files.values()], list(files))
+
+    parents = deleted(b"parent")
+    with_peer(mover, lambda: None)
+
+
 @row("a file that home deletes meanwhile stays the same for both", "forks")
 def deleted_meanwhile() -> None:
     file = os.open("file", os.O_RDWR | os.O_CREAT)
