@@ -15,9 +15,13 @@ from migrated.survey.open_sockets import CALLS
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
 
 COMPARING_LOOKS = 10
-"""So often a family is let go on for a moment because it `may_compare_files`: one that walks a tree always may."""
-_CALLS_BY_NAME = frozenset(map(str, (2, 4, 6, 257, 262, 332)))
-"""open, stat, lstat, openat, newfstatat and statx of x86-64."""
+"""So often a family is let go on for a moment because it `may_compare_files`: some always may."""
+_CALLS_BY_NAME = frozenset(map(str, (2, 4, 6)))
+"""open, stat and lstat of x86-64."""
+_CALLS_AT = frozenset(map(str, (257, 262, 332)))
+"""openat, newfstatat and statx."""
+_INT = 0xFFFF_FFFF
+_AT_FDCWD = -100 & _INT
 _STATUS_MAX = 127
 _EXIT_CODE = 49  # field 52 of proc_pid_stat(5), counted from the state
 _FAULTS = sum(
@@ -86,9 +90,15 @@ def may_compare_files(pids: Iterable[int]) -> bool:
     """Whether one of them, frozen, has just asked what a name is, or has just opened one.
 
     `cp` and others make sure that both are the same file, and elsewhere that has another device number.  Who is
-    stopped between his calls, which is rare with those who do this all the time, is not found out.
+    stopped between his calls, which is rare with those who do this all the time, is not found out.  Who looks a name
+    up in a directory that he has open walks a tree, and goes on seeing the numbers that he knows (mount_kinds.py).
     """
-    return any(call.partition(" ")[0] in _CALLS_BY_NAME for pid in pids for call in read_of_threads(pid, "syscall"))
+    for pid in pids:
+        for call in read_of_threads(pid, "syscall"):
+            number, *arguments = call.split() or [""]
+            if number in _CALLS_BY_NAME or (number in _CALLS_AT and int(arguments[0], 16) & _INT == _AT_FDCWD):
+                return True
+    return False
 
 
 def has_callers(pids: Iterable[int], asking: socket.socket | None = None) -> bool:

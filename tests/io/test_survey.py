@@ -47,7 +47,10 @@ def program(text: str, *prefix: str, pass_fds: tuple[int, ...] = (), at_end: str
             process.stdin.close()
 
 
-@pytest.mark.parametrize(("script", "may"), [("read line < fifo", True), ("exec sleep 600", False)])
+WALKER = f"""exec {sys.executable} -S -c 'import os; os.open("fifo", 0, dir_fd=os.open(".", 0))'"""
+
+
+@pytest.mark.parametrize(("script", "may"), [("read line < fifo", True), (WALKER, False), ("exec sleep 600", False)])
 def test_who_stands_in_a_call_with_a_name_may_compare_files(tmp_path: Path, script: str, may: bool) -> None:
     os.mkfifo(tmp_path / "fifo")
     with subprocess.Popen(["sh", "-c", script], cwd=tmp_path) as process:
