@@ -32,6 +32,14 @@ class Attributes(msgspec.Struct, omit_defaults=True):
     personality: int = 0  # nobody can give it to another thread: see shim/guest_frozen.py
 
 
+class Settings(msgspec.Struct, omit_defaults=True):
+    """What others can set for a process: `processors` by thread id, `limits` (soft, hard) by RLIMIT_ number."""
+
+    nice: int | None = None
+    processors: dict[int, list[int]] = {}
+    limits: dict[int, tuple[int, int]] = {}
+
+
 def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
     """What is unusual about the threads of these processes, by the thread's id as it sees it itself."""
     everywhere = set(range(os.cpu_count() or 1))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -43,6 +42,7 @@ from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted
 from migrated.shim.new_names import Named
 from migrated.shim.signal_messages import ChildBorn, SignalSent
 from migrated.shim.socket_messages import Answered, Called, CalledByName, Claim, Closed, DoorMade, Found, Listens
+from migrated.shim.steering import HomeSteering
 from migrated.survey.open_sockets import copy_socket
 from omprotocol.errors import MosixError
 
@@ -74,7 +74,7 @@ class Conversation:
         self._patience_s: float | None = None
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
-        self._nice = _nice_values(shim)
+        self._steering = HomeSteering(lambda: {shim.pid, *shim.family.born})
 
     @property
     def patience_s(self) -> float | None:
@@ -199,7 +199,7 @@ class Conversation:
             case LeaseAsked(number=number):
                 self._shim.lease.answered(now())
                 if number:
-                    self._link.post(LeaseGranted(number=number, nice=self._new_nice_values()))
+                    self._link.post(LeaseGranted(number=number, changes=self._steering.changes()))
             case Usage(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=run_delay_s, members=members):
                 self._shim.cpu_s, self._shim.rss_bytes, self._shim.run_delay_s = cpu_s, rss_bytes, run_delay_s
                 self._shim.member_uses = members
@@ -220,17 +220,3 @@ class Conversation:
             return
         with contextlib.suppress(OSError):  # then the body has a socket without a peer
             self._shim.relays.keep(found.relay, copy_socket(found.pid, found.fd))
-
-    def _new_nice_values(self) -> dict[int, int]:
-        """Those that somebody has changed: the bodies must feel that, not the deputies."""
-        before, self._nice = self._nice, _nice_values(self._shim)
-        return {pid: nice for pid, nice in self._nice.items() if before.get(pid, nice) != nice}
-
-
-def _nice_values(shim: HomeState) -> dict[int, int]:
-    """Nice values of the originals by PID."""
-    values = {}
-    for pid in {shim.pid, *shim.family.born}:
-        with contextlib.suppress(ProcessLookupError):  # it has ended, which others notice
-            values[pid] = os.getpriority(os.PRIO_PROCESS, pid)
-    return values

@@ -38,7 +38,7 @@ from migrated.shim.guest_reports import report
 from migrated.shim.guest_signals import pass_signal
 from migrated.shim.guest_spec import GuestSpec, jail_spec
 from migrated.shim.guest_terminal import adopt_terminal
-from migrated.shim.guest_usage import renice, usage_of
+from migrated.shim.guest_usage import usage_of
 from migrated.shim.home_state import now
 from migrated.shim.jail_events import JailEvents
 from migrated.shim.link import CalledOff, Link
@@ -66,6 +66,7 @@ from migrated.shim.messages import (
     WantPages,
 )
 from migrated.shim.shared_pages import write_back
+from migrated.shim.steering import steer
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
@@ -325,7 +326,7 @@ class GuestShim:
     def _lease_granted(self, lease: LeaseGranted) -> None:
         assert self._keeper is not None
         self._keeper.granted(lease.number)
-        renice({self._spec.pid: self._body, **self._family.host_pids}, lease.nice)
+        steer({self._spec.pid: self._body, **self._family.host_pids}, lease.changes)
 
     def _present(self) -> dict[int, int]:
         present = self._jail.host_pids() if self._jail is not None else {}

@@ -15,7 +15,7 @@ from migrated.core.addresses import Addresses
 from migrated.core.cpu_time import NO_TIME, Times, Used
 from migrated.core.devices import KnownDevices
 from migrated.deputy.semaphores import Undo
-from migrated.jail.attributes import Attributes
+from migrated.jail.attributes import Attributes, Settings
 from migrated.network.options import Option
 from migrated.shim.channel_state import OwnMemory, OwnPipe, OwnSocket
 from migrated.shim.fifo_messages import FifoMessage
@@ -193,10 +193,10 @@ class LeaseAsked(Message):
 
 
 class LeaseGranted(Message):
-    """Home still wants this epoch to run; `nice`: new nice values that somebody at home has given, by PID."""
+    """Home still wants this epoch to run; `changes`: what somebody at home has set anew, by PID."""
 
     number: int
-    nice: dict[int, int] = {}
+    changes: dict[int, Settings] = {}
 
 
 class AtGate(Message):

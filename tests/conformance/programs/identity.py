@@ -73,6 +73,18 @@ def limits() -> None:
         before["RLIMIT_STACK"] = resource.getrlimit(resource.RLIMIT_STACK)
 
 
+@row("taskset and prlimit at home reach it")
+def steered() -> None:
+    processors = sorted(os.sched_getaffinity(0))
+    for turn in turns():
+        wanted = {processors[turn % len(processors)]}, (500 - turn, 600 - turn)
+        calm(f"taskset -pc {min(wanted[0])} {os.getpid()} && prlimit -p {os.getpid()} -n{500 - turn}:{600 - turn}")
+        eventually(
+            lambda wanted=wanted: (os.sched_getaffinity(0), resource.getrlimit(resource.RLIMIT_NOFILE)) == wanted,
+            "what was set at home",
+        )
+
+
 @row("the limit of core dumps")
 def core_limit() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (1000, 2000))
