@@ -3,6 +3,7 @@
 import ctypes
 import functools
 import os
+import resource
 import select
 import shutil
 import signal
@@ -208,6 +209,29 @@ def executed_state() -> None:
         os.setpgid(0, 0)
         program = shutil.copy(sys.executable, f"python-{turn}")
         os.execve(program, [sys.executable, *sys.argv[:2], str(turn + 1)], {"TURN": "x" * 5000 * turn})
+
+
+@row("a program begun away comes home also where its user may have no more processes")
+def executed_at_limit() -> None:
+    _, most = resource.getrlimit(resource.RLIMIT_NPROC)
+    resource.setrlimit(resource.RLIMIT_NPROC, (1, most))
+    if step():
+        resource.setrlimit(resource.RLIMIT_NPROC, (most, most))
+        os.execv(sys.executable, [sys.executable, *sys.argv])
+
+
+@row(
+    "a set-user-ID program begun away has no more rights when it comes home",
+    "before=cp /usr/bin/python3 privileged && chmod 4755 privileged",
+)
+def executed_privileged() -> None:
+    if len(sys.argv) == 2:
+        at_home = os.stat(".").st_dev
+        if step() and os.stat(".").st_dev != at_home:  # there it would get them
+            os.execv("privileged", [sys.executable, *sys.argv, "begun"])
+        return
+    for _ in turns():
+        equal((os.getresuid(), os.path.basename(os.readlink("/proc/self/exe"))), ((1000,) * 3, "privileged"))
 
 
 @row("a file keeps its one offset for a process and its child that give it other numbers, as shells do")
