@@ -29,7 +29,7 @@ from migrated.shim.home_locks import HoldsLock
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence
 from migrated.shim.homecoming import Fed, NotInPlace, come_home, feed
 from migrated.shim.onward import move_on
-from migrated.shim.residence import clear_directory, close_residence
+from migrated.shim.residence import clear_directory, close_residence, until_unlocked
 from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
@@ -200,8 +200,7 @@ class HomeShim:
             try:
                 return await move()
             except HoldsLock:
-                locks = self._shim.residence.locks if self._shim.residence is not None else None
-                if locks is None or not await locks.none_taken_away(LOCK_PATIENCE_S):
+                if not await until_unlocked(self._shim, LOCK_PATIENCE_S):
                     raise
         return await move()
 

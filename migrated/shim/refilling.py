@@ -8,7 +8,6 @@ from collections.abc import Mapping
 
 from migrated.core.packets import UDP
 from migrated.deputy.body_state import OpenFile
-from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.refill import Refill
 from migrated.deputy.refill_family import FamilyRefill
 from migrated.deputy.shared_files import first_holders, with_first_holder
@@ -24,7 +23,7 @@ from migrated.shim.newborns import Newborns
 from migrated.shim.offsets import rightful_offset
 from migrated.shim.own_channels import OwnChannels
 from migrated.shim.own_terminals import pair_own_terminals
-from migrated.shim.residence import bodies_here, file_server_of
+from migrated.shim.residence import file_server_of, has_locked_here
 from migrated.survey.descriptors import Descriptor, read_descriptors
 from migrated.survey.open_sockets import REFUSED, OpenSocket
 from migrated.survey.survey import Survey, inner_pipes
@@ -76,7 +75,7 @@ def family_reasons(shim: HomeState, captured: Captured) -> list[str]:
     reasons = ["System V objects"] if captured.system_v else []
     if captured.devices is not None and captured.devices.instead:
         reasons.append("it walks through directories, whose numbers it knows from elsewhere")
-    if any(any(read_file_locks(pid)) for pid in bodies_here(shim)):
+    if has_locked_here(shim):
         reasons.append("it has locked a file behind its deputy")
     reasons += shim.relays.reasons_against_return(captured.unread)
     return reasons + ([f"{captured.calls} calls wait for it to accept them"] if captured.calls else [])

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import os
 import socket
+import time
 from collections.abc import Coroutine
 from functools import partial
 from pathlib import Path
@@ -16,6 +17,7 @@ from typing import Any, TypeVar
 
 from migrated.cluster_files.identical import fingerprints
 from migrated.criu.images import images_of
+from migrated.deputy.file_locks import read_file_locks
 from migrated.known import read_guests
 from migrated.mfs.common_files import DELETED
 from migrated.mfs.foretelling import NAMES_OF_A_JAIL
@@ -36,7 +38,7 @@ from migrated.shim.streams import dial
 from migrated.survey.facts import descendants
 from omprotocol.errors import MosixError
 
-_LOOK_S = 0.2
+_LOOK_S, _LOCK_LOOK_S = 0.2, 0.005
 _Answer = TypeVar("_Answer")
 
 
@@ -97,6 +99,23 @@ def file_server_of(shim: HomeState) -> int | None:
     return residence.file_server.pid if residence is not None and residence.file_server is not None else None
 
 
+def has_locked_here(shim: HomeState) -> bool:
+    """Whether a body that lives behind its deputy holds a lock, which it has from home's kernel itself."""
+    return any(any(read_file_locks(pid)) for pid in _bodies_here(shim))
+
+
+async def until_unlocked(shim: HomeState, timeout_s: float) -> bool:
+    """Wait until the body holds no lock that it has taken since it left; False when it did not come to that."""
+    if shim.residence is not None and shim.residence.locks is not None:
+        return await shim.residence.locks.none_taken_away(timeout_s)
+    deadline = time.monotonic() + timeout_s
+    while has_locked_here(shim):
+        if time.monotonic() > deadline:
+            return False
+        await asyncio.sleep(_LOCK_LOOK_S)
+    return True
+
+
 def close_residence(residence: Residence) -> None:
     """Drop the connections and the file server: from now on nothing of this epoch has any effect at home."""
     if residence.file_server is not None:
@@ -136,7 +155,7 @@ def _serve_files(
     whose = Credentials(*facts.file_ids, facts.groups)
     # It opens files and has children until it is frozen; the first request comes after that.
     readable([stream])
-    family = [facts.pid, *descendants(facts.pid), *bodies_here(shim)]
+    family = [facts.pid, *descendants(facts.pid), *_bodies_here(shim)]
     in_use = [use for pid in family for use in uses_of(pid)]
     grants = Grants.collect(in_use, whose.uid, whose.gid, whose.groups, file_server_of(shim))
     local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))  # most likely there as well
@@ -149,7 +168,7 @@ def _serve_files(
     return 0
 
 
-def bodies_here(shim: HomeState) -> list[int]:
+def _bodies_here(shim: HomeState) -> list[int]:
     """The processes that live at home behind their deputies: nobody serves their files, they have opened them here."""
     residence = shim.residence
     if residence is None or residence.file_server is not None:

@@ -1,10 +1,13 @@
 """Rows of other groups for a program that has a child at each place, and so comes home behind its deputy."""
 
+import fcntl
 import importlib
+import os
 import subprocess
+import threading
 
 import steps
-from steps import main, row
+from steps import main, row, turns
 
 
 def with_children(group: str, name: str) -> None:
@@ -38,6 +41,17 @@ def begins_to_listen() -> None:
 @row("abstract names for datagrams are home's", "forks")
 def abstract_names() -> None:
     with_children("named", "taken")
+
+
+@row("with a lock that it has taken there, it goes away again when it has given that back")
+def locked() -> None:
+    children = []
+    for _ in turns():
+        children.append(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
+        if len(children) == 2:
+            lock = os.open("lock", os.O_RDWR | os.O_CREAT)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            threading.Timer(1.0, os.close, [lock]).start()
 
 
 if __name__ == "__main__":
