@@ -16,6 +16,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.fault_lab import held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -95,6 +96,39 @@ def test_who_is_away_alone_comes_along(home: Node, cluster: Cluster) -> None:
         assert shell.stdin is not None
         shell.stdin.close()
         assert shell.wait() == 0
+
+
+@contextlib.contextmanager
+def _child_with_children_away(home: Node, then: str) -> Iterator[NodeProcess]:
+    """A shell whose child is at node 3, where it has begun `sleep 777` and done `then`; it ends with 7 at a word."""
+    script = (
+        f"(echo ready; read go; sleep 777 & first=$!; {then}; echo born; read go; kill -9 $first $!; exit 7); exit $?"
+    )
+    with start(home, "/bin/sh", "-c", script, user="om") as shell:
+        home.run(["migrate", home.run(["pgrep", "-P", str(shell.pid)]).stdout.strip(), "3"], user="om")
+        assert ask(shell, "go") == "born"
+        yield shell
+
+
+def test_nothing_is_left_of_children_born_away_that_cannot_come_home(home: Node) -> None:
+    with _child_with_children_away(home, "sleep 778 & kill -STOP $!") as shell:
+        refused = home.run(["migrate", str(shell.pid), "2"], user="om", check=False)
+        assert re.search(r"unmovable: a child of it is away.*is stopped", refused.stderr), refused.stderr
+        assert home.run(["pgrep", "-c", "-s", str(shell.pid), "-x", "sh"]).stdout.strip() == "2"
+        assert shell.stdin is not None
+        shell.stdin.close()
+        assert shell.wait() == 7
+
+
+def test_deputies_of_children_born_away_end_with_a_shim_that_is_killed(home: Node) -> None:
+    with _child_with_children_away(home, "true") as shell:
+        look = ["pgrep", "-c", "-s", str(shell.pid)]
+        with held(home, "home-captured") as reached:
+            with home.popen(["migrate", str(shell.pid), "2"], user="om") as mover:
+                home.run(["kill", "-KILL", str(reached())])
+                mover.wait()
+        assert shell.wait() == 128 + signal.SIGKILL
+        home.wait_for(lambda: home.run(look, check=False).stdout.strip() == "0", "the end of all")
 
 
 def test_the_stand_in_for_children_born_away_names_the_family(home: Node) -> None:
