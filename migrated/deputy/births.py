@@ -14,6 +14,7 @@ import time
 import msgspec
 
 from migrated.deputy.body_state import Kin
+from migrated.deputy.chosen_pids import hurried
 from migrated.deputy.closing import order, reap_child
 from migrated.deputy.error import RefillFailed
 from migrated.deputy.hollow import START_TICKS, Hollow, open_channel, run_as_deputy
@@ -40,6 +41,7 @@ def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:
     """
     child = _fork(parent, pid, body.exit_signal)
     try:
+        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, parent.pid))  # the hurry has reset it
         child.prepare(parent.site)
         child.call(Call.PRCTL, _PR_SET_PDEATHSIG, signal.SIGKILL)
         for entry in read_open_files(pid):
@@ -79,7 +81,7 @@ def end(parent: Hollow, child: Hollow, pidfd: int) -> None:
 def _fork(parent: Hollow, pid: int, exit_signal: int) -> Tracee:
     def fork(deputy: Tracee) -> Tracee:
         deputy.die_with_us()  # and so does the child, which has no code to run yet
-        with next_id(pid):
+        with hurried(deputy.tid), next_id(pid):
             return deputy.clone(_CLONE_PTRACE | exit_signal & 0xFF)
 
     deadline = time.monotonic() + _NUMBER_TIMEOUT_S

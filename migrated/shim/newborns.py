@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from migrated.deputy.births import bear, end
 from migrated.deputy.body_state import Kin
+from migrated.deputy.chosen_pids import HeldPids
 from migrated.deputy.error import RefillFailed
 from migrated.deputy.hollow import Hollow
 
@@ -32,16 +33,18 @@ class Newborns:
     def bear(self, pids: Iterable[int], kin: Mapping[int, Kin], originals: Mapping[int, Hollow]) -> None:
         """Make the deputies of `pids`.  Blocks some ms for each.  Raises RefillFailed, ProcessGone."""
         waiting = sorted(pids)
-        while waiting:
-            deputies = {**originals, **self.hollows}
-            pid = next((pid for pid in waiting if pid in kin and kin[pid].parent in deputies), None)
-            if pid is None:
-                raise RefillFailed(waiting[0], f"the parent of process {waiting[0]} has ended")
-            waiting.remove(pid)
-            try:
-                self._bear(pid, kin, deputies[kin[pid].parent])
-            except (OSError, TimeoutError) as error:
-                raise RefillFailed(pid, str(error)) from error
+        with contextlib.closing(HeldPids(waiting)) as held:
+            while waiting:
+                deputies = {**originals, **self.hollows}
+                pid = next((pid for pid in waiting if pid in kin and kin[pid].parent in deputies), None)
+                if pid is None:
+                    raise RefillFailed(waiting[0], f"the parent of process {waiting[0]} has ended")
+                waiting.remove(pid)
+                held.release(pid)
+                try:
+                    self._bear(pid, kin, deputies[kin[pid].parent])
+                except (OSError, TimeoutError) as error:
+                    raise RefillFailed(pid, str(error)) from error
 
     def send(self, signals: Sequence[int], group: int) -> None:
         """These were sent to the process group `group` before they were there."""
