@@ -60,8 +60,8 @@ class HomeSignals:
     def _send(self, sent: SignalSent) -> int:
         if not 0 <= sent.signo <= _SIGNALS_MAX or len(sent.info) not in (0, _SIGINFO_BYTES) or not sent.target:
             return errno.EINVAL
-        if sent.target in self._unused:
-            return errno.ESRCH  # a child that has ended; whoever has the number here is somebody else
+        if abs(sent.target) in self._unused:
+            return errno.ESRCH  # a child that has ended, or a group made away; who has the number here is another
         hollows = self._hollows()
         hollow = hollows.get(sent.sender) or next(iter(hollows.values()))
         targets = [sent.target] if sent.target > 0 else _meant(sent.target, {*hollows, os.getpid(), _INIT})

@@ -37,12 +37,13 @@ def test_a_body_that_has_given_up_rights_has_no_more_by_its_original(
     assert may_signal(sender, original, target) is allowed
 
 
-def test_a_process_is_not_taken_for_a_child_that_was_born_away_and_has_ended() -> None:
+@pytest.mark.parametrize("sign", [1, -1], ids=["process", "group"])
+def test_a_process_is_not_taken_for_a_child_that_was_born_away_and_has_ended(sign: int) -> None:
     answers: list[AnyMessage] = []
-    with subprocess.Popen(["sleep", "60"]) as somebody:
+    with subprocess.Popen(["sleep", "60"], process_group=0) as somebody:
         deputies = {1: cast(Hollow, object())}
         signals = HomeSignals(lambda: deputies, range(somebody.pid, somebody.pid + 10))
-        signals.handle(SignalSent(1, 1, (0, 0), somebody.pid, signal.SIGTERM), answers.append)
+        signals.handle(SignalSent(1, 1, (0, 0), sign * somebody.pid, signal.SIGTERM), answers.append)
         assert answers == [SignalAnswered(1, errno.ESRCH)]
         assert somebody.poll() is None
         somebody.kill()
