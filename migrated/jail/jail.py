@@ -225,6 +225,13 @@ class Jail:
             found[int(numbers[-1])] = int(name)
         return found
 
+    def host_pids_with_guest(self) -> dict[int, int]:
+        """As `host_pids`; MosixError "guest-gone" when the guest is not among them."""
+        present = self.host_pids()
+        if self.spec.pid not in present:
+            raise MosixError("guest-gone", f"The body of process {self.spec.pid} is gone.")
+        return present
+
     def freeze(self, timeout_s: float = 10.0) -> None:
         """Stop the guest and all its descendants without a signal, from the gate on. MosixError "timeout"
         when they do not stop (they go on then), "no-freezer" where the node has none. A dump needs it and

@@ -329,10 +329,8 @@ class GuestShim:
         steer({self._spec.pid: self._body, **self._family.host_pids}, lease.changes)
 
     def _present(self) -> dict[int, int]:
-        present = self._jail.host_pids() if self._jail is not None else {}
-        if self._spec.pid not in present:
-            raise MosixError("guest-gone", f"The body of process {self._spec.pid} is gone.")
-        return present
+        assert self._jail is not None
+        return self._jail.host_pids_with_guest()
 
     async def _capture(self) -> None:
         try:
