@@ -19,12 +19,12 @@ from migrated.cluster_files.layout import MAX_WRITE_BYTES, branch_of, crosses, f
 from migrated.cluster_files.places import NAMES, node_meant
 from migrated.cluster_files.root_directory import RootDirectory, inner_root, link
 from migrated.core.inner_root import INNER_ROOT
+from migrated.mfs.connection import FLAGS
 from migrated.mfs.device import FuseDevice
 from migrated.mfs.fuse_constants import ROOT_ID, UNANSWERED, InitFlag, Opcode
 from migrated.mfs.fuse_init import InitChoice, agree, parse_init
 from migrated.mfs.fuse_structs import HEADER, Header, WireError
 from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, forgets, name_at, reply, request
-from migrated.mfs.server import FLAGS
 from migrated.mfs.slow_news import SlowNews
 
 log = logging.getLogger(__name__)

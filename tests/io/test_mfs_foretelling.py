@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.connection import Connection
 from migrated.mfs.fuse_constants import Notify, Opcode, OpenReply
 from migrated.mfs.fuse_structs import OPEN_OUT
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, notification, request
-from migrated.mfs.server import Connection
 from migrated.mfs.session import ServerOptions, Session
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_child, in_lab, mounted, wait_for
 

@@ -17,12 +17,12 @@ import pytest
 
 from migrated.mfs import promises, session
 from migrated.mfs.asker import Asker
+from migrated.mfs.connection import Connection
 from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import ENTRY_HEAD
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, ask_for_attributes, ask_for_name, request
 from migrated.mfs.nodes import NodeTable
 from migrated.mfs.promises import PROMISED_S, Promises
-from migrated.mfs.server import Connection
 from migrated.mfs.session import ServerOptions, Session
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, eventually, in_child, in_lab, mounted
 

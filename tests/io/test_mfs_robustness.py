@@ -14,6 +14,7 @@ import pytest
 
 from migrated.mfs import ops_files, server, syscalls
 from migrated.mfs.access_lists import LACKS_LIST, lacks
+from migrated.mfs.connection import _OPERATIONS, Connection
 from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_structs import Header, WireError
 from migrated.mfs.fuse_wire import error_reply, forget_pages, notification, reply, request
@@ -21,7 +22,6 @@ from migrated.mfs.line import PumpReason
 from migrated.mfs.locks import Locks
 from migrated.mfs.mount import detach, detach_stale, mount_fuse, open_device
 from migrated.mfs.pump import pump
-from migrated.mfs.server import Connection
 from migrated.mfs.session import AnsweredLater, ServerOptions, Session
 from migrated.mfs.view import View
 from migrated.survey.facts import state_of
@@ -292,7 +292,7 @@ def test_slow_request_does_not_look_like_a_hung_home(tmp_path: Path) -> None:
         return b""
 
     def in_server(at_home: socket.socket) -> None:
-        server._OPERATIONS[Opcode.FSYNC] = slow
+        _OPERATIONS[Opcode.FSYNC] = slow
         server.serve(at_home, View(), ServerOptions(heartbeat_s=0.01))
 
     def work() -> None:

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.connection import Connection
 from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import WRITE_IN
 from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.order import Order
-from migrated.mfs.server import Connection
 from migrated.mfs.session import ServerOptions, Session
 from migrated.mfs.written_ahead import ANSWERED, CREDIT, SMALL_BYTES, WrittenAhead, done
 from migrated.shim.behind_files import BehindFiles
