@@ -131,7 +131,7 @@ class NodeTable:
         if node is not None and node.fd < 0 and node.parent is not None and node.parent.fd >= 0:
             with contextlib.suppress(FileNotFoundError):
                 status = os.stat(node.name, dir_fd=node.parent.fd, follow_symlinks=False)
-                if (status.st_dev, status.st_ino) == node.key:
+                if node.is_like(status):
                     return status
         return os.stat(self.get(number).fd)
 
@@ -144,8 +144,7 @@ class NodeTable:
             fd = os.open(node.name, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=node.parent.fd)
         except OSError:
             return None  # whoever does it the long way finds out why
-        status = os.stat(fd)
-        if (status.st_dev, status.st_ino) == node.key:
+        if node.is_like(os.stat(fd)):
             return fd
         os.close(fd)
         return None
@@ -318,7 +317,7 @@ class NodeTable:
             status = os.stat(node.name, dir_fd=parent.fd, follow_symlinks=False)
         except OSError:
             return
-        if (status.st_dev, status.st_ino) != node.key:
+        if not node.is_like(status):
             return
         os.close(node.fd)
         node.fd = -1
