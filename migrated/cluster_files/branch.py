@@ -120,6 +120,9 @@ class Branch:
                 message = self._waiting.popleft()
                 line.room()[: len(message)] = message
                 is_likely = line.take(len(message))
+            if is_likely and not (is_due or is_heard) and line.is_urgent():
+                self._loop.call_soon(self._step)  # with what the kernel has ready besides
+                return True
             if is_due or (line.is_urgent() and not line.more_soon):
                 line.send()
         except Ended as end:

@@ -19,6 +19,7 @@ from migrated.mfs.fuse_structs import FORGET_IN, HEADER, REPLY_HEADER, Header, W
 from migrated.mfs.fuse_wire import (
     HEADER_BYTES,
     MAKES_OR_REMOVES_NAMES,
+    NO_ANSWER,
     REPLY_HEADER_BYTES,
     changed_names,
     changes_something,
@@ -170,7 +171,7 @@ class Connection:
                 answer = b""
             else:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
-            if opcode in UNANSWERED:
+            if opcode in UNANSWERED or header.unique == NO_ANSWER:
                 return
             if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES:
                 tell_directory(session, header.nodeid)
@@ -191,7 +192,7 @@ class Connection:
             self._fail(header, errno.EINVAL)
 
     def _fail(self, header: Header, error: int) -> None:
-        if header.opcode not in UNANSWERED:
+        if header.opcode not in UNANSWERED and header.unique != NO_ANSWER:
             self._reply(header, 0, -error)
 
     def _reply(self, header: Header, size: int, error: int) -> None:

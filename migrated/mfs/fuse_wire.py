@@ -35,6 +35,8 @@ from migrated.mfs.fuse_structs import (
 _ATTR: Final = "QQQQQQIIIIIIIIII"
 HEADER_BYTES: Final = HEADER.size
 REPLY_HEADER_BYTES: Final = REPLY_HEADER.size
+NO_ANSWER: Final = 0
+"""In place of the number of a request, which is never 0: the guest's end has answered it."""
 ENTRY_BYTES: Final = ENTRY_HEAD.size + ATTR.size
 pack_entry: Final = struct.Struct("=QQQQII" + _ATTR).pack
 """EntryHead and Attr in one call: the 6 + 16 fields in order."""

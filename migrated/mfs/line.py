@@ -21,7 +21,7 @@ from migrated.buffers import buffer
 from migrated.mfs.access_lists import NO_LIST, PlainFiles
 from migrated.mfs.foretelling import FORETOLD, Foretold
 from migrated.mfs.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, error_reply
+from migrated.mfs.fuse_wire import NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
 from migrated.mfs.news_order import ECHO
 from migrated.mfs.order import Counts
 from migrated.mfs.written_ahead import CREDIT, DONE, JOINED_BYTES, WrittenAhead
@@ -33,6 +33,8 @@ MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
 BATCH_BYTES: Final = 4 * MAX_REQUEST_BYTES
 LAZY_S, _LAZY_BYTES = 0.002, 4096
 """That the kernel has forgotten an inode waits so long for the next request, rather than wake home by itself."""
+_RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
+"""No process waits for their answers, and the kernel does not look at them."""
 _FUSE_GONE: Final = (errno.ENODEV, errno.ENOTCONN, errno.ECONNABORTED, errno.EPERM, errno.EBADF)
 _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
@@ -140,10 +142,13 @@ class Line:
         self._out_end += count
         if ahead:
             ahead.sent()
-        if opcode not in UNANSWERED:
+        if opcode in _RELEASES:
+            self._write(reply(unique))
+            _REQUEST.pack_into(request, 0, count, opcode, NO_ANSWER, node_id)
+        elif opcode not in UNANSWERED:
             self._due.add(unique)
             return len(self._due) > 1
-        if opcode == Opcode.FORGET and self._lazy_bytes < _LAZY_BYTES:
+        elif opcode == Opcode.FORGET and self._lazy_bytes < _LAZY_BYTES:
             self._lazy_bytes += count
         return True
 

@@ -17,7 +17,7 @@ from migrated.mfs.access_lists import LACKS_LIST, lacks
 from migrated.mfs.connection import _OPERATIONS, Connection
 from migrated.mfs.fuse_constants import Notify, Opcode
 from migrated.mfs.fuse_structs import Header, WireError
-from migrated.mfs.fuse_wire import error_reply, forget_pages, notification, reply, request
+from migrated.mfs.fuse_wire import NO_ANSWER, error_reply, forget_pages, notification, reply, request
 from migrated.mfs.line import PumpReason
 from migrated.mfs.locks import Locks
 from migrated.mfs.mount import detach, detach_stale, mount_fuse, open_device
@@ -217,6 +217,20 @@ def test_for_a_file_without_an_access_list_home_is_not_asked() -> None:
     assert found == [reply(1, b"an answer"), error_reply(2, errno.ENODATA)]
     for item in (kernel, home, guest):
         item.close()
+
+
+@pytest.mark.parametrize("opcode", [Opcode.RELEASE, Opcode.RELEASEDIR])
+def test_a_release_is_answered_at_once_and_goes_home_with_what_follows(opcode: int) -> None:
+    kernel, fuse_fd = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    home, guest = socket.socketpair()
+    following = request(Opcode.LOOKUP, 6, 1, b"name\0")
+    with kernel, home, guest:
+        kernel.send(request(opcode, 5, 1, bytes(24)))
+        kernel.send(following)
+        home.shutdown(socket.SHUT_WR)
+        pump(fuse_fd.detach(), guest)
+        assert kernel.recv(64) == reply(5)
+        assert home.recv(1 << 10) == request(opcode, NO_ANSWER, 1, bytes(24)) + following
 
 
 @pytest.mark.parametrize(
