@@ -7,11 +7,12 @@ changed, at the first request that changes anything here, and after ten seconds.
 
 Linux 6, when it has made or removed a name, asks for the attributes of the directory before it does anything else
 there.  They come with the answer, too, as long as the kernel is seen to ask.  And with the last names of a directory
-comes the word that there are no more.
+comes the word that there are no more, with a symbolic link where it leads.
 """
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import struct
@@ -55,6 +56,8 @@ _ITSELF: Final = b""
 """In place of a name: the attributes of the node."""
 _END: Final = b"/"
 """In place of a name: where an open directory ends."""
+_TARGET: Final = b"//"
+"""In place of a name: what a symbolic link says."""
 _PLACE: Final = struct.Struct("=QQ")
 """Handle and offset, with which a READDIR begins."""
 
@@ -106,6 +109,14 @@ def tell_end(session: Session, node_id: int, handle: int, offset: int) -> None:
     session.ahead += _message(node_id, _END, 0, _PLACE.pack(handle, offset), TOUCHED_S)
 
 
+def tell_target(session: Session, link: Node) -> None:
+    """Tell the guest's end, before the answer, where a symbolic link leads.  That never changes."""
+    with contextlib.suppress(OSError):  # the kernel will ask, and hear why
+        session.ahead += _message(
+            link.id, _TARGET, 0, os.readlink(b"", dir_fd=session.nodes.get(link.id).fd), TOUCHED_S
+        )
+
+
 def _message(node_id: int, name: bytes, error: int, answer: bytes, held_s: float) -> bytes:
     return notification(FORETOLD, _HEAD.pack(node_id, error, held_s) + name + b"\0" + answer)
 
@@ -117,6 +128,7 @@ class Foretold:
         self._names: dict[tuple[int, bytes], tuple[float, int, bytes]] = {}
         self._attributes: dict[int, tuple[float, int, bytes]] = {}
         self._end: tuple[float, int, bytes] | None = None
+        self._target: dict[int, tuple[float, int, bytes]] = {}  # of the last link
 
     def told(self, message: memoryview, now: float) -> None:
         """Take in a message of home's."""
@@ -128,11 +140,13 @@ class Foretold:
                 self._attributes[node_id] = answer
             elif name == _END:
                 self._end = answer
+            elif name == _TARGET:
+                self._target = {node_id: answer}
             else:
                 self._names[node_id, name] = answer
 
     def __bool__(self) -> bool:
-        return bool(self._names or self._attributes or self._end)
+        return bool(self._names or self._attributes or self._end or self._target)
 
     def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
         """The reply to a request of the kernel, empty when home must be asked."""
@@ -140,6 +154,8 @@ class Foretold:
             told = self._names.pop((node_id, name_at(request, HEADER_BYTES)[0]), None)
         elif opcode == Opcode.GETATTR:
             told = self._attributes.pop(node_id, None)
+        elif opcode == Opcode.READLINK:
+            told = self._target.pop(node_id, None)
         elif opcode in (Opcode.READDIR, Opcode.READDIRPLUS):
             end, self._end = self._end, None
             told = (end[0], 0, b"") if end and request[HEADER_BYTES:][: _PLACE.size] == end[2] else None

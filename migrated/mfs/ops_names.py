@@ -12,6 +12,7 @@ from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs import syscalls
 from migrated.mfs.common_files import DELETED
 from migrated.mfs.doors import BOUND_NAME_MAX, DIRECTORY, SOCKET
+from migrated.mfs.foretelling import tell_target
 from migrated.mfs.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.fuse_structs import (
     FORGET_IN,
@@ -55,6 +56,8 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         raise
     slot = (parent.id, name) if name != b".." and session.may_promise(parent) else None
     entry = session.entry(node, status, slot, is_passing=is_contested)
+    if node.kind == stat.S_IFLNK and node.refs == 1:  # the kernel remembers what it has been told once
+        tell_target(session, node)
     if doors is not None and node.kind == SOCKET and not doors.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry

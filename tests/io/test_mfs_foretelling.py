@@ -133,6 +133,18 @@ def test_the_end_of_a_directory_comes_with_its_last_names(tmp_path: Path) -> Non
     in_mounted(tmp_path, work)
 
 
+def test_where_a_link_leads_comes_with_its_name(tmp_path: Path) -> None:
+    def work(lab: Lab) -> None:
+        (HOME / "link").symlink_to("directory/file")
+        fd = os.open(AWAY / "link", os.O_PATH | os.O_NOFOLLOW)
+        os.kill(lab.server_pid, signal.SIGSTOP)
+        assert os.readlink("", dir_fd=fd) == "directory/file"
+        os.kill(lab.server_pid, signal.SIGCONT)
+        os.close(fd)
+
+    in_mounted(tmp_path, work)
+
+
 def test_what_home_changes_is_asked_for(tmp_path: Path) -> None:
     def work(_lab: Lab) -> None:
         (HOME / "directory/file").write_text("longer than before")
