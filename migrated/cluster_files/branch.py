@@ -55,6 +55,13 @@ class Branch:
         self._waiting.append(message)
         return self._step()
 
+    def answers(self, message: bytes) -> bool:
+        """See Line."""
+        try:
+            return self._line is not None and self._line.answers(message)
+        except Ended:  # unmounted: the device is about to say so
+            return True
+
     async def run(self, address: str, port: int, context: ssl.SSLContext) -> None:
         """Connect and carry messages until the node is gone or stalled.  Network errors are not raised."""
         error = errno.EHOSTDOWN

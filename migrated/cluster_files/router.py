@@ -76,6 +76,8 @@ class Router:
         header = HEADER.unpack(data)
         try:
             if (branch := self._branches.get(branch_of(header.nodeid))) is not None:
+                if header.opcode == Opcode.GETXATTR and branch.answers(data):
+                    return True
                 if crosses(header.opcode, header.nodeid, memoryview(data)[HEADER_BYTES:]):
                     raise OSError(errno.EXDEV, "these are files of two nodes")
                 return branch.ask(data)

@@ -18,7 +18,7 @@ import struct
 from typing import Final
 
 from migrated.mfs.fuse_constants import Opcode
-from migrated.mfs.fuse_structs import GETXATTR_IN, GETXATTR_OUT
+from migrated.mfs.fuse_structs import GETXATTR_IN, GETXATTR_OUT, Buffer
 from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, reply
 from migrated.mfs.node import Node
 
@@ -107,7 +107,7 @@ class PlainFiles:
         """It may have got an attribute."""
         self._known.pop(node_id, None)
 
-    def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
+    def answer(self, opcode: int, unique: int, node_id: int, request: Buffer, now: float) -> bytes:
         """The reply to a GETXATTR or a LISTXATTR; empty when home must be asked."""
         what, until_s = self._known.get(node_id, (0, now))
         if now >= until_s:

@@ -122,6 +122,14 @@ class Line:
             return time.monotonic() - self._heard_at
         return None
 
+    def answers(self, request: bytes) -> bool:
+        """Answer a GETXATTR if that can be done here, more quickly than `take` would; whether it could."""
+        _, opcode, unique, node_id = _REQUEST.unpack_from(request)
+        if answer := self._plain.answer(opcode, unique, node_id, request, time.monotonic()):
+            self.requests += 1
+            self._write(answer)
+        return bool(answer)
+
     def take(self, count: int) -> bool:
         """Answer the request of so many bytes in `room`, or keep it to be sent; whether another one is likely."""
         request = self._out[self._out_end : self._out_end + count]
