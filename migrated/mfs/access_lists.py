@@ -15,11 +15,12 @@ import errno
 import os
 import stat
 import struct
+from collections.abc import Iterable
 from typing import Final
 
 from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import GETXATTR_IN, GETXATTR_OUT, Buffer
-from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, reply
+from migrated.mfs.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, error_reply, notification, reply
 from migrated.mfs.node import Node
 
 NO_LIST: Final = 1 << 16
@@ -31,7 +32,7 @@ _BARE: Final = LACKS_LIST | LACKS_CAPABILITY | LACKS_ALL
 _BEGINNINGS: Final = {ACCESS_LISTS: LACKS_LIST, b"security.capability": LACKS_CAPABILITY}
 _LABELS: Final = b"security."
 """Of other names, a file system may know some that it does not list, or refuse the question."""
-_MESSAGE: Final = struct.Struct("=Ii8xQId")
+_RECORD: Final = struct.Struct("=QId")
 _NAME_AT: Final = HEADER_BYTES + GETXATTR_IN.size
 _REMEMBERED_MAX: Final = 1 << 16
 _KINDS: Final = (stat.S_IFDIR, stat.S_IFREG)
@@ -45,10 +46,16 @@ def keeps_labels(root: Node) -> bool:
         return False
 
 
-def lacking(node: Node, believed_s: float, *, has_labels: bool) -> bytes:
-    """The message of what `node` lacks; empty when that is not known.  `has_labels`: see `keeps_labels`."""
-    what = _lacked(node)
-    return b"" if what is None else lacks(node.id, what if has_labels else what | KNOWS_NO_LABELS, believed_s)
+def lacking(files: Iterable[tuple[Node, float]], *, has_labels: bool) -> bytes:
+    """The message of what these nodes lack, as far as that is known, each to be believed for so many seconds.
+
+    `has_labels`: see `keeps_labels`.
+    """
+    labels = 0 if has_labels else KNOWS_NO_LABELS
+    records = [
+        _RECORD.pack(node.id, what | labels, for_s) for node, for_s in files if (what := _lacked(node)) is not None
+    ]
+    return notification(NO_LIST, b"".join(records)) if records else b""
 
 
 def may_have_list(node: Node) -> bool:
@@ -78,7 +85,7 @@ def _lacked(node: Node) -> int | None:
 
 def lacks(node_id: int, what: int, believed_s: float) -> bytes:
     """The message that a file lacks `what` (LACKS_*), in place of what was said of it before."""
-    return _MESSAGE.pack(_MESSAGE.size, NO_LIST, node_id, what, believed_s)
+    return notification(NO_LIST, _RECORD.pack(node_id, what, believed_s))
 
 
 def _kind_of(name: bytes) -> int:
@@ -97,11 +104,12 @@ class PlainFiles:
 
     def told(self, message: memoryview, now: float) -> None:
         """Take in a message of home's."""
-        if len(message) == _MESSAGE.size:
-            _, _, node_id, what, believed_s = _MESSAGE.unpack(message)
+        records = message[REPLY_HEADER_BYTES:]
+        if len(records) % _RECORD.size == 0:
             if len(self._known) >= _REMEMBERED_MAX:
                 self._known.clear()
-            self._known[node_id] = what, now + believed_s
+            for node_id, what, believed_s in _RECORD.iter_unpack(records):
+                self._known[node_id] = what, now + believed_s
 
     def forget(self, node_id: int) -> None:
         """It may have got an attribute."""

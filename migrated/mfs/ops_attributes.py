@@ -99,9 +99,9 @@ def statfs(session: Session, header: Header, body: memoryview) -> bytes:
 
 def _tell_lacking(session: Session, node_id: int) -> None:
     """The guest's end did not know of this file: spare it the next questions."""
-    if node_id in session.listed:
+    if node_id in session.listed and (node := session.nodes.known(node_id)) is not None:
         session.listed.remove(node_id)
-        session.expect_questions()
+        session.expect_questions(node.parent)
         session.listings_to_tell = DIRECTORIES_TOLD
     session.to_tell.appendleft(node_id)
     session.tell_listed()

@@ -146,7 +146,7 @@ def _has_listed(session: Session, directory: Node, nodes: list[Node]) -> None:
     directory.listed = directory.listed[0], min(directory.listed[1], time.monotonic() + believed_s)
     if session.listings_to_tell:
         session.listings_to_tell -= 1
-        session.expect_questions()
+        session.expect_questions(directory)
 
 
 def _next_entries(session: Session, directory: OpenDirectory) -> list[tuple[int, int, int, bytes]]:

@@ -167,7 +167,7 @@ class Session:
         self.ahead = bytearray()
         """The same, before the answer."""
         self.listed: deque[int] = deque(maxlen=_LISTED_MAX)
-        """Who asks for the extended attributes of one of these nodes, as `ls -l` does, will ask for all."""
+        """Who asks for the extended attributes of one of these nodes, as `ls -l` does, will ask for all beside it."""
         self.listings_to_tell = 0
         """Since he has, so many more listings are followed by what their files lack."""
         self.to_tell: deque[int] = deque(maxlen=_LISTED_MAX)
@@ -309,18 +309,24 @@ class Session:
         if self.watch is not None:
             self.watch.told(node)
         if with_lacking and self.options.posix_acl:
-            self.asides += lacking(node, self.believed_s(node), has_labels=self.has_labels)
+            self.asides += lacking([(node, self.believed_s(node))], has_labels=self.has_labels)
 
-    def expect_questions(self) -> None:
-        """All that is `listed` will be asked about."""
-        self.to_tell += self.listed
+    def expect_questions(self, directory: Node | None) -> None:
+        """All that is `listed` of this directory will be asked about."""
+        listed = list(self.listed)
         self.listed.clear()
+        for node_id in listed:
+            if (node := self.nodes.known(node_id)) is not None:
+                (self.to_tell if node.parent is directory else self.listed).append(node_id)
 
     def tell_listed(self) -> None:
         """Tell what the next few of `to_tell` lack: who asks for them one by one need not wait for the last."""
-        for _ in range(min(len(self.to_tell), _TOLD_AT_ONCE)):
-            if (node := self.nodes.known(self.to_tell.popleft())) is not None:
-                self.tells_of(node)
+        some = [self.to_tell.popleft() for _ in range(min(len(self.to_tell), _TOLD_AT_ONCE))]
+        nodes = [node for node in map(self.nodes.known, some) if node is not None]
+        for node in nodes if self.watch is not None else ():
+            self.tells_of(node, with_lacking=False)
+        if self.options.posix_acl:
+            self.asides += lacking(zip(nodes, map(self.believed_s, nodes), strict=True), has_labels=self.has_labels)
 
     def believed_s(self, node: Node) -> float:
         """For how long the kernel may believe what it is told of `node` now."""

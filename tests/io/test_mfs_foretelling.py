@@ -9,15 +9,17 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.access_lists import PlainFiles
 from migrated.mfs.connection import Connection
 from migrated.mfs.fuse_constants import Notify, Opcode, OpenReply
 from migrated.mfs.fuse_structs import OPEN_OUT
-from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, notification, request
+from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, message_length, notification, request
 from migrated.mfs.session import ServerOptions, Session
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_child, in_lab, mounted, wait_for
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 FORETOLD = ("/directory/file", "/directory/other", "/missing")
+ABOUT_LIST = request(Opcode.GETXATTR, 1, 1, bytes(8) + b"system.posix_acl_access\0")
 
 
 def in_mounted(tmp_path: Path, work: Callable[[Lab], None]) -> None:
@@ -120,6 +122,31 @@ def test_a_file_without_attributes_is_known_as_such_until_it_gets_one(tmp_path: 
         eventually(lambda: os.listxattr(other) == ["user.note"], "what home has given to the file")
 
     in_mounted(tmp_path, work)
+
+
+def test_a_question_about_one_file_has_home_look_at_its_directory_only(tmp_path: Path) -> None:
+    for path in ("here/asked", "here/beside", "there/other"):
+        (tmp_path / path).parent.mkdir(exist_ok=True)
+        (tmp_path / path).touch()
+
+    def work() -> None:
+        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(), flush=False)
+        os.chdir("/proc/self/fd")
+        nodes = session.nodes
+        here, there = (nodes.lookup(nodes.root, name)[0] for name in (b"here", b"there"))
+        asked, beside = (nodes.lookup(here, name)[0].id for name in (b"asked", b"beside"))
+        other = nodes.lookup(there, b"other")[0].id
+        session.listed += other, asked, beside
+        connection, plain = Connection(session), PlainFiles()
+        question = memoryview(request(Opcode.LISTXATTR, 1, asked, bytes(8)))
+        connection.answer(question)
+        replies = connection.take()
+        plain.told(replies[message_length(replies) :], 0.0)
+        known = [node for node in (asked, beside, other) if plain.answer(Opcode.GETXATTR, 1, node, ABOUT_LIST, 0.0)]
+        assert (known, list(session.listed)) == ([asked, beside], [other])
+        session.close()
+
+    in_child(work)
 
 
 def test_the_end_of_a_directory_comes_with_its_last_names(tmp_path: Path) -> None:
