@@ -140,7 +140,7 @@ class Connection:
         watch, locks = self.session.watch, self.session.locks
         late = bytearray(watch.take() if watch is not None else b"")
         late += self.session.promises.look(time.monotonic())
-        if self.session.to_tell:
+        if self.session.to_tell or self.session.asides:
             self.session.tell_listed()
             late += self.session.asides
             self.session.asides.clear()

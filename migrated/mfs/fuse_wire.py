@@ -32,7 +32,7 @@ from migrated.mfs.fuse_structs import (
     WireError,
 )
 
-_ATTR: Final = "QQQQQQIIIIIIIIII"
+_ATTR: Final = "QQQqqqIIIIIIIIII"
 HEADER_BYTES: Final = HEADER.size
 REPLY_HEADER_BYTES: Final = REPLY_HEADER.size
 NO_ANSWER: Final = 0
@@ -40,6 +40,8 @@ NO_ANSWER: Final = 0
 ENTRY_BYTES: Final = ENTRY_HEAD.size + ATTR.size
 pack_entry: Final = struct.Struct("=QQQQII" + _ATTR).pack
 """EntryHead and Attr in one call: the 6 + 16 fields in order."""
+pack_entry_and_dirent: Final = struct.Struct("=QQQQII" + _ATTR + "QQII").pack
+"""The same and the 4 fields of a directory entry, which its padded name must follow."""
 pack_attr_out: Final = struct.Struct("=QI4x" + _ATTR).pack
 """AttrHead and Attr in one call: the 2 + 16 fields in order."""
 _LOOKING: Final = frozenset(

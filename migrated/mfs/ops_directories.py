@@ -11,23 +11,25 @@ import os
 import statistics
 import struct
 import time
+from itertools import islice
 from typing import Final
 
 from migrated.mfs import syscalls
 from migrated.mfs.foretelling import tell_end
 from migrated.mfs.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
-from migrated.mfs.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, WireError
+from migrated.mfs.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
 from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
+from migrated.mfs.listing import Entry, Listing, look_up_all
 from migrated.mfs.node import Node
 from migrated.mfs.promises import PROMISED_S, is_settled
 from migrated.mfs.session import DIRECTORY, REGULAR, OpenDirectory, Operation, Session
+from migrated.mfs.walks import GUESSES_MAX, Made
 
 _GETDENTS_BYTES: Final = 32 << 10
 _MAX_READ_BYTES: Final = 1 << 20
-_HEAD: Final = struct.Struct("=QqHB")
+_HEAD: Final = struct.Struct("=QQHB")
 _DT_DIR: Final = 4
 _SAMPLE: Final = 9
-_DOTS: Final = (b".", b"..")
 
 
 def opendir(session: Session, header: Header, body: memoryview) -> bytes:
@@ -80,79 +82,130 @@ def fsyncdir(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def readdir(session: Session, header: Header, body: memoryview) -> bytes:
-    return _read(session, body, plus=False)
+    wish, directory = _wished(session, body)
+    return b"".join(dirent(*entry) for entry in _read(session, wish, directory, 0)[0])
 
 
 def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
-    return _read(session, body, plus=True)
+    wish, directory = _wished(session, body)
+    parent, walk = session.nodes.get(directory.node.id), session.walk
+    may_promise = session.may_promise(parent)
+    if session.watch is not None:
+        session.watch.enter(parent)
+    if wish.offset == 0 and (made := walk.enters(parent, wish.size, time.monotonic(), may_promise=may_promise)):
+        listing, is_end = made.listing, made.is_end
+        _seek(directory, made.position)
+        if is_end:
+            tell_end(session, parent.id, wish.fh, made.position)
+    else:
+        entries, is_end = _read(session, wish, directory, ENTRY_BYTES)
+        listing = look_up_all(session, parent, entries, may_promise=may_promise)
+        _may_be_asked_about(session, listing)
+    if listing.nodes:
+        if session.watch is not None:
+            session.watch.listed(listing.ids)
+        # To ask for a few does no harm.
+        believed_s = statistics.median_low(map(session.believed_s, listing.nodes[:_SAMPLE]))
+        parent.listed = parent.listed[0], min(parent.listed[1], time.monotonic() + believed_s)
+    if len(directory.inner) < GUESSES_MAX:
+        directory.inner += [node for node in listing.nodes if node.kind == DIRECTORY]
+    if is_end:
+        walk.leaves(parent, directory.inner)
+        directory.inner = []
+    return listing.body
 
 
 def read_names(session: Session, header: Header, body: memoryview) -> bytes:
     """What READDIRPLUS wants, without telling the kernel of any inode."""
-    return _read(session, body, plus=True, names_only=True)
+    wish, directory = _wished(session, body)
+    return b"".join(dirent_plus(None, *entry) for entry in _read(session, wish, directory, ENTRY_BYTES)[0])
 
 
-def _read(session: Session, body: memoryview, *, plus: bool, names_only: bool = False) -> bytes:
+def list_ahead(session: Session) -> None:
+    """Make the listing that a walk is about to ask for (see walks).  Blocks as long as to read a directory does."""
+    walk, node_id = session.walk, session.walk.next
+    walk.next = None
+    if node_id is None:
+        return
+    try:
+        parent = session.nodes.get(node_id)
+        may_promise, status = session.may_promise(parent), os.stat(parent.fd)
+        directory = OpenDirectory(os.open(str(parent.fd), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC), parent)
+        try:
+            entries, is_end = _fitting(session, directory, walk.read_bytes, ENTRY_BYTES)
+        finally:
+            os.close(directory.fd)
+    except OSError:  # who asks will hear why
+        return
+    # A promise is compared with what the kernel was told last, and this it may never be told.
+    if not session.promises.has_any([(node_id, entry[3]) for entry in entries]):
+        now = time.monotonic()
+        listing = look_up_all(session, parent, entries, may_promise=may_promise)
+        _may_be_asked_about(session, listing)
+        walk.keep(Made(parent, status, may_promise, listing, directory.position, is_end), now)
+
+
+def _may_be_asked_about(session: Session, listing: Listing) -> None:
+    told = session.listed
+    if listing.nodes and session.listings_to_tell:
+        session.listings_to_tell -= 1
+        told = session.to_tell
+    told.extend(listing.ids.values())
+
+
+def _wished(session: Session, body: memoryview) -> tuple[ReadIn, OpenDirectory]:
+    """The request, and its directory at the position that it names.  Raises OSError for one that cannot be read."""
     wish = READ_IN.unpack(body)
     if wish.size > _MAX_READ_BYTES:
         raise WireError("a directory read larger than agreed")
     directory = session.directory(wish.fh)
     if wish.offset != directory.position or wish.offset == 0:
-        os.lseek(directory.fd, wish.offset - ((wish.offset & 1 << 63) << 1), os.SEEK_SET)
-        directory.entries = []
-        directory.index = 0
-        directory.position = wish.offset
-    parts: list[bytes] = []
-    room = wish.size
-    extra = ENTRY_BYTES if plus else 0
-    nodes = session.nodes
-    parent = nodes.get(directory.node.id) if plus else directory.node
-    may_promise = plus and session.may_promise(parent)
-    listed: list[Node] = []
+        _seek(directory, wish.offset)
+    return wish, directory
+
+
+def _read(session: Session, wish: ReadIn, directory: OpenDirectory, extra_bytes: int) -> tuple[list[Entry], bool]:
+    entries, is_end = _fitting(session, directory, wish.size, extra_bytes)
+    if entries and is_end:
+        tell_end(session, directory.node.id, wish.fh, directory.position)
+    return entries, is_end
+
+
+def _seek(directory: OpenDirectory, position: int) -> None:
+    os.lseek(directory.fd, position - ((position & 1 << 63) << 1), os.SEEK_SET)
+    directory.entries = []
+    directory.inner = []
+    directory.index = 0
+    directory.position = position
+
+
+def _fitting(session: Session, directory: OpenDirectory, room_bytes: int, extra_bytes: int) -> tuple[list[Entry], bool]:
+    """The next entries that there is room for when each takes `extra_bytes` more, and whether they are the last."""
+    entries: list[Entry] = []
     while True:
         if directory.index >= len(directory.entries):
             directory.entries = _next_entries(session, directory)
             directory.index = 0
             if not directory.entries:
-                if parts:
-                    tell_end(session, directory.node.id, wish.fh, directory.position)
+                return entries, True
+        end = start = directory.index
+        for entry in islice(directory.entries, start, None):
+            room_bytes -= dirent_bytes(entry[3]) + extra_bytes
+            if room_bytes < 0:
                 break
-        ino, position, kind, name = directory.entries[directory.index]
-        size = dirent_bytes(name) + extra
-        if size > room:
-            break
-        room -= size
-        if plus:
-            entry = None
-            if name not in _DOTS and not nodes.crowded and not names_only:
-                try:
-                    node, status = nodes.lookup(parent, name)
-                    entry = session.entry(node, status, (parent.id, name) if may_promise else None, is_listed=True)
-                    listed.append(node)
-                except OSError:
-                    entry = None
-            parts.append(dirent_plus(entry, ino, position, kind, name))
-        else:
-            parts.append(dirent(ino, position, kind, name))
-        directory.index += 1
-        directory.position = position
-    if listed:
-        _has_listed(session, parent, listed)
-    return b"".join(parts)
+            end += 1
+        entries += directory.entries[start:end]
+        directory.index = end
+        if entries:
+            directory.position = entries[-1][1]
+        if room_bytes < 0:
+            return entries, False
 
 
-def _has_listed(session: Session, directory: Node, nodes: list[Node]) -> None:
-    believed_s = statistics.median_low(map(session.believed_s, nodes[:_SAMPLE]))  # to ask for a few does no harm
-    directory.listed = directory.listed[0], min(directory.listed[1], time.monotonic() + believed_s)
-    if session.listings_to_tell:
-        session.listings_to_tell -= 1
-        session.expect_questions(directory)
-
-
-def _next_entries(session: Session, directory: OpenDirectory) -> list[tuple[int, int, int, bytes]]:
+def _next_entries(session: Session, directory: OpenDirectory) -> list[Entry]:
     buffer = ctypes.create_string_buffer(_GETDENTS_BYTES)
     filled = syscalls.getdents(directory.fd, buffer)
-    data = buffer.raw[:filled]
+    data = ctypes.string_at(buffer, filled)
     device = directory.node.key[0]
     changed = session.options.node or device != session.nodes.root_dev
     entries = []
@@ -162,7 +215,7 @@ def _next_entries(session: Session, directory: OpenDirectory) -> list[tuple[int,
         name = data[at + _HEAD.size : data.index(b"\0", at + _HEAD.size)]
         if changed:
             ino = session.shown_ino(device, ino, DIRECTORY if kind == _DT_DIR else REGULAR)
-        entries.append((ino, position & 0xFFFFFFFFFFFFFFFF, kind, name))
+        entries.append((ino, position, kind, name))
         at += length
     return entries
 

@@ -8,9 +8,11 @@ mapping, a mount or another client of a network file system.  `now`: monotonic s
 
 from __future__ import annotations
 
+import operator
 import os
 import time
 from collections import deque
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.mfs.fuse_wire import ask_for_attributes, ask_for_name
@@ -36,8 +38,9 @@ def is_settled(status: os.stat_result) -> bool:
     return time.time_ns() - status.st_ctime_ns > SETTLED_NS
 
 
-def _facts(status: os.stat_result) -> Facts:
-    return status.st_ctime_ns, status.st_mtime_ns, status.st_atime_ns, status.st_size, status.st_blocks
+_facts: Final[Callable[[os.stat_result], Facts]] = operator.attrgetter(
+    "st_ctime_ns", "st_mtime_ns", "st_atime_ns", "st_size", "st_blocks"
+)
 
 
 def _slot_of(node: Node) -> Slot:
@@ -49,10 +52,10 @@ class _Promise:
 
     __slots__ = ("facts", "node", "until_s")
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, facts: Facts, until_s: float) -> None:
         self.node = node
-        self.facts: Facts = ()
-        self.until_s = 0.0
+        self.facts = facts
+        self.until_s = until_s
 
 
 class Promises:
@@ -77,8 +80,9 @@ class Promises:
         if promise is None:
             if not promises or len(self._given) >= MAX_PROMISES:
                 return False
-            self._keep(slot, promise := _Promise(node), now)
-        elif promise.node is not node or promise.facts[:1] != (status.st_ctime_ns,):
+            self._keep(slot, _Promise(node, _facts(status), now + PROMISED_S), now)
+            return True
+        if promise.node is not node or promise.facts[:1] != (status.st_ctime_ns,):
             self._withdraw_facts(promise)
             promise.node = node
         if promises:
@@ -99,6 +103,10 @@ class Promises:
         """For how long a change of `node` will be told; 0 when it will not."""
         promise = self._given.get(_slot_of(node))
         return max(0.0, promise.until_s - now) if promise and promise.node is node and promise.facts else 0.0
+
+    def has_any(self, slots: Iterable[Slot]) -> bool:
+        """Whether the kernel may still believe one of these names."""
+        return any(map(self._given.get, slots))
 
     def renamed(self, old: Slot, new: Slot, now: float) -> None:
         """The guest has renamed or exchanged: its kernel believes of each name what it did of the other."""

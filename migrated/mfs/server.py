@@ -8,14 +8,17 @@ What arrives malformed gets an error, or ends this connection only.
 from __future__ import annotations
 
 import enum
+import gc
 import resource
 import select
 import socket
 import ssl
 import time
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from migrated.buffers import buffer
+from migrated.mfs import ops_directories
 from migrated.mfs.asker import Asker
 from migrated.mfs.common_files import CommonFile
 from migrated.mfs.connection import REQUESTS_AHEAD, Connection
@@ -31,6 +34,9 @@ from migrated.mfs.locks import Locks
 from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.session import ServerOptions, Session
 from migrated.mfs.view import View
+
+_NEW_OBJECTS_MAX: Final = 50_000
+"""Between two looks for garbage: those of nodes stay, and a listing makes a thousand."""
 
 
 class ServeEnd(enum.Enum):
@@ -62,6 +68,8 @@ def serve(
     """
     options = options or ServerOptions()
     _raise_fd_limit()
+    gc.freeze()  # or a collection copies each page that is shared with the parent
+    gc.set_threshold(_NEW_OBJECTS_MAX)
     root_fd, flush_matters = view.enter()
     asker = Asker() if view.for_everybody else None
     stream.settimeout(None)
@@ -92,6 +100,14 @@ def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbe
         while True:
             while not filled and (late := connection.late()):  # not after each TLS record of a long request
                 stream.sendall(late)
+            if connection.session.walk.next is not None and not (filled or poller.poll(0)):
+                heartbeat.served += 1
+                lock.release()
+                try:
+                    ops_directories.list_ahead(connection.session)
+                finally:
+                    lock.acquire()
+                continue
             _await_request(stream, connection, poller)
             count = stream.recv_into(window[filled:])
             if count == 0:

@@ -23,9 +23,11 @@ from migrated.mfs.doors import SOCKET, Doors
 from migrated.mfs.fuse_constants import ROOT_ID
 from migrated.mfs.fuse_structs import Header, WireError
 from migrated.mfs.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
+from migrated.mfs.listing import Entry
 from migrated.mfs.node import Node
 from migrated.mfs.nodes import FD_MARGIN, NodeTable
 from migrated.mfs.promises import PROMISED_S, Promises, Slot
+from migrated.mfs.walks import Walk
 from migrated.mfs.watch import watch
 from migrated.mfs.written_ahead import Credits
 
@@ -113,16 +115,17 @@ class OpenFile:
 
 
 class OpenDirectory:
-    """An open directory: entries read ahead and the position before the next of them."""
+    """An open directory: entries read ahead and the position before the next of them; `inner`: see walks."""
 
-    __slots__ = ("entries", "fd", "index", "node", "position")
+    __slots__ = ("entries", "fd", "index", "inner", "node", "position")
 
     def __init__(self, fd: int, node: Node) -> None:
         self.fd = fd
         self.node = node
         self.position = 0
         self.index = 0
-        self.entries: list[tuple[int, int, int, bytes]] = []
+        self.entries: list[Entry] = []
+        self.inner: list[Node] = []
 
 
 class Session:
@@ -154,6 +157,7 @@ class Session:
         self.promises = Promises(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s))
         believed_s = max(options.entry_timeout_s, options.attr_timeout_s)
         self.watch = watch(believed_s, self.promises) if options.watch else None
+        self.walk = Walk(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s) / 2)
         self.doors: Doors | None = None
         self.common: dict[tuple[int, int], CommonFile] = {}
         self.files: dict[int, OpenFile] = {}
@@ -247,23 +251,24 @@ class Session:
 
     def attributes(self, st: os.stat_result) -> tuple[int, ...]:
         """The 16 fields of an Attr."""
-        atime, ctime, mode = st.st_atime_ns, st.st_ctime_ns, st.st_mode
-        mtime = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
+        mode, ino, device, links, uid, gid, size, atime_s, _, ctime_s = st
+        mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
+        mtime_s, mtime_ns = divmod(mtime_ns, _NS)
         rdev = st.st_rdev
         return (
-            self.shown_ino(st.st_dev, st.st_ino, mode & 0o170000),
-            st.st_size,
+            self.shown_ino(device, ino, mode & 0o170000),
+            size,
             st.st_blocks,
-            atime // _NS & 0xFFFFFFFFFFFFFFFF,
-            mtime // _NS & 0xFFFFFFFFFFFFFFFF,
-            ctime // _NS & 0xFFFFFFFFFFFFFFFF,
-            atime % _NS,
-            mtime % _NS,
-            ctime % _NS,
+            int(atime_s),
+            mtime_s,
+            int(ctime_s),
+            st.st_atime_ns % _NS,
+            mtime_ns,
+            st.st_ctime_ns % _NS,
             mode,
-            st.st_nlink,
-            st.st_uid,
-            st.st_gid,
+            links,
+            uid,
+            gid,
             encode_dev(os.major(rdev), os.minor(rdev)) if rdev else 0,
             st.st_blksize,
             0,
@@ -273,16 +278,8 @@ class Session:
         """Whether the kernel may believe names in it for long: then nobody asks here before he uses them."""
         return self.promises.are_of_use and (self.asker is None or is_searched_by_mode(directory))
 
-    def entry(
-        self,
-        node: Node,
-        st: os.stat_result,
-        slot: Slot | None = None,
-        *,
-        is_listed: bool = False,
-        is_passing: bool = False,
-    ) -> bytes:
-        """Answer of LOOKUP, of everything that makes a name, and with `is_listed` part of that of READDIRPLUS.
+    def entry(self, node: Node, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
+        """Answer of LOOKUP, and of everything that makes a name.
 
         `slot`: where it was found, if that may be promised.  `is_passing`: it is to be looked up at its next use.
         """
@@ -292,11 +289,9 @@ class Session:
             entry, attr = self._entry, self._attr
         if self.promises.told(node, st, slot, time.monotonic()):
             entry = attr = PROMISED_S, 0
-        if is_listed:
-            self.listed.append(node.id)
         # No access list counts for a file's owner.
         user = self.uid if self.asker is None else self.asker.uid
-        is_checked = node.kind == DIRECTORY or not (is_listed or st.st_uid == user)
+        is_checked = node.kind == DIRECTORY or st.st_uid != user
         self.tells_of(node, with_lacking=is_checked)
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
@@ -322,11 +317,15 @@ class Session:
     def tell_listed(self) -> None:
         """Tell what the next few of `to_tell` lack: who asks for them one by one need not wait for the last."""
         some = [self.to_tell.popleft() for _ in range(min(len(self.to_tell), _TOLD_AT_ONCE))]
-        nodes = [node for node in map(self.nodes.known, some) if node is not None]
-        for node in nodes if self.watch is not None else ():
-            self.tells_of(node, with_lacking=False)
+        now, least_s = time.monotonic(), self.options.attr_timeout_s
+        files = []
+        for node in filter(None, map(self.nodes.known, some)):
+            if (believed_s := self.promises.left_s(node, now)) <= least_s:
+                believed_s = least_s
+                self.tells_of(node, with_lacking=False)  # of what is promised, the watch knows by that
+            files.append((node, believed_s))
         if self.options.posix_acl:
-            self.asides += lacking(zip(nodes, map(self.believed_s, nodes), strict=True), has_labels=self.has_labels)
+            self.asides += lacking(files, has_labels=self.has_labels)
 
     def believed_s(self, node: Node) -> float:
         """For how long the kernel may believe what it is told of `node` now."""

@@ -83,6 +83,16 @@ class Watch:
             self._add(parent)
         self._told[parent.id, node.name] = node.id
 
+    def enter(self, directory: Node) -> None:
+        """The guest is about to be told what is in it: changes count from now on."""
+        if directory.id not in self._watched:
+            self._add(directory)
+
+    def listed(self, told: dict[tuple[int, bytes], int]) -> None:
+        """As `told`, for many in a directory that was entered: their numbers, by its own and their names."""
+        self._written.difference_update(told.values())
+        self._told.update(told)
+
     def awaits(self, directory: Node, name: bytes) -> bool:
         """A name was not found just now; whether the kernel will be told when it comes."""
         if directory.id not in self._watched:
