@@ -32,6 +32,7 @@ from migrated.mfs import syscalls
 
 CLONE_NEWNET = 0x40000000
 FILES = 2000
+PASSES = 50
 LATER_S = 1.1
 """Longer than the kernel believes either; sshfs itself believes what it has heard for 20 s."""
 HELLO = '#include <stdio.h>\nint main(void) { puts("hello"); return 0; }\n'
@@ -69,6 +70,12 @@ def again(run: Callable[[Path, Path], float], after_s: float = 0.0) -> Callable[
         return run(root, where)
 
     return second
+
+
+def stat_again(root: Path, where: Path) -> float:
+    """A pass is over in 10 ms, and whatever else the machine does meanwhile can double that: the fastest counts."""
+    stat_all(root, where)
+    return min(stat_all(root, where) for _ in range(PASSES))
 
 
 def stat_missing(root: Path, where: Path) -> float:
@@ -229,7 +236,7 @@ def rows(size: int) -> list[Row]:
     python, gcc = ("/usr/bin/python3", "-c", "pass"), ("/usr/bin/gcc", "DIR/hello.c", "-o", "DIR/hello")
     return [
         Row("stat, cold", stat_all, FILES, "/s", True),
-        Row("stat, again", again(stat_all), FILES, "/s", True),
+        Row("stat, again", stat_again, FILES, "/s", True),
         Row("stat, later", again(stat_all, LATER_S), FILES, "/s", True),
         Row("stat of missing names", stat_missing, FILES, "/s", True),
         Row("open, read, close, cold", open_read_close, FILES, "/s", True),
