@@ -31,7 +31,7 @@ from migrated.shim.own_terminals import MASTERS, fill_own_terminals, take_own_te
 from migrated.survey.open_sockets import OpenSocket, copy_socket, quiet_sockets
 from migrated.survey.passing import has_callers
 from migrated.survey.patience import until_settled
-from migrated.survey.system_v import has_objects
+from migrated.survey.system_v import would_lose_objects
 from migrated.survey.waits import Wait
 from omprotocol.errors import MosixError
 
@@ -118,7 +118,7 @@ class GuestCapture:
             filled_pipes=sorted(filled),
             sockets=sockets,
             timeouts=relays.timeouts,
-            system_v=has_objects(next(iter(self._snapshots))),
+            system_v=would_lose_objects(list(self._snapshots)),
             datagrams=datagrams,
             calls=network.waiting_calls() + self._is_called,
             options=options,

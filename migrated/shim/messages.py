@@ -270,7 +270,7 @@ class Captured(Message):
     wait status of those that have ended and were not waited for; `filled_pipes`: links of pipes that hold bytes;
     `terminals`: their own, by path; `foreground`: the group in that of the relayed terminal, 0 unknown; `sockets`: the
     TCP and UDP sockets that hold no bytes, by link; `timeouts`: of the sockets of relays, see `socket_ends`;
-    `system_v`: whether there are System V objects, which belong to none of them; `processors`: how many the node has;
+    `system_v`: whether the originals might lack System V objects; `processors`: how many the node has;
     `datagrams`: those that were not read, as frames; `calls`: how many TCP connections wait for it to accept them;
     `devices`, `used`: as for Prepare; `own_pipes`, `own_sockets`, `own_memory`: what they have for themselves;
     `options`: of `sockets`, by link.

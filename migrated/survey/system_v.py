@@ -15,7 +15,7 @@ import errno
 import os
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -123,9 +123,20 @@ def has_objects(pid: int | None = None) -> bool:
     return any(objects(kind, pid) for kind in KINDS)
 
 
+def would_lose_objects(bodies: Sequence[int]) -> bool:
+    """Whether originals that take the place of these processes might lack something.  Blocks for a fork; OSError.
+
+    In our own namespace the objects stay.  What is attached does not, nor what is to be undone on a semaphore, of which
+    the kernel tells nobody.
+    """
+    if not _is_with_us(bodies[0]):
+        return has_objects(bodies[0])
+    return bool(attached_segments(bodies) or _table("sem"))
+
+
 def objects(kind: str, pid: int | None = None) -> list[int]:
     """Ids of all objects of one of KINDS in the namespace of `pid`, or in our own.  Blocks for a fork; OSError."""
-    if pid is None or os.stat(f"/proc/{pid}/ns/ipc").st_ino == os.stat("/proc/self/ns/ipc").st_ino:
+    if pid is None or _is_with_us(pid):
         return [row[KINDS[kind]] for row in _table(kind)]
     namespace = os.open(f"/proc/{pid}/ns/ipc", os.O_RDONLY | os.O_CLOEXEC)
     reader, writer = os.pipe()
@@ -145,6 +156,10 @@ def objects(kind: str, pid: int | None = None) -> list[int]:
     if told[-1:] != ["."]:
         raise OSError(errno.EIO, f"the System V objects of process {pid} are not known")
     return [int(word) for word in told[:-1]]
+
+
+def _is_with_us(pid: int) -> bool:
+    return os.stat(f"/proc/{pid}/ns/ipc").st_ino == os.stat("/proc/self/ns/ipc").st_ino
 
 
 def _started_s(facts: ProcessFacts) -> float:

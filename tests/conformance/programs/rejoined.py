@@ -85,6 +85,8 @@ def from_away() -> None:
 
 @row("the same when it lives behind its deputy at home")
 def from_behind() -> None:
+    # Shared memory of others at home is nothing to it.  It goes with the node.
+    subprocess.run(["ipcmk", "-M", "4096"], stdout=subprocess.DEVNULL, check=True)
     with_child_away(pipeline, "3", "home")
 
 
