@@ -16,6 +16,7 @@ from pathlib import Path
 from migrated.core.packets import ENDED_PORTS
 from migrated.criu.images import (
     fields,
+    images_of,
     numbers_of,
     read_entries,
     replace_bytes,
@@ -117,7 +118,7 @@ def correct_windows(images_dir: str) -> None:
     Linux 7.3, unlike 6.18, hears what a segment says of the peer's window also when that segment is beyond its own,
     which it had to close.  The number of such a segment is refused on restore.
     """
-    for path in Path(images_dir).glob("tcp-stream-*.img"):
+    for path in images_of(images_dir, "tcp-stream-"):
         raw = path.read_bytes()
         (size,) = _SIZE.unpack_from(raw, _STREAM_AT - _SIZE.size)
         entry = raw[_STREAM_AT : _STREAM_AT + size]

@@ -12,7 +12,17 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from .images import fields, numbers_of, read_entries, replace_bytes, rewrite, set_varints, tasks, write_varint
+from .images import (
+    fields,
+    images_of,
+    numbers_of,
+    read_entries,
+    replace_bytes,
+    rewrite,
+    set_varints,
+    tasks,
+    write_varint,
+)
 
 _SEMAPHORE = os.EFD_SEMAPHORE
 """The mark in the flags of a counter, where it would say that nobody may read it, which is never so."""
@@ -56,7 +66,7 @@ def make_semaphores(images_dir: str) -> dict[str, int]:
             files[number] = _regular_file(number, numbers[_FLAGS], owner, f"/{key}".encode())
     if files:
         rewrite(_files(images_dir), lambda entry: files.get(numbers_of(entry)[_FILE_ID], entry))
-        for table in Path(images_dir).glob("fdinfo-*.img"):
+        for table in images_of(images_dir, "fdinfo-"):
             rewrite(table, lambda entry: _as_regular(entry) if numbers_of(entry)[_FD_ID] in files else entry)
     return made
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 
 from migrated.deputy.body_state import Kin
 from migrated.deputy.error import ProcessGone
-from migrated.deputy.mappings import read_stat, read_status
+from migrated.deputy.mappings import own_id, read_stat, read_status
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import Call
 
@@ -25,10 +25,10 @@ def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
     for pid in pids:
         with contextlib.suppress(ProcessGone):  # it was killed, which whoever reads the rest of it finds out
             stat, status = read_stat(pid), read_status(pid)
-            found[_own(status, "NSpid")] = Kin(
-                parent=_own(read_status(int(stat[_PARENT])), "NSpid"),
-                group=_own(status, "NSpgid"),
-                session=_own(status, "NSsid"),
+            found[own_id(status, "NSpid")] = Kin(
+                parent=own_id(read_status(int(stat[_PARENT])), "NSpid"),
+                group=own_id(status, "NSpgid"),
+                session=own_id(status, "NSsid"),
                 has_terminal=stat[_TERMINAL] != "0",
                 is_stopped=stat[_STATE] == "T",
                 exit_signal=int(stat[_EXIT_SIGNAL]),
@@ -61,7 +61,3 @@ def take_place(deputy: Tracee, body: Kin) -> None:
         deputy.call(Call.SETSID)
     elif body.group != os.getpgid(deputy.tid):
         deputy.call(Call.SETPGID, 0, body.group)
-
-
-def _own(status: Mapping[str, str], what: str) -> int:
-    return int(status[what].split()[-1])

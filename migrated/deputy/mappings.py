@@ -128,6 +128,11 @@ def read_status(pid: int) -> dict[str, str]:
     return {name: value.strip() for name, value in lines}
 
 
+def own_id(status: dict[str, str], what: str) -> int:
+    """NSpid, NStgid, NSpgid or NSsid of a `read_status`, as the process itself sees it."""
+    return int(status[what].split()[-1])
+
+
 def read_stat(pid: int, tid: int = 0) -> list[str]:
     """The fields of /proc/PID/stat, or those of one thread, after the name: 0 is the state (field 3 of proc(5))."""
     return read_text(pid, f"task/{tid}/stat" if tid else "stat").rsplit(")", 1)[1].split()

@@ -12,7 +12,7 @@ from migrated.core.packets import TCP, UDP
 from migrated.deputy.cut_short import go_on
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.kin import read_kin
-from migrated.deputy.mappings import read_stat, read_status
+from migrated.deputy.mappings import own_id, read_stat, read_status
 from migrated.deputy.open_files import find_shared
 from migrated.deputy.resumed import with_time_left
 from migrated.deputy.snapshot import BodySnapshot, encode_state
@@ -20,7 +20,7 @@ from migrated.jail.attributes import read_attributes
 from migrated.jail.jail import Jail
 from migrated.network.guest_network import GuestNetwork
 from migrated.network.options import Option, read_options
-from migrated.shim.guest_departing import companions, freeze_settled, offsets_of
+from migrated.shim.guest_departing import freeze_settled, offsets_of
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.inner_pipes import filled_pipes
 from migrated.shim.link import Link
@@ -28,6 +28,7 @@ from migrated.shim.messages import Captured, OwnTerminal, Pages, PagesEnd
 from migrated.shim.own_channels import bytes_in, read_pipes, read_sockets
 from migrated.shim.own_memory import read_memories
 from migrated.shim.own_terminals import MASTERS, fill_own_terminals, take_own_terminals
+from migrated.survey.facts import companions
 from migrated.survey.open_sockets import OpenSocket, copy_socket, quiet_sockets
 from migrated.survey.passing import has_callers
 from migrated.survey.patience import until_settled
@@ -175,4 +176,4 @@ def _zombies(living: list[int]) -> dict[int, int]:
 
 def _own_number(pid: int, what: str) -> int:
     """A number of a process as it sees it itself."""
-    return int(read_status(pid)[what].split()[-1])
+    return own_id(read_status(pid), what)

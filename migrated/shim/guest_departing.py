@@ -29,11 +29,12 @@ from migrated.shim.image_parts import send_images
 from migrated.shim.link import Link
 from migrated.shim.messages import Dumped, Hello, SendOn
 from migrated.shim.packet_pipes import packet_pipes_of, plain
+from migrated.shim.residence import read_images
 from migrated.shim.shared_pages import write_back
 from migrated.shim.streams import dial, join
 from migrated.shim.while_frozen import bring_up_to_date
 from migrated.survey.descriptors import external_name
-from migrated.survey.facts import descendants, personality_of
+from migrated.survey.facts import companions, descendants, personality_of
 from migrated.survey.kinship import waits_in_vfork
 from migrated.survey.passing import (
     COMPARING_LOOKS,
@@ -131,7 +132,7 @@ class Departing:
         finally:
             local.close()
             child.kill()
-        await send_images(home, {path.name: path.read_bytes() for path in sorted(self._images.glob("*.img"))})
+        await send_images(home, read_images(self._images))
         return Dumped(
             keys=keys,
             packet_pipes=packet_pipes,
@@ -240,12 +241,3 @@ def offsets_of(pid: int) -> dict[str, int]:
         with contextlib.suppress(OSError, ValueError, IndexError):
             offsets[entry.name] = int(entry.read_text().split("pos:")[1].split()[0])
     return offsets
-
-
-def companions(pid: int) -> list[int]:
-    """The children of the body, as this machine counts them."""
-    found: list[int] = []
-    for path in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(OSError):
-            found += [int(word) for word in path.read_text().split()]
-    return found

@@ -9,18 +9,18 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 from migrated.criu.end_statuses import status_of_caller
 from migrated.deputy.error import ProcessGone
-from migrated.deputy.mappings import read_status
+from migrated.deputy.mappings import own_id, read_status
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import Call
 from migrated.jail.heard_calls import QUEUE, HeardCall, answer, still_waits
 from migrated.jail.jail import Jail
 from migrated.shim.messages import AnyMessage
 from migrated.shim.signal_messages import SignalAnswered, SignalSent
+from migrated.survey.facts import companions
 
 EVERYBODY = -1
 _SIGINFO_BYTES = 128
@@ -71,14 +71,14 @@ class SentSignals:
         assert self._jail is not None
         status = read_status(call.tid)
         if int(status["Tgid"]) not in self._jail.family():
-            self._take_of_criu(call, _own(status, "NStgid"))
+            self._take_of_criu(call, own_id(status, "NStgid"))
             return
         target, signo = call.integer(0), call.integer(1)
         if not 0 <= signo <= _SIGNALS_MAX:
             answer(self._listener, call, errno.EINVAL)
             return
         real, effective = map(int, status["Uid"].split()[:2])
-        asked = _Asked(call, _own(status, "NStgid"), target or -_own(status, "NSpgid"))
+        asked = _Asked(call, own_id(status, "NStgid"), target or -own_id(status, "NSpgid"))
         if asked.target > 0 and any(one.pid == asked.target for one in self._family()):
             answer(self._listener, call, None)
             return
@@ -116,10 +116,10 @@ class SentSignals:
         """The processes of the family, and those of them that have ended and were not waited for."""
         assert self._jail is not None
         living = self._jail.family()
-        for pid in {*living, *(child for one in living for child in _children(one))}:
+        for pid in {*living, *(child for one in living for child in companions(one))}:
             try:
                 status = read_status(pid)
-                yield _Member(_own(status, "NStgid"), _own(status, "NSpgid"))
+                yield _Member(own_id(status, "NStgid"), own_id(status, "NSpgid"))
             except ProcessGone:
                 continue
 
@@ -128,17 +128,6 @@ def _is_meant(one: _Member, asked: _Asked) -> bool:
     if asked.target == EVERYBODY:
         return one.pid != asked.sender
     return one.group == -asked.target
-
-
-def _own(status: dict[str, str], name: str) -> int:
-    return int(status[name].split()[-1])
-
-
-def _children(pid: int) -> list[int]:
-    try:
-        return [int(word) for path in Path(f"/proc/{pid}/task").glob("*/children") for word in path.read_text().split()]
-    except OSError:
-        return []
 
 
 def _read(tid: int, address: int) -> bytes:

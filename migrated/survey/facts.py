@@ -143,6 +143,11 @@ def read_of_threads(pid: int, name: str) -> Iterator[str]:
                 yield file.read().decode(errors="replace")
 
 
+def companions(pid: int) -> list[int]:
+    """As `children`, in any order; none when it has ended."""
+    return [int(word) for listed in read_of_threads(pid, "children") for word in listed.split()]
+
+
 def children(pid: int) -> list[int]:
     """PIDs whose parent is `pid` (zombies included), in ascending order.  Raises ProcessVanished."""
     found: set[int] = set()
