@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import hmac
 import itertools
+import os
 import socket
 import struct
 import threading
@@ -32,9 +33,11 @@ STREAMS = 2
 """One keeps one core of the host busy, and a fast network half idle."""
 RECORD_BYTES = 512 << 10
 """Memory in one record: what is read, sealed and sent in one go stays in the processor's cache."""
-_HELD_RECORDS = 4
-"""Of each stream, while the copy is still being made.  With the sockets' buffers that keeps a gigabit cable busy; more
-costs more than it gains, since every page that waits is allocated twice."""
+_HELD_RECORDS = 24
+"""Of each stream, while the copy is still being made: as much as the processors have time for beside dump and restore.
+More costs more than it gains, since every page that waits is allocated twice."""
+_NICE = -5
+"""Behind the shims, for whose dump and restore the memory has to wait anyway, and still before the jobs of users."""
 _FIRST_RECORD_TIMEOUT_S = 10.0
 STALL_S = 60
 """How long home may send nothing."""
@@ -67,7 +70,7 @@ def send_memory(stream: socket.socket, keys: Sequence[bytes], number: int, pid: 
     plain, sealed = buffer(_ROOM_BYTES), buffer(_ROOM_BYTES)
     nonces = itertools.count()
     sent = 1
-    with ProcessMemory(pid) as memory:
+    with _behind_the_shims(), ProcessMemory(pid) as memory:
         for batch in itertools.chain(itertools.islice(batches(runs), number, None, STREAMS), [[]]):
             at = sum(length for _, length in batch)
             memory.read(batch, plain[:at])
@@ -122,7 +125,7 @@ class MemoryReceiver:
     def _receive_from(self, stream: socket.socket) -> bool:
         """False when it was a stranger's connection.  Raises OSError when home's was cut."""
         self._sockets.append(stream)
-        with stream:
+        with stream, _behind_the_shims():
             stream.settimeout(_FIRST_RECORD_TIMEOUT_S)
             rooms = _rooms()
             first = next(rooms)
@@ -145,9 +148,20 @@ class MemoryReceiver:
         return True
 
 
+@contextlib.contextmanager
+def _behind_the_shims() -> Iterator[None]:
+    """For the calling thread alone."""
+    own = os.getpriority(os.PRIO_PROCESS, 0)
+    os.setpriority(os.PRIO_PROCESS, 0, max(own, _NICE))
+    try:
+        yield
+    finally:
+        os.setpriority(os.PRIO_PROCESS, 0, own)
+
+
 def _rooms() -> Iterator[memoryview]:
     """Places for the records that may be held, each taking memory only when it is used."""
-    area = buffer(_HELD_RECORDS * _ROOM_BYTES)
+    area = buffer(_HELD_RECORDS * _ROOM_BYTES, huge_pages=True)
     return (area[at : at + _ROOM_BYTES] for at in range(0, len(area), _ROOM_BYTES))
 
 
