@@ -14,12 +14,21 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 
 from migrated.core.addresses import Addresses, BoundSocket
-from migrated.core.packets import TCP, UDP, Packet, is_loopback_6, parse, target_of
+from migrated.core.packets import TCP, UDP, Address, Packet, is_loopback_6, parse, target_of
 from migrated.network.spaces import BodyNetwork, furnish
 from migrated.network.unread import take_calls, take_datagrams
 from migrated.network.world import plain
 from migrated.shim.link import Link
-from migrated.shim.network_messages import Bound, Frame, InputAsked, InputThere, NotAccepted, PortAsked, PortFound
+from migrated.shim.network_messages import (
+    Bound,
+    Frame,
+    InputAsked,
+    InputThere,
+    NotAccepted,
+    PortAsked,
+    PortFound,
+    PortTried,
+)
 from migrated.shim.shared_input import Awaited, file_of_socket
 from migrated.survey.inet_sockets import LISTENS, InetSocket, inet_sockets
 from migrated.survey.open_sockets import CONNECTING
@@ -179,16 +188,22 @@ class GuestNetwork:
 
     async def free_port(self, protocol: int, *, is_6: bool) -> int:
         """One that is free at home now; 0 when there is none.  Waits for home as long as the guest lives."""
-        number = next(self._numbers)
-        self._ports_asked[number] = self._loop.create_future()
+        return await self._ask(PortAsked(next(self._numbers), protocol, is_6))
+
+    async def is_taken(self, protocol: int, address: Address, options: list[tuple[int, int]]) -> bool:
+        """Whether another program has it at home; see PortTried.  Waits as `free_port` does."""
+        return not await self._ask(PortTried(next(self._numbers), protocol, address, options))
+
+    async def _ask(self, question: PortAsked | PortTried) -> int:
+        self._ports_asked[question.number] = self._loop.create_future()
         try:
-            self._link.post(PortAsked(number=number, protocol=protocol, is_6=is_6))
-            return await self._ports_asked[number]
+            self._link.post(question)
+            return await self._ports_asked[question.number]
         finally:
-            del self._ports_asked[number]
+            del self._ports_asked[question.number]
 
     def port_found(self, found: PortFound) -> None:
-        """Home's answer to `free_port`."""
+        """Home's answer to `free_port` or `is_taken`."""
         if (asked := self._ports_asked.get(found.number)) is not None and not asked.done():
             asked.set_result(found.port if 0 < found.port < 65536 else 0)
 

@@ -26,7 +26,7 @@ from migrated.network.kept import KeptSocket
 from migrated.network.places import Places
 from migrated.network.stream import Stream, ends_of
 from migrated.network.unread import forget_last_words
-from migrated.network.user import acting_as, calling
+from migrated.network.user import acting_as, calling, is_in_use
 from migrated.network.world import World, plain
 from migrated.shim.link import Link
 from migrated.shim.network_messages import Frame, InputAsked, InputThere
@@ -150,6 +150,12 @@ class HomeNetwork:
     def bound(self, sockets: list[BoundSocket]) -> None:
         """The body listens, and has UDP sockets, exactly at these addresses."""
         self._places.update(sockets)
+
+    def is_taken(self, protocol: int, address: Address, options: list[tuple[int, int]]) -> bool:
+        """Whether another program has this address.  Of a port that we hold for the body, its own kernel knows best."""
+        kept = {(one.found.protocol, one.found.local[1]) for one in self._kept}
+        is_ours = self._places.has_port(protocol, address[1]) or (protocol, address[1]) in kept
+        return not is_ours and is_in_use(self._user, protocol, address, options)
 
     async def written(self) -> None:
         """Wait until the peers have taken all that the body, which has ended, had said; not for ever."""

@@ -122,6 +122,10 @@ class Places:
         place = self._places.get((protocol, *local))
         return place.sock if place is not None and place.kept is None else None
 
+    def has_port(self, protocol: int, port: int) -> bool:
+        """Whether one of them has, at any address."""
+        return any((key[0], key[2]) == (protocol, port) for key in self._places)
+
     def pause(self) -> None:
         """Take nothing from anybody."""
         self._is_paused = True

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from migrated.core.packets import TCP, Address, complete, parse
 from migrated.jail import kernel
@@ -23,6 +24,12 @@ _ERRORS: dict[int, tuple[int, int]] = {
 }
 BIND_ADDRESS_NO_PORT = 24
 """The option by which the port is left to connect(2)."""
+SHARING = (
+    (socket.SOL_SOCKET, socket.SO_REUSEADDR),
+    (socket.SOL_SOCKET, socket.SO_REUSEPORT),
+    (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
+)
+"""The options by which a socket leaves its port to others as well."""
 _ERROR_QUEUE = socket.MSG_ERRQUEUE | socket.MSG_DONTWAIT
 _QUOTED_BYTES = 512
 _ANCILLARY_BYTES = 256
@@ -84,6 +91,20 @@ def free_port(user: Credentials, protocol: int, *, is_6: bool) -> int:
             return int(sock.getsockname()[1])
     except OSError:
         return 0
+
+
+def is_in_use(user: Credentials, protocol: int, address: Address, options: Collection[tuple[int, int]]) -> bool:
+    """Whether bind(2) says so to a socket of TCP or UDP that has these of SHARING.  Connections do not count."""
+    kind = socket.SOCK_STREAM if protocol == TCP else socket.SOCK_DGRAM
+    try:
+        with acting_as(user), _socket(family_of(address), kind) as sock:
+            for option in SHARING:
+                if option in options:
+                    sock.setsockopt(*option, 1)
+            sock.bind(address)
+    except (OSError, OverflowError, TypeError) as error:  # of all else the body hears from its own kernel
+        return isinstance(error, OSError) and error.errno == errno.EADDRINUSE
+    return False
 
 
 def tell_arrivals(sock: socket.socket, *, wanted: bool) -> bool:

@@ -38,7 +38,7 @@ from migrated.shim.messages import (
     Taken,
     Usage,
 )
-from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted, PortAsked, PortFound
+from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted, PortAsked, PortFound, PortTried
 from migrated.shim.new_names import Named
 from migrated.shim.signal_messages import ChildBorn, SignalSent
 from migrated.shim.socket_messages import Answered, Called, CalledByName, Claim, Closed, DoorMade, Found, Listens
@@ -196,6 +196,9 @@ class Conversation:
                 self._shim.network.bound(sockets)
             case PortAsked(number=number, protocol=protocol, is_6=is_6):
                 self._link.post(PortFound(number=number, port=free_port(self._shim.user, protocol, is_6=is_6)))
+            case PortTried(number=number, protocol=protocol, address=address, options=options):
+                is_taken = self._shim.network.is_taken(protocol, address, options)
+                self._link.post(PortFound(number=number, port=0 if is_taken else address[1]))
             case LeaseAsked(number=number):
                 self._shim.lease.answered(now())
                 if number:

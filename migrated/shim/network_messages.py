@@ -51,11 +51,20 @@ class PortAsked(msgspec.Struct, tag=True, tag_field="t"):
     is_6: bool
 
 
+class PortTried(msgspec.Struct, tag=True, tag_field="t"):
+    """The guest: has another program this address?  `options`: those of `user.SHARING` that the body's socket has."""
+
+    number: int
+    protocol: int
+    address: tuple[str, int]
+    options: list[tuple[int, int]]
+
+
 class PortFound(msgspec.Struct, tag=True, tag_field="t"):
-    """Home: this one; 0 when it has none."""
+    """Home, to either: this one is free; 0 when it has none."""
 
     number: int
     port: int
 
 
-NetworkMessage = Bound | Frame | NotAccepted | InputThere | InputAsked | PortAsked | PortFound
+NetworkMessage = Bound | Frame | NotAccepted | InputThere | InputAsked | PortAsked | PortTried | PortFound
