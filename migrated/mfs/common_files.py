@@ -6,11 +6,13 @@ through the common open file.  FUSE does not tell write(2) from pwrite(2): that 
 at the end of the file.
 
 A *nameless* one, in which GNU parallel or `make -O` collect what a job prints, must not travel as a copy.  The guest
-finds it by what /proc calls it: "NAME (deleted)".
+finds it by what /proc calls it: "NAME (deleted)".  Nor must a *tmpfile*, made by O_TMPFILE, even if nobody else has it:
+a copy could not be given a name.
 """
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import itertools
 import mmap
@@ -18,12 +20,32 @@ import os
 from collections.abc import Iterator
 from typing import Final
 
-from migrated.jail.kernel import copy_descriptor
+from migrated.jail.kernel import copy_descriptor, open_same
 
 DELETED: Final = " (deleted)"
 FILES_MAX: Final = 4096
 _NO_LOG: Final = -1
+_USABLE: Final = 0o600
 _MODE: Final = os.O_ACCMODE | os.O_APPEND
+
+
+def is_tmpfile(link: str) -> bool:
+    """Whether this file in /proc was made by O_TMPFILE, and its owner could open it where it was.  Raises OSError."""
+    (directory, name), status = os.path.split(os.readlink(link)), os.stat(link)
+    return name == f"#{status.st_ino}{DELETED}" and status.st_mode & _USABLE == _USABLE and os.path.isdir(directory)
+
+
+def open_in_mount_of(directory: str, link: str, flags: int) -> int:
+    """Open this file in /proc, which need not have a name, as one of the mount that we have `directory` in.
+
+    Takes root's rights.  Raises OSError, also where files have no handles.
+    """
+    with contextlib.ExitStack() as held:
+        mount = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        held.callback(os.close, mount)
+        file = os.open(link, os.O_PATH | os.O_CLOEXEC)
+        held.callback(os.close, file)
+        return open_same(mount, file, flags | os.O_CLOEXEC)
 
 
 class CommonFile:
@@ -33,6 +55,10 @@ class CommonFile:
         status = os.stat(fd)
         self.fd = fd
         self.key = status.st_dev, status.st_ino
+        self.is_tmpfile = is_tmpfile(f"/proc/self/fd/{fd}")
+        self.is_made_again = False
+        """For a file server: whether the guest's kernel knows that it is a tmpfile."""
+        self._directory, self._name = os.path.split(os.readlink(f"/proc/self/fd/{fd}"))
         self._cell = cell
 
     @property
@@ -53,9 +79,21 @@ class CommonFile:
         size = os.stat(self.fd).st_size  # first: others write meanwhile
         return os.lseek(self.fd, 0, os.SEEK_CUR) >= size
 
+    def enter_view(self) -> None:
+        """In a file server that has its own mounts and is still root: nothing is linked from one mount to another."""
+        if self.is_tmpfile and self.next_offset is None:  # a log needs the common open file itself
+            with contextlib.suppress(OSError):  # then the guest is told so when it tries
+                ours = open_in_mount_of(self._directory, str(self.fd), os.O_PATH)
+                os.close(self.fd)
+                self.fd = ours
+
+    def is_called(self, name: bytes) -> bool:
+        """In a file server: whether /proc calls it so.  A tmpfile keeps that name, whatever others it gets."""
+        return os.fsdecode(name) == (self._name if self.is_tmpfile else os.path.basename(os.readlink(str(self.fd))))
+
     def is_nameless(self) -> bool:
-        """Whether it has been deleted by now."""
-        return not os.stat(self.fd).st_nlink
+        """Whether it has been deleted by now, or was opened without a name."""
+        return self.is_tmpfile or not os.stat(self.fd).st_nlink
 
 
 class CommonFiles:
@@ -79,7 +117,10 @@ class CommonFiles:
 
     def close(self) -> None:
         """In the shim: there are none any more.  Idempotent."""
-        while self._files:
+        self._close_all_but(0)
+
+    def _close_all_but(self, first: int) -> None:
+        while len(self._files) > first:
             os.close(self._files.pop().fd)
             self._fds[len(self._files)] = 0
 

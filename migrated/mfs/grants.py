@@ -122,13 +122,12 @@ def open_served(server: int, pid: int, path: str, flags: int) -> int | None:
     return None
 
 
-def nameless_files(server: int) -> dict[tuple[int, int], list[Use]]:
-    """Those of a file server's open files that have no name any more, by device and inode number.  Raises OSError."""
+def served_files(server: int) -> dict[tuple[int, int], list[Use]]:
+    """A file server's open files by device and inode number.  Raises OSError."""
     found: dict[tuple[int, int], list[Use]] = {}
     for use in _served(server):
         with contextlib.suppress(OSError):  # closed just now
-            if not os.stat(use.link).st_nlink:
-                found.setdefault(_key(use.link), []).append(use)
+            found.setdefault(_key(use.link), []).append(use)
     return found
 
 

@@ -174,10 +174,21 @@ def create(session: Session, header: Header, body: memoryview) -> bytes:
 def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:
     wish = CREATE_IN.unpack(body)
     parent = session.nodes.get(header.nodeid)
+    if session.doors is not None and parent is session.doors.directory:
+        return _tmpfile_again(session, parent)
     session.create_as(header, wish.umask)
     flags = _home_flags(session, wish.flags) | os.O_TMPFILE | wish.flags & os.O_EXCL
     fd = session.open_retrying(str(parent.fd), flags, wish.mode & 0o7777)
     return _created(session, fd, parent, b"", flags)
+
+
+def _tmpfile_again(session: Session, parent: Node) -> bytes:
+    """The next tmpfile that the guest has come with: a kernel gives a name only to one that it has seen being made."""
+    file = next((file for file in session.common.values() if file.is_tmpfile and not file.is_made_again), None)
+    if file is None:
+        raise OSError(errno.ENOENT, "it has come with no more")
+    file.is_made_again = True
+    return _created(session, os.dup(file.fd), parent, b"", os.O_RDWR)
 
 
 def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -> bytes:

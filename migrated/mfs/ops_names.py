@@ -49,7 +49,7 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         node, status = nodes.hold(parent, name) if is_contested else nodes.lookup(parent, name)
     except FileNotFoundError:
         for file in session.common.values() if name.endswith(DELETED.encode()) else ():
-            if os.path.basename(os.readlink(b"%d" % file.fd)) == name:
+            if file.is_called(name):
                 return session.entry(*nodes.adopt_open(file.fd, parent, b""))
         if session.watch is not None and _is_settled(session, parent) and session.watch.awaits(parent, name):
             return session.missing()

@@ -14,7 +14,7 @@ import select
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from migrated.buffers import buffer
@@ -56,7 +56,7 @@ def serve(
     locks: Locks | None = None,
     doors: socket.socket | None = None,
     news: NewsOrder | None = None,
-    common: Iterable[CommonFile] = (),
+    common: Sequence[CommonFile] = (),
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks; needs a process of its own.
 
@@ -70,7 +70,12 @@ def serve(
     _raise_fd_limit()
     gc.freeze()  # or a collection copies each page that is shared with the parent
     gc.set_threshold(_NEW_OBJECTS_MAX)
-    root_fd, flush_matters = view.enter()
+
+    def take_files_along() -> None:
+        for file in common:
+            file.enter_view()
+
+    root_fd, flush_matters = view.enter(take_files_along)
     asker = Asker() if view.for_everybody else None
     stream.settimeout(None)
     if stream.family in (socket.AF_INET, socket.AF_INET6):

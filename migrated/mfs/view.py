@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -69,10 +70,11 @@ class View:
     for_everybody: bool = False
     hidden_types: frozenset[str] = field(default=HIDDEN_TYPES)
 
-    def enter(self) -> tuple[int, bool]:
+    def enter(self, as_root: Callable[[], None] = lambda: None) -> tuple[int, bool]:
         """Enter for good: a descriptor of the root (O_PATH), and whether close() may report errors here.
 
-        Afterwards the working directory is /proc/self/fd, the root is the view's, the user its user. Raises OSError.
+        Afterwards the working directory is /proc/self/fd, the root is the view's, the user its user.
+        `as_root` is called when only the last is still to come. Raises OSError.
         """
         proc_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         fds_fd = os.open("/proc/self/fd", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -88,6 +90,7 @@ class View:
         finally:
             os.close(proc_fd)
             os.close(fds_fd)
+        as_root()
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
         if self.for_everybody:
             syscalls.keep_capabilities(_FOR_EVERYBODY)

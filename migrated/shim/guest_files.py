@@ -10,9 +10,12 @@ import time
 from dataclasses import dataclass, field
 
 from migrated.jail.jail import Jail
+from migrated.mfs.common_files import FILES_MAX
+from migrated.mfs.doors import DIRECTORY
 from migrated.shim.children import Child
 from migrated.shim.common_offsets import GuestOffsets
 from migrated.shim.guest_watches import Family, GuestWatches
+from migrated.shim.messages import Prepare
 
 KILL_PATIENCE_S = 1.0
 CLOSING_PATIENCE_S = 2.0
@@ -45,6 +48,22 @@ class Files:
         if self.device is not None:
             os.close(self.device)
             self.device = None
+
+    async def at_gate(self, body: int, prepare: Prepare) -> None:
+        """The body, which has not run yet, has its files.  Raises OSError."""
+        self.offsets.take(body, prepare.followed)
+        if prepare.has_tmpfiles and self.carrier is not None:
+            await asyncio.to_thread(self._make_tmpfiles_again)
+
+    def _make_tmpfiles_again(self) -> None:
+        """So that they can be given names: in this directory home answers with one after the other of them."""
+        directory = os.open(f"{self.root}/{DIRECTORY.decode()}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+        try:
+            with contextlib.suppress(FileNotFoundError):
+                for _ in range(FILES_MAX):
+                    os.close(os.open(".", os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, dir_fd=directory))
+        finally:
+            os.close(directory)
 
     async def tell_changes(self, body: int, family: Family) -> None:
         """Have whoever of `family` watches files be told of what home does to them."""

@@ -210,7 +210,7 @@ class GuestShim:
         finish_channels(prepare, self._relays, self._present)
         # Home says when it takes too long.
         await asyncio.gather(self._expect("gate"), self._memory.at_gate(self._body), furnished)
-        self._files.offsets.take(self._body, prepare.followed)
+        await self._files.at_gate(self._body, prepare)
         self._link.before_words = lambda: (*self._files.offsets.changes(), *self._family.births())
         if prepare.terminal is not None:
             self._relays.set_modes(prepare.terminal)

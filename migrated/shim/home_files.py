@@ -6,18 +6,20 @@ deputy CRIU hands them in.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections import defaultdict
 from collections.abc import Iterable
 
 from migrated.criu.ghost_names import without_ghost
-from migrated.criu.opened import Opened, as_one, regular_files, with_path
+from migrated.criu.opened import Opened, as_one, opened_files, regular_files, with_path
 from migrated.deputy.body_state import OpenFile
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.open_files import is_same_open_file
 from migrated.deputy.revive import CREATION_FLAGS
 from migrated.jail.kernel import copy_descriptor
-from migrated.mfs.common_files import DELETED, FILES_MAX, CommonFile, CommonFiles
+from migrated.mfs.common_files import DELETED, FILES_MAX, CommonFile, CommonFiles, is_tmpfile, open_in_mount_of
+from migrated.mfs.grants import served_files
 from migrated.shim.common_offsets import HomeOffsets
 from migrated.shim.own_memory import PREFIX
 from migrated.shim.relay_spec import LAST_NEW, RelaySpec
@@ -27,6 +29,8 @@ from omprotocol.errors import MosixError
 
 Images = dict[str, bytes]
 _OF_ITS_NAME = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
+_MADE_AWAY = "//"
+"""Behind its directory, for a tmpfile that was made through FUSE."""
 _OUTPUTS = (1, 2)
 
 
@@ -37,6 +41,7 @@ class HomeFiles(CommonFiles):
         super().__init__()
         self._pid = pid
         self._handed: list[int] = []
+        self._taken = 0
         self.offsets = HomeOffsets()
         self.tracked: dict[str, int] = {}
         """Descriptors whose last offset others need.  No more: the jail keeps these open, and with them their locks."""
@@ -55,6 +60,7 @@ class HomeFiles(CommonFiles):
         # Deleted files of one name may be as many files as processes: each of an MPI job has /dev/shm/open_mpi.0000.
         theirs = {identity(_link(fd, pid)) for descriptors in others.values() for pid, fd in descriptors}
         wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # of each file the last descriptor counts
+        theirs |= {(entry.device, entry.inode) for pid, entry in wanted if _is_own_tmpfile(pid, entry, found.facts.uid)}
         common = {key: (pid, entry) for pid, entry in wanted if (key := (entry.device, entry.inode)) in theirs}
         if len(common) > FILES_MAX:
             raise self._refusal(f"more than {FILES_MAX} files")
@@ -65,8 +71,27 @@ class HomeFiles(CommonFiles):
                 file.next_offset = entry.position if file.is_at_end() else None
             else:  # a copy would keep its locks when the family has closed it
                 self.add(os.open(_link(entry.fd, pid), os.O_PATH))
+        self._taken = len(self._files)
         shared = [entry for entry in found.files if str(entry.fd) in self.tracked and not entry.flags & os.O_APPEND]
         self.offsets.take(self._pid, [entry for entry in shared if self._log_of(entry) is None])
+
+    def take_made_away(self, server: int) -> None:
+        """Have the tmpfiles, too, that the family has made while away and has open through this file server."""
+        served = served_files(server)
+        still_open = [os.dup(file.fd) for file in self._files[self._taken :] if file.key in served]
+        self._close_all_but(self._taken)
+        for fd in still_open:
+            self.add(fd)
+        known = {file.key for file in self}
+        for key, (use, *_) in served.items():
+            with contextlib.suppress(OSError):  # then it travels as a copy
+                if key not in known and is_tmpfile(use.link) and len(self._files) < FILES_MAX:
+                    self.add(open_in_mount_of(os.path.dirname(use.path), use.link, os.O_PATH))
+
+    @property
+    def has_tmpfiles(self) -> bool:
+        """Whether one of them is such."""
+        return any(file.is_tmpfile for file in self)
 
     def close(self) -> None:
         """As in CommonFiles."""
@@ -100,7 +125,8 @@ class HomeFiles(CommonFiles):
             images = _follow_log(images, file, handed)
             descriptions = {entry.description for entry in handed}
             if file.is_nameless():
-                alike = {entry.description for entry in opened[_path(file).removesuffix(DELETED)]}
+                paths = _path(file).removesuffix(DELETED), os.path.dirname(_path(file)) + _MADE_AWAY
+                alike = {entry.description for path in paths for entry in opened[path]}
                 images, copied = without_ghost(images, alike, file.key[1])
                 descriptions |= copied
             images = with_path(images, descriptions, _path(file))
@@ -110,12 +136,15 @@ class HomeFiles(CommonFiles):
         """For the way home behind the deputy: the images of `goes_on`, and what the guest shim is to take from us."""
         self._close_handed()
         opened = _by_path(images)
+        with_descriptor = {entry.description for entries in opened_files(images).values() for entry in entries}
         for file in self:
             for entry in opened[_path(file)]:
                 if file.is_log_with(entry.flags) and entry.position == file.next_offset:
                     self._handed.append(os.dup(file.fd))
                 elif file.is_nameless():
-                    self._handed.append(os.open(_link(file.fd), entry.flags & ~_OF_ITS_NAME))
+                    # Of one that is only mapped the images do not say whether it is written to.
+                    flags = entry.flags & ~_OF_ITS_NAME if entry.description in with_descriptor else os.O_RDWR
+                    self._handed.append(os.open(_link(file.fd), flags))
                     if entry.position:
                         os.lseek(self._handed[-1], entry.position, os.SEEK_SET)
                 else:
@@ -168,6 +197,10 @@ def _may_change(pid: int, entry: Descriptor, uid: int) -> bool:
     if entry.kind not in ("file", "deleted") or entry.target.startswith(PREFIX) or entry.flags & os.O_PATH:
         return False
     return entry.access != os.O_RDONLY or (entry.kind == "deleted" and os.stat(_link(entry.fd, pid)).st_uid == uid)
+
+
+def _is_own_tmpfile(pid: int, entry: Descriptor, uid: int) -> bool:
+    return is_tmpfile(_link(entry.fd, pid)) and os.stat(_link(entry.fd, pid)).st_uid == uid
 
 
 def _is_like_a_log(entry: Descriptor) -> bool:

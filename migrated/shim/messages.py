@@ -88,7 +88,7 @@ class Prepare(Message):
     followed: dict[int, tuple[int, int]] = {}
     terminal: TerminalState | None = None
     foreground: bool = False
-    stopped: bool = False
+    has_tmpfiles: bool = False
     members: list[int] = []
     addresses: Addresses | None = None
     attributes: dict[int, Attributes] = {}

@@ -16,9 +16,8 @@ import msgspec
 from migrated.deputy.body_state import BodyState, OpenFile
 from migrated.deputy.mappings import Mapping
 from migrated.deputy.revive import CREATION_FLAGS
-from migrated.jail.kernel import open_same
-from migrated.mfs.common_files import DELETED
-from migrated.mfs.grants import nameless_files
+from migrated.mfs.common_files import DELETED, open_in_mount_of
+from migrated.mfs.grants import served_files
 from migrated.shim.channel_state import OwnMemory
 from migrated.shim.own_memory import PREFIX, made_memory
 
@@ -35,7 +34,7 @@ class NamelessFiles:
         names = [one.name for state in states for one in state.mappings]
         names += [one.link for state in states for one in state.files]
         are_there_any = any(name.endswith(DELETED) for name in names)
-        self._served = nameless_files(server) if server is not None and are_there_any else {}
+        self._served = served_files(server) if server is not None and are_there_any else {}
         self._memories = {one.inode: made_memory(one) for one in memories}
         for memory in self._memories.values():
             self._held.callback(os.close, memory)
@@ -44,7 +43,7 @@ class NamelessFiles:
         """Our descriptor for what the body has as `file`, at its offset; None when it is no such file."""
         if file.kind != "file" or not file.link.endswith(DELETED):
             return None
-        ours = self._open(file.link, file.inode, file.flags & ~CREATION_FLAGS)
+        ours = self._open(file.link, file.inode, file.flags & ~(CREATION_FLAGS | os.O_TMPFILE))
         if ours is not None:
             os.lseek(ours, file.offset, os.SEEK_SET)
         return ours
@@ -89,11 +88,4 @@ class NamelessFiles:
     def _open_served(self, directory: str, device: int, inode: int, flags: int) -> int | None:
         modes = flags & os.O_ACCMODE, os.O_RDWR
         link = next((use.link for use in self._served.get((device, inode), ()) if use.access in modes), None)
-        if link is None:
-            return None
-        with contextlib.ExitStack() as held:
-            mount = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-            held.callback(os.close, mount)
-            file = os.open(link, os.O_PATH | os.O_CLOEXEC)
-            held.callback(os.close, file)
-            return open_same(mount, file, flags | os.O_CLOEXEC)
+        return None if link is None else open_in_mount_of(directory, link, flags)

@@ -115,6 +115,8 @@ async def _transfer(
     )
     dumped, images = await receive_dumped(old, PAGES_TIMEOUT_S)
     shim.network.hold()
+    if origin.file_server is not None:
+        shim.files.take_made_away(origin.file_server.pid)
     images = shim.fifos.reveal(_with_locks(shim, origin, residence, shim.files.goes_on(images)))
     prepare = _prepare(shim, dumped)
     if residence.file_server is None:  # it has home's own files
@@ -155,6 +157,7 @@ def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
         relays=shim.relays.specs(dumped.keys),
         tracked={key: number for key, number in shim.files.tracked.items() if key in dumped.offsets},
         followed=shim.files.offsets.followed,
+        has_tmpfiles=shim.files.has_tmpfiles,
         terminal=shim.note_terminal(),
         foreground=shim.foreground,
         members=shim.family.pids,

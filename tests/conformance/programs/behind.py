@@ -23,6 +23,11 @@ def with_children(group: str, name: str) -> None:
     getattr(importlib.import_module(group), name)()
 
 
+@row("files of O_TMPFILE, open and mapped")
+def tmpfile() -> None:
+    with_children("files", "tmpfile")
+
+
 @row("its terminal keeps its name", "terminal shell")
 def terminal() -> None:
     with_children("terminals", "canonical")

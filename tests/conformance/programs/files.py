@@ -1,11 +1,13 @@
 """Open files: offsets, flags, locks, what happens to a file while it is open."""
 # ruff: noqa: SIM115  (files stay open over the moves)
 
+import contextlib
 import errno
 import fcntl
 import mmap
 import os
 import time
+from pathlib import Path
 
 from steps import calm, during, equal, main, row, step, turns
 
@@ -152,12 +154,48 @@ def deleted_at_home() -> None:
 def tmpfile() -> None:
     fd = os.open(".", os.O_TMPFILE | os.O_RDWR, 0o600)
     os.write(fd, b"nameless")
+    mapped, others = mmap.mmap(fd, 8), []
     for turn in turns():
         equal(os.pread(fd, 20, 0), b"nameless" if turn == 1 else b"turn %3d" % (turn - 1))
-        os.pwrite(fd, b"turn %3d" % turn, 0)
-        other = os.open(".", os.O_TMPFILE | os.O_RDWR, 0o600)
-        os.write(other, b"new")
-        os.close(other)
+        mapped[:] = b"turn %3d" % turn
+        equal([os.pread(other, 20, 0) for other in others], [b"%d" % other for other in others])
+        others += [os.open(".", os.O_TMPFILE | os.O_RDWR | flags, 0o600) for flags in (0, os.O_EXCL)]
+        for other in others[-2:]:
+            os.write(other, b"%d" % other)
+        os.close(others.pop(0))
+
+
+@row("files of O_TMPFILE get their names after moves, whether made at home or away")
+def tmpfile_linked() -> None:
+    def nameless(flags: int = 0) -> int:
+        fd = os.open(".", os.O_TMPFILE | os.O_RDWR | flags, 0o600)
+        os.write(fd, b"first")
+        return fd
+
+    def give_name(fd: int, name: str) -> None:
+        os.link(f"/proc/self/fd/{fd}", name, dst_dir_fd=here, follow_symlinks=True)
+        os.write(fd, b" second")
+        equal(os.fstat(fd).st_nlink, 1)
+        equal(os.stat(name).st_ino, os.fstat(fd).st_ino)
+        equal(Path(name).read_bytes(), b"first second")
+
+    here = os.open(".", os.O_PATH)
+    oldest, last, never, named = nameless(), nameless(), nameless(os.O_EXCL), []
+    mapped = mmap.mmap(oldest, 5)
+    for turn in turns():
+        equal(os.pread(oldest, 5, 0), b"first" if turn == 1 else b"%5d" % (turn - 1))
+        mapped[:] = b"%5d" % turn
+        for fd, name in named:
+            os.pwrite(fd, b"%5d" % turn, 0)
+            equal(Path(name).read_bytes(), b"%5d second" % turn)
+        give_name(last, f"turn-{turn}")
+        named.append((last, f"turn-{turn}"))
+        last = nameless()
+    mapped[:] = b"first"
+    give_name(oldest, "oldest")
+    with contextlib.suppress(FileNotFoundError):
+        give_name(never, "never")
+    equal(os.path.exists("never"), False, "that one with O_EXCL has a name")
 
 
 @row("an open file with several names")
