@@ -21,6 +21,7 @@ from migrated.mfs.doors import FOR_DATAGRAMS
 from migrated.mfs.session import Credentials
 from migrated.network.user import acting_as
 from migrated.shim.guest_datagrams import GuestDatagrams
+from migrated.shim.open_answers import OpenAnswers
 from migrated.survey.facts import read_facts
 from migrated.survey.open_sockets import copy_socket
 from omprotocol.errors import MosixError
@@ -29,17 +30,12 @@ _FAMILY: Final = struct.Struct("=H")
 _ADDRESS_BYTES: Final = 110
 
 
-class ToldBindings:
+class ToldBindings(OpenAnswers):
     """Those of one guest."""
 
     def __init__(self) -> None:
-        self._asked: set[asyncio.Task[None]] = set()
+        super().__init__()
         self.is_at_home = False
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether somebody waits for an answer."""
-        return bool(self._asked)
 
     def take(self, listener: int, call: HeardCall, family: Collection[int], datagrams: GuestDatagrams | None) -> None:
         """See that a heard bind(2) is answered.  Raises ProcessGone."""
@@ -48,9 +44,7 @@ class ToldBindings:
         if datagrams is None or sock is None:
             answer(listener, call, None)
             return
-        task = asyncio.create_task(self._bind(listener, call, pid, sock, datagrams), name="bind")
-        self._asked.add(task)
-        task.add_done_callback(self._asked.discard)
+        self._begin(listener, lambda own: self._bind(own, call, pid, sock, datagrams), "bind")
 
     async def _bind(
         self, listener: int, call: HeardCall, pid: int, sock: socket.socket, datagrams: GuestDatagrams

@@ -12,27 +12,18 @@ from abc import ABC, abstractmethod
 from typing import Final
 
 from migrated.jail.heard_calls import HeardCall, answer, still_waits
+from migrated.shim.open_answers import OpenAnswers
 
 _PAGE_BYTES: Final = 4096
 _PATH_MAX: Final = 4096
 
 
-class ToldCalls(ABC):
+class ToldCalls(OpenAnswers, ABC):
     """Those of one kind, for one guest."""
-
-    def __init__(self) -> None:
-        self._asked: set[asyncio.Task[None]] = set()
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether somebody waits for an answer."""
-        return bool(self._asked)
 
     def take(self, listener: int, call: HeardCall) -> None:
         """See that it is answered."""
-        task = asyncio.create_task(self._answer(listener, call), name=f"call {call.number}")
-        self._asked.add(task)
-        task.add_done_callback(self._asked.discard)
+        self._begin(listener, lambda own: self._answer(own, call), f"call {call.number}")
 
     async def _answer(self, listener: int, call: HeardCall) -> None:
         told = False

@@ -6,7 +6,6 @@ is kept at home for the port: who only wants to know a free one must be able to 
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import socket
@@ -20,6 +19,7 @@ from migrated.deputy.mappings import read_status
 from migrated.jail.heard_calls import HeardCall, answer
 from migrated.network.guest_network import GuestNetwork
 from migrated.network.user import BIND_ADDRESS_NO_PORT, SHARING
+from migrated.shim.open_answers import OpenAnswers
 from migrated.survey.open_sockets import copy_socket
 from omprotocol.errors import MosixError
 
@@ -32,17 +32,12 @@ _REUSE: Final = (socket.SO_REUSEADDR, socket.SO_REUSEPORT)
 _TRIES: Final = 20
 
 
-class ToldPorts:
+class ToldPorts(OpenAnswers):
     """Those of one guest."""
 
     def __init__(self, network: GuestNetwork) -> None:
+        super().__init__()
         self._network = network
-        self._asked: set[asyncio.Task[None]] = set()
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether somebody waits for an answer."""
-        return bool(self._asked)
 
     def take(self, listener: int, call: HeardCall, family: Collection[int]) -> bool:
         """See that a heard bind(2) is answered if it is such a one; whether it is.  Raises ProcessGone."""
@@ -62,9 +57,7 @@ class ToldPorts:
             sock.close()
             return False
         outcome = partial(self._try, sock, (host, port)) if port else partial(self._choose, sock, host, scope)
-        task = asyncio.create_task(_answer_with(listener, call, sock, outcome), name="port")
-        self._asked.add(task)
-        task.add_done_callback(self._asked.discard)
+        self._begin(listener, lambda own: _answer_with(own, call, sock, outcome), "port")
         return True
 
     async def _try(self, sock: socket.socket, address: Address) -> int | None:
