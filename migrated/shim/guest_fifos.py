@@ -10,12 +10,12 @@ import asyncio
 import itertools
 import os
 import random
-from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from migrated.jail.jail import Jail
 from migrated.shim.fifo_messages import FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.guest_relay import GuestRelay
-from migrated.shim.opening import FifoOpening, fifo_openings
+from migrated.shim.opening import FifoOpening, fifo_openings, fifos_read_alone
 from migrated.shim.packet_ends import PacketSource
 from migrated.shim.relay_ends import Post, Sink
 from migrated.shim.relay_spec import RelaySpec
@@ -31,6 +31,10 @@ _FIRST, _LAST = 1 << 32, 1 << 62
 class _Waiting:
     relay: int
     opening: FifoOpening
+
+
+def _look(pids: list[int], carried: set[int], known: set[tuple[int, str]]) -> dict[tuple[int, str], FifoOpening | None]:
+    return fifo_openings(pids, known) | fifos_read_alone(pids, carried, known)
 
 
 class _FifoSink(Sink):
@@ -61,15 +65,17 @@ class GuestFifos:
         self._ready: set[int] = set()
         self._taken: set[int] = set()
 
-    async def run(self, family: Callable[[], Iterable[int]], post: Post) -> None:
-        """Look who waits, and ask.  `family`: PIDs on this machine.  Until cancelled."""
+    async def run(self, jail: Jail, post: Post) -> None:
+        """Look who waits, and ask, until cancelled.  Behind its deputy the body opens home's own: nothing is to do."""
+        if jail.spec.root == "local":
+            return
         activity, beats = Activity(), itertools.count()
         try:
             while True:
-                pids, found = list(family()), {}
+                pids, found = jail.family(), {}
                 is_whole_look = next(beats) % _WHOLE_LOOK_BEATS == 0
                 if activity.has_come_to_rest(pids) or self._waiting or is_whole_look:
-                    found = await asyncio.to_thread(fifo_openings, pids, set(self._waiting))
+                    found = await asyncio.to_thread(_look, pids, self._carried(), set(self._waiting))
                 for call in set(self._waiting) - set(found):
                     self._forget(call, post)
                 for call, opening in found.items():
@@ -91,6 +97,10 @@ class GuestFifos:
     def ready(self, relay: int) -> None:
         """Somebody is there at home."""
         self._ready.add(relay)
+
+    def _carried(self) -> set[int]:
+        """Inodes of the FIFOs that we write to."""
+        return {one.inode for one in self._relays.values() if one.sink is not None and one.sink.fd >= 0}
 
     def _drop_finished(self) -> None:
         """A program may open and close one very often."""

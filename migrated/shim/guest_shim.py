@@ -236,7 +236,7 @@ class GuestShim:
             asyncio.create_task(self._family.watch(self._link.post), name="family"),
             asyncio.create_task(hearing.run(), name="from home"),
             asyncio.create_task(self._relays.shared_input.run(self._jail.family, self._link.post), name="shared input"),
-            asyncio.create_task(self._relays.new_fifos.run(self._jail.family, self._link.post), name="new FIFOs"),
+            asyncio.create_task(self._relays.new_fifos.run(self._jail, self._link.post), name="new FIFOs"),
             asyncio.create_task(self._files.tell_changes(self._body, self._jail.family), name="changes at home"),
         }
         order = asyncio.create_task(hearing.order(), name="order")

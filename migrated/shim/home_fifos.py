@@ -109,8 +109,11 @@ class HomeFifos:
         self._waiting[wanted.relay] = wanted, fd
         if wanted.access == os.O_WRONLY:
             self._post(FifoReady(relay=wanted.relay))
-        else:
-            self._loop.add_reader(fd, self._somebody_writes, wanted.relay, fd)
+            return
+        earlier = next((reader for reader in self._readers.values() if reader.inode == wanted.inode), None)
+        if earlier is not None and unread_bytes(fd):  # only that one is told that who has written this is gone
+            os.dup2(earlier.fd, fd, inheritable=False)
+        self._loop.add_reader(fd, self._somebody_writes, wanted.relay, fd)
 
     def _somebody_writes(self, number: int, fd: int) -> None:
         self._loop.remove_reader(fd)

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from migrated.shim.addressed_datagrams import name_if_addressed
-from migrated.shim.own_pipes import own_description, put_in_front
+from migrated.shim.own_pipes import put_in_front
 from migrated.shim.packet_ends import PacketSource
-from migrated.shim.relay_ends import Post, Sink, Source
+from migrated.shim.relay_ends import Post, Sink, Source, reading_end
 from migrated.shim.shared_input import PartedSource, TokenSource
 from migrated.shim.shown_input import ShowingSource
 from migrated.survey.descriptors import Descriptor
@@ -74,7 +74,7 @@ class HomeRelay:
 
     def pipe_source(self, post: Post, call_home: Callable[[], None] | None) -> Source:
         """What reads the pipe or FIFO for the body, paused.  Raises OSError."""
-        fd = own_description(self.fd, os.O_RDONLY)
+        fd = reading_end(self.fd)
         if not self.is_shared:
             return (PacketSource if self.packets else Source)(self.number, fd, post, paused=True)
         if self.descriptor.has_tokens:

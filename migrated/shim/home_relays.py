@@ -26,7 +26,7 @@ from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, Sho
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
 from migrated.shim.own_pipes import own_description
 from migrated.shim.packet_ends import PacketSink
-from migrated.shim.relay_ends import Post, Sink, hung_up
+from migrated.shim.relay_ends import Post, Sink, hung_up, reading_end
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.shared_input import OnDemand, SharedSocketSource, SharedSource
 from migrated.shim.socket_ends import SocketSink, SocketSource, set_timeouts
@@ -337,11 +337,10 @@ class HomeRelays:
         assert self._post is not None
         relay = HomeRelay(number, Descriptor(-1, "fifo", "", 0, 0, 0, access, 0, 0), fd)
         self.relays.append(relay)
-        ours = own_description(fd, access)
         if relay.inward:
-            relay.source = SharedSource(number, ours, self._post)
+            relay.source = SharedSource(number, reading_end(fd), self._post)
         else:
-            relay.sink = PacketSink(number, ours, self._post)
+            relay.sink = PacketSink(number, own_description(fd, access), self._post)
 
     def gifts(self, links: Mapping[int, str], pid: int) -> dict[str, int]:
         """Our descriptors of the sockets that the body of `pid` has and the original has not, by its links of them."""

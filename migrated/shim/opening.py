@@ -1,4 +1,4 @@
-"""Who waits in open(2) for the other end of a FIFO, as /proc/PID/task/TID/syscall tells.
+"""Who waits for the other end of a FIFO: in open(2), as /proc/PID/task/TID/syscall tells, or having opened it at once.
 
 Reads only, but asks the guest's file system, and so may block.  Numbers and arguments are those of x86-64.
 """
@@ -7,16 +7,22 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import os
 import stat
 import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from migrated.survey.descriptors import open_flags
+from migrated.survey.quiet_stat import quiet_stat
+
 _OPEN, _OPENAT = 2, 257
 _AT_FDCWD = -100
 _PATH_BYTES = 4096
 _CALL_BYTES = 256
+_DESCRIPTORS_MAX = 256
+"""So many of each process are looked at, several times a second."""
 _SYS_OPENAT2 = 437
 _RESOLVE_IN_ROOT = 0x10
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -48,6 +54,41 @@ def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tupl
                     elif (opening := _opening(pid, [int(word, 16) for word in call.split()[1:4]], call)) is not None:
                         found[key] = opening
     return found
+
+
+def fifos_read_alone(
+    pids: Iterable[int], carried: set[int], known: set[tuple[int, str]]
+) -> dict[tuple[int, str], FifoOpening | None]:
+    """Those of home that are read without blocking, and that none of `pids` writes to, but for the inodes `carried`.
+
+    By inode; None for one that is `known`.
+    """
+    readers: dict[int, tuple[int, int]] = {}
+    left_out = set(carried)
+    for pid in pids:
+        with contextlib.suppress(OSError):  # it has ended
+            device = quiet_stat(f"/proc/{pid}/root").st_dev
+            for fd in map(int, os.listdir(f"/proc/{pid}/fd")[:_DESCRIPTORS_MAX]):
+                with contextlib.suppress(OSError):  # closed just now
+                    status = quiet_stat(f"/proc/{pid}/fd/{fd}")
+                    if stat.S_ISFIFO(status.st_mode) and status.st_dev == device:
+                        if open_flags(pid, fd) & (os.O_ACCMODE | os.O_NONBLOCK) == os.O_RDONLY | os.O_NONBLOCK:
+                            readers[status.st_ino] = pid, fd
+                        else:
+                            left_out.add(status.st_ino)
+    found: dict[tuple[int, str], FifoOpening | None] = {}
+    for inode in readers.keys() - left_out:
+        with contextlib.suppress(OSError):
+            found[inode, ""] = None if (inode, "") in known else _held(*readers[inode], inode)
+    return found
+
+
+def _held(pid: int, number: int, inode: int) -> FifoOpening:
+    fd = os.open(f"/proc/{pid}/fd/{number}", os.O_PATH | os.O_CLOEXEC)
+    if quiet_stat(f"/proc/self/fd/{fd}").st_ino != inode:
+        os.close(fd)
+        raise OSError(errno.ESTALE, "the number is another file's by now")
+    return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), inode, os.O_RDONLY, fd)
 
 
 def _opening(pid: int, arguments: list[int], call: str) -> FifoOpening | None:

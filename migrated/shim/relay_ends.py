@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable
 
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
+from migrated.shim.own_pipes import own_description
 
 WINDOW_BYTES = 128 << 10
 _READ_BYTES = 64 << 10
@@ -286,3 +287,15 @@ def hung_up(fd: int) -> bool:
     poll = select.poll()
     poll.register(fd, select.POLLIN)
     return any(event & select.POLLHUP for _, event in poll.poll(0))
+
+
+def reading_end(fd: int) -> int:
+    """A description of our own for the Source of the pipe or FIFO `fd`.  Raises OSError.
+
+    Who opens a FIFO after its last writer has gone is never told so by poll(2).  Then it is a copy of `fd`, which
+    may block, but only for a new writer who comes between the poll and the read.
+    """
+    own = own_description(fd, os.O_RDONLY)
+    if hung_up(fd) and not hung_up(own):
+        os.dup2(fd, own, inheritable=False)
+    return own

@@ -109,6 +109,34 @@ def fifo() -> None:
     with_peer(mover, peer)
 
 
+def rest_of(fd: int) -> bytes:
+    got = b""
+    while select.select([fd], [], [], 10)[0]:
+        if not (part := os.read(fd, 2)):
+            os.close(fd)
+            return got
+        got += part
+    raise AssertionError(f"no end after {got!r}")
+
+
+@row("the end of a FIFO whose writer has gone before a move, or right after it was opened away")
+def fifo_end() -> None:
+    def written(name: str) -> int:
+        os.mkfifo(name)
+        calm(f"(echo words > {name}) > /dev/null 2>&1 &")
+        fd = os.open(name, os.O_RDONLY)
+        equal(os.read(fd, 2), b"wo")
+        return fd
+
+    before, emptied = written("before"), written("emptied")
+    equal(os.read(emptied, 4), b"rds\n")
+    for turn in turns():
+        equal(rest_of(before), b"rds\n")
+        equal(rest_of(written(f"at-once-{turn}")), b"rds\n")
+        before = written(f"before-{turn}")
+    equal(rest_of(emptied), b"")
+
+
 @row("a FIFO between a process and its child, which move together")
 def fifo_inside() -> None:
     os.mkfifo("inside"), os.mkfifo("back")
@@ -160,6 +188,25 @@ def fifo_away() -> None:
             os.write(heard_in, b"x")
 
     with_peer(mover, peer)
+
+
+@row("a FIFO that is opened without blocking while away hears one writer at home after the other")
+def fifo_without_blocking() -> None:
+    os.mkfifo("fifo")
+    for _ in turns():
+        for writer in range(3):
+            fd = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK)
+            calm(f"(echo {writer} > fifo) > /dev/null 2>&1 &")
+            equal(rest_of(fd), b"%d\n" % writer)
+
+
+@row("a FIFO that is opened again and again, as `while true; do cat fifo; done` does, ends each time")
+def fifo_again() -> None:
+    os.mkfifo("fifo")
+    for _ in turns():
+        for writer in range(3):
+            calm(f"(echo {writer} > fifo) > /dev/null 2>&1 &")
+            equal(rest_of(os.open("fifo", os.O_RDONLY)), b"%d\n" % writer)
 
 
 @row("an eventfd and its count")
