@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from migrated.mfs.mount import detach
+from migrated.survey.facts import read_lines
 
 KIND: Final = "fuse.mfs"
 _STACKED_MOUNTS: Final = 64
@@ -39,7 +40,7 @@ def detach_ours(mount_point: str) -> None:
 def _kind_at(mount_point: str) -> str:
     """Type of the uppermost file system mounted there, "" for none."""
     kind = ""
-    for line in Path("/proc/self/mounts").read_text().splitlines():
+    for line in read_lines("/proc/self/mounts"):
         _, point, found, *_ = line.split(" ")
         if point == mount_point:
             kind = found

@@ -70,7 +70,7 @@ def _posix_timer(timer: bytes, lost: set[int]) -> bytes:
 def _pending_now(pid: int) -> tuple[int, set[int]]:
     """The process's own number, and the signals that wait for it."""
     own, masks = pid, 0
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+    for line in Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines():
         if line.startswith("NSpid:"):
             own = int(line.split()[-1])
         elif line.startswith(("SigPnd:", "ShdPnd:")):

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import msgspec
 
+from migrated.core.any_names import decode, encode
 from migrated.deputy.mappings import Mapping
+from migrated.deputy.memory_wishes import MemoryWishes
 from migrated.deputy.rights import Rights
 
 
@@ -123,13 +125,14 @@ class BodyState(msgspec.Struct):
     confined: list[str] = []
     ceilings: dict[int, int] = {}
     kin: dict[int, Kin] = {}
+    wishes: MemoryWishes = MemoryWishes()
 
 
 def encode_state(state: BodyState) -> bytes:
     """Encode for the wire."""
-    return msgspec.msgpack.encode(state)
+    return encode(state)
 
 
 def decode_state(data: bytes) -> BodyState:
-    """Decode what another node sent. Raises msgspec.ValidationError, msgspec.DecodeError."""
-    return msgspec.msgpack.decode(data, type=BodyState)
+    """Decode what another node sent. Raises as any_names.decode does."""
+    return decode(data, msgspec.msgpack.Decoder(BodyState))

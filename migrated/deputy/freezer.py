@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from migrated.deputy.error import FreezeFailed, ProcessGone
+from migrated.survey.facts import read_lines
 
 _RMDIR_TIMEOUT_S = 5.0
 _POLL_S = 0.001
@@ -206,7 +207,7 @@ class Freezer:
 def hierarchies() -> list[tuple[Path, bool]]:
     """Mount points of the v2 hierarchy and of the v1 freezer, v2 first. Source: /proc/self/mountinfo, proc(5)."""
     found: list[tuple[Path, bool]] = []
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
+    for line in read_lines("/proc/self/mountinfo"):
         before, _, after = line.partition(" - ")
         kind, _, options = after.split(" ")[:3]
         mount_point = Path(before.split(" ")[4].replace("\\040", " "))

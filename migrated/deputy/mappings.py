@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Container
 
 import msgspec
 
@@ -72,19 +73,24 @@ def read_locked(pid: int) -> list[tuple[int, int]]:
     """Start and end of every mapping whose pages are locked in memory."""
     if read_status(pid).get("VmLck", "0 kB").split()[0] == "0":
         return []
+    return [(start, end) for _, start, end in read_flagged(pid, ("lo",))]
+
+
+def read_flagged(pid: int, flags: Container[str]) -> list[tuple[str, int, int]]:
+    """Flag, start and end for each of these VmFlags of each mapping.  The kernel walks all page tables for that."""
     found, start, end = [], 0, 0
-    for line in read_text(pid, "smaps").splitlines():
+    for line in read_text(pid, "smaps").split("\n"):
         if (range_ := _RANGE.match(line)) is not None:
             start, end = int(range_[1], 16), int(range_[2], 16)
-        elif line.startswith("VmFlags:") and " lo" in line:
-            found.append((start, end))
+        elif line.startswith("VmFlags:"):
+            found += [(flag, start, end) for flag in line.split() if flag in flags]
     return found
 
 
 def parse_mappings(text: str) -> list[Mapping]:
     """Parse the text of /proc/PID/maps."""
     found = []
-    for line in text.splitlines():
+    for line in filter(None, text.split("\n")):  # a name may have what else ends a line for Python
         fields = line.split(None, 5)
         low, _, high = fields[0].partition("-")
         start, end = int(low, 16), int(high, 16)

@@ -17,6 +17,7 @@ from pathlib import Path
 from migrated.deputy.body_state import BodyState, OpenFile, ThreadState, Timer
 from migrated.deputy.descriptor_plan import SEEKABLE_KINDS, DescriptorPlan
 from migrated.deputy.mappings import read_stat, read_status
+from migrated.deputy.memory_wishes import ask_again
 from migrated.deputy.open_files import read_limits
 from migrated.deputy.ptrace import InjectedCallFailed, Rseq, Tracee
 from migrated.deputy.rights import assume_rights
@@ -85,6 +86,7 @@ def revive_process(
         if int(read_stat(main.tid)[16]) != state.nice:
             main.call(Call.SETPRIORITY, 0, 0, state.nice)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
+    ask_again(main, state.wishes)
 
 
 def mark(main: Tracee, fd: int, flags: int) -> None:

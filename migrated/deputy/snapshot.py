@@ -29,6 +29,7 @@ from migrated.deputy.mappings import (
     read_timers,
     vdso_of,
 )
+from migrated.deputy.memory_wishes import MemoryWishes, read_wishes
 from migrated.deputy.open_files import read_limits, read_open_files
 from migrated.deputy.own_pages import own_pages
 from migrated.deputy.own_view import read_own_links
@@ -37,6 +38,7 @@ from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rights import read_rights
 from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
+from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.survey.waits import Wait
 from omprotocol.errors import MosixError
 
@@ -153,6 +155,7 @@ class BodySnapshot:
         finally:
             main.call(Call.MUNMAP, scratch, PAGE_BYTES)
         mappings = read_mappings(self.pid)
+        filters = max(int(read_status(tracee.tid).get("Seccomp_filters", "0")) for tracee in self._tracees)
         cwd, executable = read_own_links(self.pid, ["cwd", "exe"])
         return BodyState(
             pid=inside,
@@ -175,7 +178,9 @@ class BodySnapshot:
             locked=read_locked(self.pid),
             confined=read_confinement(self.pid),
             ceilings={number: hard for number, (_, hard) in read_limits(os.getpid()).items()},
-            filters=max(int(read_status(tracee.tid).get("Seccomp_filters", "0")) for tracee in self._tracees),
+            filters=filters,
+            # A filter of its own may end it for being asked, and keeps it behind its deputy anyway.
+            wishes=read_wishes(main) if filters <= FILTERS_OF_A_JAIL else MemoryWishes(),
         )
 
     def _ticking(self, main: Tracee, scratch: int) -> tuple[list[bytes], list[Timer], list[list[bytes]]]:

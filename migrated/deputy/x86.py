@@ -121,6 +121,7 @@ class Call(IntEnum):
     PERSONALITY = 135
     SETPRIORITY = 141
     MLOCK = 149
+    MEMBARRIER = 324
     MUNLOCK = 150
     PRCTL = 157
     SET_TID_ADDRESS = 218

@@ -219,7 +219,7 @@ def _why_not_now(family: list[int], body: int) -> str:
     names = set()
     for pid in left:
         with contextlib.suppress(OSError):  # it has ended
-            names.add(Path(f"/proc/{pid}/comm").read_text().strip())
+            names.add(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
     return f"it has started {', '.join(sorted(names))} in the background, which cannot come along" if names else ""
 
 

@@ -177,7 +177,7 @@ def _give_all_deputies(shim: HomeState, captured: Captured, states: list[BodySta
 def _decoded(pid: int, raw: bytes) -> BodyState:
     try:
         return decode_state(raw)
-    except msgspec.MsgspecError as error:
+    except (msgspec.MsgspecError, ValueError) as error:
         raise NotInPlace(pid, [f"its state is unreadable ({error})"]) from None
 
 

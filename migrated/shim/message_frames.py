@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import msgspec
 
+from migrated.core.any_names import decode, encode
 from migrated.shim.messages import AnyMessage, BadMessage
 
 FRAME_LIMIT_BYTES = 16 << 20
 """Longest frame between shims: the small CRIU images of a process with many mappings travel in one."""
 
 _LENGTH_BYTES = 4
-_encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[AnyMessage] = msgspec.msgpack.Decoder(AnyMessage)
 
 
 def pack(message: AnyMessage) -> bytes:
     """One frame.  Raises BadMessage when it would be longer than FRAME_LIMIT_BYTES."""
-    body = _encode(message)
+    body = encode(message)
     if len(body) > FRAME_LIMIT_BYTES:
         raise BadMessage(f"{type(message).__name__} of {len(body)} bytes is longer than {FRAME_LIMIT_BYTES}")
     return len(body).to_bytes(_LENGTH_BYTES, "big") + body
@@ -25,7 +25,7 @@ def pack(message: AnyMessage) -> bytes:
 def unpack(body: bytes | memoryview) -> AnyMessage:
     """The message in a frame's body.  Raises BadMessage."""
     try:
-        return _decoder.decode(body)
+        return decode(body, _decoder)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise BadMessage(str(error)) from None
 

@@ -10,6 +10,8 @@ import stat
 from collections.abc import Iterable
 from pathlib import Path
 
+from migrated.survey.facts import read_lines
+
 
 def write_back(pids: Iterable[int]) -> None:
     """Return when home has every page that these processes (PIDs on this machine) changed in shared mappings of files.
@@ -26,7 +28,7 @@ def write_back(pids: Iterable[int]) -> None:
 
 
 def _shared_for_writing(pid: int) -> Iterable[Path]:
-    for line in Path(f"/proc/{pid}/maps").read_text(errors="surrogateescape").splitlines():
+    for line in read_lines(f"/proc/{pid}/maps"):
         where, permissions, _, _, inode = line.split(maxsplit=5)[:5]
         if permissions[3] == "s" and inode != "0":
             start, _, end = where.partition("-")

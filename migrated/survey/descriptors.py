@@ -16,7 +16,7 @@ from typing import Literal
 
 import msgspec
 
-from migrated.survey.facts import ProcessVanished
+from migrated.survey.facts import ProcessVanished, read_lines
 from migrated.survey.quiet_stat import FileStatus, quiet_stat
 
 Kind = Literal[
@@ -130,12 +130,12 @@ def external_file(fd: int) -> str:
 def mount_ids(pid: int) -> set[int]:
     """Mount ids visible in the process's mount namespace.  Raises ProcessVanished."""
     try:
-        text = Path(f"/proc/{pid}/mountinfo").read_text(errors="replace")
+        lines = read_lines(f"/proc/{pid}/mountinfo")
     except PermissionError:
         raise
     except OSError as gone:  # also EINVAL: it is ending, and has no mounts any more
         raise ProcessVanished(pid) from gone
-    return {int(line.split(" ", 1)[0]) for line in text.splitlines()}
+    return {int(line.split(" ", 1)[0]) for line in lines}
 
 
 def kernel_device(device: int) -> int:

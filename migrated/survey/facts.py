@@ -184,6 +184,11 @@ def personality_of(pid: int) -> int:
         raise ProcessVanished(pid) from gone
 
 
+def read_lines(path: str) -> list[str]:
+    """Of a file in /proc that has names of files in it, with any bytes but that of a new line.  Raises OSError."""
+    return os.fsdecode(Path(path).read_bytes()).split("\n")[:-1]
+
+
 def boot_id() -> str:
     """The kernel's id of this boot; changes with every start of the machine."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

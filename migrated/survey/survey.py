@@ -19,7 +19,15 @@ from migrated.jail import kernel
 from migrated.survey.anonymous import anonymous_reasons
 from migrated.survey.common_pipes import with_parted_pipes
 from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, read_descriptors
-from migrated.survey.facts import ProcessFacts, ProcessVanished, descendants, namespaces, personality_of, read_facts
+from migrated.survey.facts import (
+    ProcessFacts,
+    ProcessVanished,
+    descendants,
+    namespaces,
+    personality_of,
+    read_facts,
+    read_lines,
+)
 from migrated.survey.family_sockets import inner_sockets, known_sockets, name_reasons, with_outer_sockets
 from migrated.survey.inet_sockets import listening_sockets
 from migrated.survey.kinship import STAND_IN, family_reasons
@@ -265,14 +273,14 @@ def _inner_session_reasons(found: list[Survey], everything: list[Descriptor]) ->
 
 def _mapping_reasons(pid: int, family: set[int]) -> list[str]:
     try:
-        text = Path(f"/proc/{pid}/maps").read_text(errors="replace")
+        lines = read_lines(f"/proc/{pid}/maps")
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
-    if not text:
+    if not lines:
         return ["clone_vm"]
     reasons = []
     own_memory: set[str] = set()
-    for line in text.splitlines():
+    for line in lines:
         fields = line.split(None, 5)
         name = fields[5] if len(fields) > 5 else ""
         shared = fields[1][3] == "s"

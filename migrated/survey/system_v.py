@@ -21,7 +21,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.jail import kernel
-from migrated.survey.facts import ProcessFacts, ProcessVanished, layout_of, read_facts
+from migrated.survey.facts import ProcessFacts, ProcessVanished, layout_of, read_facts, read_lines
 
 KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
 """Tables of proc_sysvipc(5), and what an id is called there."""
@@ -104,7 +104,7 @@ def attached_segments(pids: Iterable[int]) -> Counter[int]:
     found: Counter[int] = Counter()
     for pid in pids:
         with contextlib.suppress(OSError):
-            for line in Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines():
+            for line in read_lines(f"/proc/{pid}/maps"):
                 fields = line.split(None, 5)
                 if len(fields) > 5 and fields[5].startswith("/SYSV"):
                     found[int(fields[4])] += 1

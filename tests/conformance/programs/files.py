@@ -6,6 +6,7 @@ import errno
 import fcntl
 import mmap
 import os
+import signal
 import time
 from pathlib import Path
 
@@ -196,6 +197,30 @@ def tmpfile_linked() -> None:
     with contextlib.suppress(FileNotFoundError):
         give_name(never, "never")
     equal(os.path.exists("never"), False, "that one with O_EXCL has a name")
+
+
+@row("names that are no UTF-8, or have ends of lines in them: of open and mapped files, its directory, and itself")
+def odd_names() -> None:
+    def made(name: bytes) -> tuple[bytes, int, mmap.mmap]:
+        fd = os.open(name, os.O_RDWR | os.O_CREAT)
+        os.write(fd, b"00")
+        return name, fd, mmap.mmap(fd, 2)
+
+    directory = b"d \n\xff\\040"
+    names = [b"a\nb", b"caf\xe9", b"x (deleted)", b"n" * 254, b"Icon\r", b"c\x0b\x1cd"]
+    os.mkdir(directory)
+    os.chdir(directory)
+    Path("/proc/self/comm").write_bytes(b"cut in a \xc3")
+    signal.alarm(999)
+    files = [made(name) for name in names]
+    for turn in turns():
+        equal(os.path.basename(os.getcwdb()), directory)
+        for name, fd, mapped in files:
+            mapped[:1] = b"%d" % turn
+            mapped.flush()
+            os.pwrite(fd, b"%d" % turn, 1)
+            equal(Path(os.fsdecode(name)).read_bytes(), b"%d%d" % (turn, turn), repr(name))
+        files += [made(b"%d" % turn + name) for name in names]
 
 
 @row("an open file with several names")

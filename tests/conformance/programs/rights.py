@@ -113,6 +113,33 @@ def no_new_privileges() -> None:
     keeps(lambda: call(PR_SET_NO_NEW_PRIVS, 1))
 
 
+@row("what it has asked for its memory away: wipe on fork, membarrier, no huge pages")
+def memory_wishes() -> None:
+    wipe_on_fork, keep_on_fork, membarrier, barrier, set_no_huge, get_no_huge = 18, 19, 324, 8, 41, 42
+    calls = ctypes.CDLL(None)
+
+    def seen_by_a_child(page: mmap.mmap) -> int:
+        if not (child := os.fork()):
+            os._exit(page[0])
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+    old, new = mmap.mmap(-1, 1, flags=mmap.MAP_PRIVATE), None
+    old.madvise(wipe_on_fork)
+    old[0] = 1
+    for turn in turns():
+        equal(seen_by_a_child(old), int(turn % 2 == 0), "what was there at first")
+        old.madvise(keep_on_fork if turn % 2 else wipe_on_fork)
+        if new is not None:
+            equal(seen_by_a_child(new), 0, "what is to be wiped")
+            equal(calls.syscall(membarrier, barrier, 0, 0), 0, "membarrier")
+            equal(calls.prctl(get_no_huge, 0, 0, 0, 0), 1, "PR_GET_THP_DISABLE")
+        new = mmap.mmap(-1, 1, flags=mmap.MAP_PRIVATE)
+        new.madvise(wipe_on_fork)
+        new[0] = 1
+        calls.syscall(membarrier, 2 * barrier, 0, 0)
+        calls.prctl(set_no_huge, 1, 0, 0, 0)
+
+
 @row("securebits and keep-caps, changed at every place", "root")
 def securebits() -> None:
     bits = [0, 1 << 2, 1 << 2 | 1 << 0, 1 << 6, 1 << 6 | 1 << 7]

@@ -1,0 +1,54 @@
+"""What a process has asked of the kernel about its memory: read from a body, and asked again by its original.
+
+That is advice for ranges, of which "wipe on fork" keeps the children of OpenSSL's users from getting their parent's
+random numbers, and the registrations without which membarrier(2) fails.  Source: madvise(2), proc_pid_smaps(5).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final
+
+import msgspec
+
+from migrated.deputy.mappings import read_flagged
+from migrated.deputy.ptrace import InjectedCallFailed, Tracee
+from migrated.deputy.x86 import Call
+
+_ADVICE: Final = {"dc": (10, 11), "hg": (14, None), "nh": (15, None), "dd": (16, 17), "wf": (18, 19)}
+"""By flag in smaps: the advice that sets it, and the one that takes it back."""
+_BARRIERS: Final = (8, 32, 128)
+"""The private ones; twice the number registers for each."""
+_PR_SET_THP_DISABLE, _PR_GET_THP_DISABLE = 41, 42
+
+
+class MemoryWishes(msgspec.Struct, array_like=True, frozen=True):
+    """`advised`: flag, start and end; `barriers`: those that it may use; `no_huge_pages`: PR_GET_THP_DISABLE."""
+
+    advised: list[tuple[str, int, int]] = []
+    barriers: list[int] = []
+    no_huge_pages: int = 0
+
+
+def read_wishes(main: Tracee) -> MemoryWishes:
+    """Those of a process whose thread is ready for injected calls.  Raises ProcessGone."""
+    barriers = []
+    for barrier in _BARRIERS:
+        with contextlib.suppress(InjectedCallFailed):  # not registered
+            main.call(Call.MEMBARRIER, barrier, 0, 0)
+            barriers.append(barrier)
+    no_huge_pages = main.call(Call.PRCTL, _PR_GET_THP_DISABLE, 0, 0, 0, 0)
+    return MemoryWishes(read_flagged(main.tid, _ADVICE), barriers, no_huge_pages)
+
+
+def ask_again(main: Tracee, wishes: MemoryWishes) -> None:
+    """Have the original, which has the body's mappings, ask for the same.  Raises ProcessGone."""
+    present, wanted = set(read_flagged(main.tid, _ADVICE)), {one for one in wishes.advised if one[0] in _ADVICE}
+    advice = [(start, end - start, _ADVICE[flag][1]) for flag, start, end in present - wanted]
+    touched = {flag for flag, _, _ in present - wanted}
+    advice += [(s, e - s, _ADVICE[flag][0]) for flag, s, e in wanted if flag in touched or (flag, s, e) not in present]
+    calls = [(Call.MADVISE, start, length, how) for start, length, how in advice if how is not None]
+    calls += [(Call.MEMBARRIER, 2 * barrier, 0, 0) for barrier in _BARRIERS if barrier in wishes.barriers]
+    for call in (*calls, (Call.PRCTL, _PR_SET_THP_DISABLE, wishes.no_huge_pages & 1, wishes.no_huge_pages & ~1, 0, 0)):
+        with contextlib.suppress(InjectedCallFailed):  # what this kernel does not know, it could not have had here
+            main.call(*call)
