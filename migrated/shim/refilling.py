@@ -166,6 +166,8 @@ def _gifts(
     given = {}
     for file in files:
         ours = relayed[file.link] if file.link in relayed else own.channels.end_of(file)
+        if ours is None and file.kind == "pipe":
+            ours = _fifo_opened_away(shim, captured, file)
         if ours is None and here.get(file.fd) != file.inode:
             ours = own.files.end_of(file)
         if ours is None and (found := captured.sockets.get(file.link)) is not None:
@@ -176,3 +178,15 @@ def _gifts(
         if ours is not None:
             given[file.fd] = ours
     return given
+
+
+def _fifo_opened_away(shim: HomeState, captured: Captured, file: OpenFile) -> int | None:
+    """Our descriptor of that FIFO of home's; None also when the body has not read all that it was given."""
+    relays = [one for one in shim.relays.relays if captured.links.get(one.number) == file.link]
+    if not relays or any(one.front or one.rest or captured.unread.get(one.number) for one in relays):
+        return None
+    last = relays[-1]
+    if last.descriptor.fd >= 0 or last.fd < 0 or last.descriptor.access != file.flags & os.O_ACCMODE:
+        return None
+    os.set_blocking(last.fd, not file.flags & os.O_NONBLOCK)
+    return last.fd

@@ -5,8 +5,9 @@ import os
 import select
 import signal
 import socket
+from pathlib import Path
 
-from steps import calm, equal, main, row, say, step, turns, with_peer
+from steps import calm, equal, eventually, main, row, say, step, turns, with_peer
 
 F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
 
@@ -207,6 +208,19 @@ def fifo_again() -> None:
         for writer in range(3):
             calm(f"(echo {writer} > fifo) > /dev/null 2>&1 &")
             equal(rest_of(os.open("fifo", os.O_RDONLY)), b"%d\n" % writer)
+
+
+@row("FIFOs opened at every place, and written to at the next")
+def fifos_kept() -> None:
+    kept: list[tuple[Path, int]] = []
+    for turn in turns():
+        for copy, fd in kept:
+            os.write(fd, b"%d" % turn)
+            eventually(lambda copy=copy, turn=turn: copy.read_text().endswith(str(turn)), "what was written")
+        os.mkfifo(f"fifo-{turn}")
+        (copy := Path(f"copy-{turn}")).touch()
+        calm(f"(cat fifo-{turn} > {copy}) > /dev/null 2>&1 &")
+        kept.append((copy, os.open(f"fifo-{turn}", os.O_WRONLY)))
 
 
 @row("an eventfd and its count")
