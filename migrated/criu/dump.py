@@ -31,7 +31,7 @@ from .empty_packets import add_empty_packets, find_empty_packets
 from .error import CriuError, failure, log_tail
 from .event_semaphores import mark_semaphores
 from .file_sizes import forget_sizes
-from .ghost_names import number_ghosts
+from .ghost_names import name_ghost_directories, number_ghosts
 from .interrupted import begin_calls_again, interrupt_calls
 from .kdat import ensure_kdat
 from .other_names import use_other_names
@@ -107,6 +107,7 @@ class RunningDump:
             forget_sizes(self.request.images_dir)
             use_other_names(self.request.images_dir)
             number_ghosts(self.request.images_dir)
+            name_ghost_directories(self.request.images_dir)
             begin_calls_again(self.request.images_dir)
             keep_descriptors_ticking(self.request.images_dir)
             mark_semaphores(self.request.images_dir)

@@ -1,7 +1,7 @@
 """Deleted files that are still open: where a restore makes them anew, for a moment, as NAME.cr.NUMBER.ghost.
 
 That is beside where they were, with a number that no other process's has: two programs that use the same names, as the
-jobs of MPI do in /dev/shm, would take each other's away.  Works on images only.  Field numbers are those of criu 4.2.1,
+jobs of MPI do in /dev/shm, would take each other's away.  Works on images.  Field numbers are those of criu 4.2.1,
 images/{fdinfo,regfile,remap-file-path}.proto.
 """
 
@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 import secrets
+import stat
+from functools import partial
 from pathlib import Path
 
 from .images import (
@@ -22,13 +24,14 @@ from .images import (
     replace_bytes,
     rewrite,
     set_varints,
+    tasks,
 )
 
 _REMAPPED, _NUMBER, _KIND = 1, 2, 3
 _GHOST = 1
 _FILE_REGULAR = 3
 _FILE_ID, _FLAGS, _NAME, _BUILD_ID = 1, 2, 6, 11
-_OWNER, _INODE = 1, 5
+_OWNER, _MODE, _INODE = 1, 3, 5
 _REMAPS = "remap-fpath.img"
 _NUMBER_BITS = 30
 
@@ -51,6 +54,37 @@ def number_ghosts(images_dir: str) -> None:
     rewrite(directory / _REMAPS, renumbered)
 
 
+def name_ghost_directories(images_dir: str) -> None:
+    """Give removed directories such names, too, in the nearest directory above them that is left.
+
+    CRIU makes each under its old name, and removes that when the process has been told to run.  Should the name be
+    another directory's by then, it removes that, or fails, and the process is lost.  The processes of the images are
+    still there, under the numbers they have there.  Raises ValueError, OSError.
+    """
+    directory = Path(images_dir)
+    ghosts = {
+        file: ghost
+        for file, ghost in _ghosts(directory).items()
+        if stat.S_ISDIR(numbers_of(first_entry(directory / f"ghost-file-{ghost:x}.img"))[_MODE])
+    }
+    if not ghosts:
+        return
+    root = b"/proc/%d/root" % tasks(images_dir)[0].pid
+    names: dict[int, bytes] = {}
+
+    def named(ghost: int, old: bytes) -> bytes:
+        above = os.path.dirname(old)
+        while len(above) > 1 and not os.path.isdir(root + above):
+            above = os.path.dirname(above)
+        return names.setdefault(ghost, os.path.join(above, b"removed.cr.%x.ghost" % ghost))
+
+    def renamed(file: bytes) -> bytes:
+        ghost = ghosts.get(numbers_of(file)[_FILE_ID])
+        return file if ghost is None else replace_bytes(file, _NAME, partial(named, ghost))
+
+    rewrite(directory / "files.img", lambda entry: replace_bytes(entry, _FILE_REGULAR, renamed))
+
+
 def shelter_ghosts(images_dir: str, uid: int) -> None:
     """Have the restore make those beside the images that it cannot make, or should not, where they were: programs and
     libraries, and what is not `uid`'s.  To be called before the restore.  Raises ValueError, OSError.
@@ -59,10 +93,8 @@ def shelter_ghosts(images_dir: str, uid: int) -> None:
     since it may grow.
     """
     directory = Path(images_dir)
-    if not (directory / _REMAPS).exists():
+    if not (ghosts := _ghosts(directory)):
         return
-    remaps = map(numbers_of, read_entries(str(directory / _REMAPS)))
-    ghosts = {numbers[_REMAPPED]: numbers[_NUMBER] for numbers in remaps if numbers.get(_KIND) == _GHOST}
     files = [file for entry in read_entries(str(directory / "files.img")) for file in _regular(entry)]
     written = {ghosts.get(numbers[_FILE_ID]) for numbers in map(numbers_of, files) if numbers[_FLAGS] & os.O_ACCMODE}
 
@@ -96,6 +128,12 @@ def without_ghost(images: dict[str, bytes], descriptions: set[int], inode: int) 
     rest = {name: raw for name, raw in images.items() if name not in ghosts.values()}
     rest[_REMAPS] = filtered(_REMAPS, images[_REMAPS], lambda entry: numbers_of(entry)[_REMAPPED] not in ghosts)
     return rest, set(ghosts)
+
+
+def _ghosts(directory: Path) -> dict[int, int]:
+    """The number of its ghost for each open file that has one."""
+    remaps = map(numbers_of, read_entries(str(directory / _REMAPS)) if (directory / _REMAPS).exists() else ())
+    return {numbers[_REMAPPED]: numbers[_NUMBER] for numbers in remaps if numbers.get(_KIND) == _GHOST}
 
 
 def _regular(entry: bytes) -> list[bytes]:
