@@ -6,6 +6,7 @@ random numbers, and the registrations without which membarrier(2) fails.  Source
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 from typing import Final
 
@@ -17,17 +18,35 @@ from migrated.deputy.x86 import Call
 
 _ADVICE: Final = {"dc": (10, 11), "hg": (14, None), "nh": (15, None), "dd": (16, 17), "wf": (18, 19)}
 """By flag in smaps: the advice that sets it, and the one that takes it back."""
+_MAPPED_WITH: Final = {"gd": 0x100, "nr": 0x4000}
+"""MAP_GROWSDOWN, MAP_NORESERVE."""
+_OPEN_FOR_WRITING: Final = "sh"
+_FLAGS: Final = {*_ADVICE, *_MAPPED_WITH, _OPEN_FOR_WRITING}
 _BARRIERS: Final = (8, 32, 128)
 """The private ones; twice the number registers for each."""
 _PR_SET_THP_DISABLE, _PR_GET_THP_DISABLE = 41, 42
 
 
 class MemoryWishes(msgspec.Struct, array_like=True, frozen=True):
-    """`advised`: flag, start and end; `barriers`: those that it may use; `no_huge_pages`: PR_GET_THP_DISABLE."""
+    """`advised`: flag, start and end, in the order of addresses; `barriers`: those that it may use; `no_huge_pages`: as
+    PR_GET_THP_DISABLE says.
+    """
 
     advised: list[tuple[str, int, int]] = []
     barriers: list[int] = []
     no_huge_pages: int = 0
+
+    def mapped_with(self, address: int) -> int:
+        """Those flags of mmap(2) for the mapping there that /proc/PID/maps does not tell."""
+        return sum(_MAPPED_WITH.get(flag, 0) for flag in self._flags_at(address))
+
+    def may_write(self, address: int) -> bool:
+        """Whether a shared mapping there is of a file that was open for writing, whatever its protection is now."""
+        return _OPEN_FOR_WRITING in self._flags_at(address)
+
+    def _flags_at(self, address: int) -> set[str]:
+        after = bisect.bisect_right(self.advised, address, key=lambda one: one[1])
+        return {flag for flag, _, end in self.advised[max(0, after - len(_FLAGS)) : after] if address < end}
 
 
 def read_wishes(main: Tracee) -> MemoryWishes:
@@ -38,7 +57,7 @@ def read_wishes(main: Tracee) -> MemoryWishes:
             main.call(Call.MEMBARRIER, barrier, 0, 0)
             barriers.append(barrier)
     no_huge_pages = main.call(Call.PRCTL, _PR_GET_THP_DISABLE, 0, 0, 0, 0)
-    return MemoryWishes(read_flagged(main.tid, _ADVICE), barriers, no_huge_pages)
+    return MemoryWishes(read_flagged(main.tid, _FLAGS), barriers, no_huge_pages)
 
 
 def ask_again(main: Tracee, wishes: MemoryWishes) -> None:
@@ -47,8 +66,14 @@ def ask_again(main: Tracee, wishes: MemoryWishes) -> None:
     advice = [(start, end - start, _ADVICE[flag][1]) for flag, start, end in present - wanted]
     touched = {flag for flag, _, _ in present - wanted}
     advice += [(s, e - s, _ADVICE[flag][0]) for flag, s, e in wanted if flag in touched or (flag, s, e) not in present]
-    calls = [(Call.MADVISE, start, length, how) for start, length, how in advice if how is not None]
-    calls += [(Call.MEMBARRIER, 2 * barrier, 0, 0) for barrier in _BARRIERS if barrier in wishes.barriers]
-    for call in (*calls, (Call.PRCTL, _PR_SET_THP_DISABLE, wishes.no_huge_pages & 1, wishes.no_huge_pages & ~1, 0, 0)):
-        with contextlib.suppress(InjectedCallFailed):  # what this kernel does not know, it could not have had here
-            main.call(*call)
+    for start, length, how in advice:
+        if how is not None:
+            _ask(main, Call.MADVISE, start, length, how)
+    for barrier in set(_BARRIERS) & set(wishes.barriers):
+        _ask(main, Call.MEMBARRIER, 2 * barrier, 0, 0)
+    _ask(main, Call.PRCTL, _PR_SET_THP_DISABLE, wishes.no_huge_pages & 1, wishes.no_huge_pages & ~1, 0, 0)
+
+
+def _ask(main: Tracee, call: Call, *arguments: int) -> None:
+    with contextlib.suppress(InjectedCallFailed):  # what this kernel does not know, it could not have had here
+        main.call(call, *arguments)

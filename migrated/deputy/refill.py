@@ -40,10 +40,12 @@ from migrated.deputy.revive import CREATION_FLAGS, mark, revive_process, revive_
 from migrated.deputy.session import set_foreground
 from migrated.deputy.shown_names import show_own_arguments
 from migrated.deputy.snapshot import vdso_digest_of
+from migrated.deputy.status_flags import set_status_flags
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.jail.kernel import copy_descriptor
+from migrated.mfs.common_files import DELETED
 from migrated.mfs.grants import open_served
 from omprotocol.errors import MosixError
 
@@ -104,6 +106,8 @@ class Refill:
         if loses_lock(home, state.files, read_file_locks(self.pid)):
             reasons.append("it has closed a file at home that it has locked")
         reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in hollow.own_fds]
+        if state.cwd.endswith(DELETED) and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
+            reasons.append("it stands in a directory that it has removed while away")
         self.is_other_program = is_other_program(hollow, state.program)
         reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
         reasons += layout_reasons(*self.layouts())
@@ -206,6 +210,7 @@ class Refill:
                 revive_thread(tracee, threads[tracee.tid], self._hollow.stack)
             revive_process(self._tracees[0], self._state, self._descriptors, self._hollow.stack, self._reopen)
             self._give()
+            set_status_flags(self._tracees[0], self._state.files)
             self._lock_memory(self._tracees[0])
             revive_rights(self._tracees, self._state, self._hollow.stack)
 
@@ -323,18 +328,20 @@ class Refill:
             case Grow():
                 main.write(step.start, b"\0")
             case Map(path=""):
-                kind = _MAP_SHARED if step.is_shared else _MAP_PRIVATE
-                main.call(Call.MMAP, step.start, size, step.protection, kind | _MAP_FIXED | _MAP_ANONYMOUS, WORD, 0)
+                main.call(Call.MMAP, step.start, size, step.protection, self._kind(step) | _MAP_ANONYMOUS, WORD, 0)
             case Map():
-                writes = step.is_shared and step.protection & _PROT_WRITE
+                writes = step.is_shared and (step.protection & _PROT_WRITE or self._state.wishes.may_write(step.start))
                 if step.path in self._mapped:
                     fd = take_descriptor(main, self.pid, self._hollow, self._mapped[step.path])
                 else:
                     main.write(self._hollow.stack, os.fsencode(step.path) + b"\0")
                     fd = main.call(Call.OPEN, self._hollow.stack, os.O_RDWR if writes else os.O_RDONLY, 0)
-                kind = _MAP_SHARED if step.is_shared else _MAP_PRIVATE
-                main.call(Call.MMAP, step.start, size, step.protection, kind | _MAP_FIXED, fd, step.offset)
+                main.call(Call.MMAP, step.start, size, step.protection, self._kind(step), fd, step.offset)
                 main.call(Call.CLOSE, fd)
+
+    def _kind(self, step: Map) -> int:
+        sharing = _MAP_SHARED if step.is_shared else _MAP_PRIVATE
+        return sharing | _MAP_FIXED | self._state.wishes.mapped_with(step.start)
 
     def _reopen(self, entry: OpenFile) -> bool:
         """Put in place what the process itself cannot open: descriptors for events, and a file that the body has open

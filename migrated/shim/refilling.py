@@ -12,6 +12,7 @@ from migrated.deputy.refill import Refill
 from migrated.deputy.refill_family import FamilyRefill
 from migrated.deputy.shared_files import first_holders, with_first_holder
 from migrated.deputy.snapshot import BodyState
+from migrated.deputy.status_flags import rightful_flags
 from migrated.deputy.taken_locks import TakenLock
 from migrated.network.options import Option, set_options
 from migrated.network.refused_calls import call_in_vain
@@ -109,6 +110,7 @@ def family_refill(
         logs = shim.files.gifts(files)
         _keep_home_offsets(shim, original, present[pid], state)
         relays = _relays_at_home(shim, original, captured, state, kept)
+        _keep_home_flags(original, present[pid], state, relays)
         others = [file for file in files if file.link not in relays]
         gifts = _gifts(shim, captured, others, original.facts.pid, present[pid], own) | logs
         state.mappings, mapped = own.files.rename(state.mappings)
@@ -126,6 +128,18 @@ def _keep_home_offsets(shim: HomeState, found: Survey, present: list[Descriptor]
         then, now = departed.get(file.fd), here.get(file.fd)
         if then is not None and now is not None and file.link == now.target:
             file.offset = rightful_offset(shim.files.agreed_offset(then), now.position, file.offset)
+
+
+def _keep_home_flags(found: Survey, present: list[Descriptor], state: BodyState, relays: dict[str, int]) -> None:
+    departed = {entry.fd: entry for entry in found.descriptors}
+    here = {entry.fd: entry for entry in present}
+    for file in state.files:
+        number = relays.get(file.link, file.fd)
+        then, now = departed.get(number), here.get(number)
+        if then is None or now is None or then.access != file.flags & os.O_ACCMODE:
+            continue
+        if file.link in relays or then.inode == file.inode:
+            file.flags = rightful_flags(then.flags, now.flags, file.flags)
 
 
 def _relays_at_home(

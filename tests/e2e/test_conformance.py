@@ -102,8 +102,20 @@ ROWS = [
     ("rights/shuts_itself_in", "away, home"),
     ("rights/hard_limits", "away, home"),
     ("rights/takes_turns", "away, on, home"),
+    ("internet/port_taken", "away"),
+    ("queues/fifo_end", "away"),
+    ("queues/fifo_without_blocking", "away"),
+    ("filesystem/directories_made_again", "away, on, home"),
 ]
-IN_PLACE = [("families/executed_state", "away, home")]
+IN_PLACE = [
+    ("families/executed_state", "away, home"),
+    ("files/tmpfile_linked", "away, on, home"),
+    ("files/odd_names", "away, home"),
+    ("files/flags_changed", "away, home"),
+    ("queues/fifos_kept", "away, home"),
+    ("rights/memory_wishes", "away, home"),
+    ("rights/mapped_how", "away, home"),
+]
 
 
 @pytest.fixture(scope="module")

@@ -223,6 +223,19 @@ def odd_names() -> None:
         files += [made(b"%d" % turn + name) for name in names]
 
 
+@row("status flags that it changes at every place: of a file, a pipe, an event counter and its output")
+def flags_changed() -> None:
+    file = os.open(fresh("file"), os.O_RDWR)
+    descriptors, wanted = (file, *os.pipe(), os.eventfd(0), 1), 0
+    for turn in turns():
+        for fd in descriptors:
+            equal(fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_NONBLOCK, wanted, f"O_NONBLOCK of {fd}")
+        equal(bool(fcntl.fcntl(file, fcntl.F_GETFL) & os.O_APPEND), bool(wanted), "O_APPEND")
+        wanted = os.O_NONBLOCK if turn < 3 else 0
+        for fd in descriptors:
+            fcntl.fcntl(fd, fcntl.F_SETFL, wanted | (os.O_APPEND if wanted and fd == file else 0))
+
+
 @row("an open file with several names")
 def hard_links() -> None:
     fd = os.open(fresh("one", b"linked"), os.O_RDWR)

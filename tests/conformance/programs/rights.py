@@ -140,6 +140,26 @@ def memory_wishes() -> None:
         calls.prctl(set_no_huge, 1, 0, 0, 0)
 
 
+@row("how memory was mapped away: without a reserve, growing down, and from a file that it may write to")
+def mapped_how() -> None:
+    grows_down, no_reserve, page = 0x100, 0x4000, mmap.PAGESIZE
+    calls = ctypes.CDLL(None)
+    calls.mmap.restype = ctypes.c_void_p
+    kept = []
+    for turn in turns():
+        for vast, stack, of_file in kept:
+            equal(vast[5 << 30], 1)
+            with open("/proc/self/smaps") as smaps:
+                equal("gd" in smaps.read().split(f"{stack:x}-")[1].split("VmFlags:")[1].split("\n")[0], True, "gd")
+            for protection in (mmap.PROT_READ | mmap.PROT_WRITE, mmap.PROT_READ):
+                equal(calls.mprotect(ctypes.c_void_p(of_file), page, protection), 0, "mprotect")
+        vast = mmap.mmap(-1, 64 << 30, flags=mmap.MAP_PRIVATE | no_reserve)
+        vast[5 << 30] = 1
+        stack = calls.mmap(None, page, mmap.PROT_WRITE, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | grows_down, -1, 0)
+        with open(f"mapped-{turn}", "w+") as file:
+            kept.append((vast, stack, calls.mmap(None, page, mmap.PROT_READ, mmap.MAP_SHARED, file.fileno(), 0)))
+
+
 @row("securebits and keep-caps, changed at every place", "root")
 def securebits() -> None:
     bits = [0, 1 << 2, 1 << 2 | 1 << 0, 1 << 6, 1 << 6 | 1 << 7]

@@ -29,6 +29,7 @@ def canonical() -> None:
     for _ in turns():
         equal(visible_mode(), mode)
         equal([os.isatty(fd) for fd in (0, 1)], [True, True])
+        equal([os.get_blocking(fd) for fd in (0, 1)], [True, True])
         equal(os.ttyname(0), name)
         equal(os.path.exists(name), True)
         equal(bool(termios.tcgetattr(0)[3] & termios.ICANON), True)
