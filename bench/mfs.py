@@ -8,7 +8,8 @@ Needs root, /dev/fuse and, for the comparison, Debian's packages sshfs and opens
 mount and a network namespace of its own: the "link" is that namespace's loopback, MFS goes over TLS 1.3, sshfs over
 its default cipher. "cold" means a fresh mount (the guest's kernel knows nothing), home's cache is warm in every
 column. Work and file servers are an ordinary user's: the kernel spares the owner of / checks that others pay for. Each
-figure is the median of the rounds; a ratio above 1 means that MFS is faster.
+figure is the median of the rounds, each of which begins with another contestant. A ratio is the median of the rounds'
+own ratios, since a machine's speed drifts; above 1 MFS is faster.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -286,6 +288,10 @@ def show(row: Row, seconds: float) -> str:
     return f"{seconds * 1000:.1f}" if row.amount == 0 else f"{row.amount / seconds:.0f}"
 
 
+def times_as_fast(ours_s: list[float], others_s: list[float]) -> float:
+    return statistics.median(other_s / our_s for our_s, other_s in zip(ours_s, others_s, strict=True))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="MFS beside native and sshfs")
     parser.add_argument("--rounds", type=int, default=3)
@@ -315,11 +321,13 @@ def main() -> None:
             if wish.row not in row.name:
                 continue
             taken: dict[str, list[float]] = {name: [] for name in systems}
+            turns = deque(systems)
             for _ in range(wish.rounds):
-                for label, system in systems.items():
-                    taken[label].append(measure(row, system, base))
+                for label in turns:
+                    taken[label].append(measure(row, systems[label], base))
+                turns.rotate()
             middle = {label: statistics.median(values) for label, values in taken.items()}
-            ratios = "".join(f"{middle[other] / middle[ours]:13.2f}" for ours, other in pairs)
+            ratios = "".join(f"{times_as_fast(taken[ours], taken[other]):13.2f}" for ours, other in pairs)
             cells = " ".join(f"{show(row, middle[label]):>9}" for label in systems)
             print(f"{row.name:26} {row.unit:>9} {cells}{ratios}", flush=True)
 
