@@ -17,7 +17,7 @@ BRANCH_SHIFT: Final = 40
 MAX_BRANCHES: Final = 1 << 64 - BRANCH_SHIFT
 GREETING: Final = struct.Struct("=8sQ")
 """What a client says first: the word below, and the id its branch begins at."""
-GREETING_WORD: Final = b"mfs 3\n\0\0"
+GREETING_WORD: Final = b"mfs 4\n\0\0"
 MAX_WRITE_BYTES: Final = 256 << 10
 _SECOND_NODE: Final[dict[int, int]] = {Opcode.RENAME: 0, Opcode.RENAME2: 0, Opcode.LINK: 0, Opcode.COPY_FILE_RANGE: 16}
 """Requests that name another inode, and where in their body."""

@@ -52,6 +52,8 @@ _SLACK_BYTES: Final = 64 << 10
 REQUESTS_AHEAD: Final = 4
 _NOBODYS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
 """Requests that the kernel makes in no user's name, and that need no rights."""
+_REVEALING_NOTHING: Final = _NOBODYS | {Opcode.FLUSH}
+"""From their answers the guest cannot learn what others have done at home."""
 
 _OPERATIONS: Final[dict[int, Operation]] = {
     **ops_names.OPERATIONS,
@@ -76,6 +78,7 @@ class Connection:
         self.max_message = limit
         self._view = buffer(REQUESTS_AHEAD * limit)
         self._used = 0
+        self._has_revealed = False
 
     @property
     def full(self) -> bool:
@@ -90,7 +93,21 @@ class Connection:
             self._add_asides(bytearray(done(session.done_ahead)))
         replies = self._view[: self._used]
         self._used = 0
-        return replies
+        if self._has_revealed:
+            self._hear_for_rosters()
+        news = self._news_of_rosters()
+        return memoryview(news + replies) if news else replies
+
+    def _hear_for_rosters(self) -> None:
+        """Have rosters amended by all that has happened until now."""
+        rosters, self._has_revealed = self.session.rosters, False
+        if rosters is not None and rosters.keeper.given and rosters.keeper.has_events():
+            (self.session.watch or rosters.keeper).look()
+
+    def _news_of_rosters(self) -> bytes:
+        """What must go before all else that is sent."""
+        rosters = self.session.rosters
+        return b"" if rosters is None else rosters.keeper.take(time.monotonic())
 
     def answer(self, message: memoryview) -> None:
         """Carry out one whole request and append its reply; raises WireError only for a broken header."""
@@ -115,6 +132,7 @@ class Connection:
         if opcode != Opcode.WRITE or not ops_files.write_answered(session, header, body):
             session.nodes.trim(len(session.files) + len(session.directories))
             self._carry_out(header, body)
+            self._has_revealed |= opcode not in _REVEALING_NOTHING
             if session.asides:
                 self._add_asides(session.asides)
         if watch is None:
@@ -123,6 +141,7 @@ class Connection:
             watch.writes(header.nodeid)
         elif changes:
             watch.look(header.nodeid, changed_names(opcode, body))
+            self._has_revealed = False
             if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
                 watch.told(node)
 
@@ -150,7 +169,10 @@ class Connection:
             late += error_reply(gained.unique, gained.error) if gained.error else reply(gained.unique, gained.body)
         for unique, entry in self.session.doors.take() if self.session.doors is not None else ():
             late += reply(unique, entry)
-        return bytes(late)
+        if late:
+            self._hear_for_rosters()
+            late += watch.take() if watch is not None else b""
+        return self._news_of_rosters() + late
 
     def _carry_out(self, header: Header, body: memoryview) -> None:
         session, opcode = self.session, header.opcode
@@ -161,6 +183,8 @@ class Connection:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
                 self._reply(header, ops_files.read_into(session, body, room), 0)
                 return
+            if header.uid == TELLER and session.rosters is not None:
+                session.rosters.tells_files = False  # he takes a file that has a node for one that was told of
             operation = (_OPERATIONS if header.uid != TELLER else _RETELLING).get(opcode)
             if operation is not None:
                 answer = operation(session, header, body)

@@ -1,7 +1,7 @@
 """One connection from a kernel to a file server, as the guest's pump and /mfs have it: FUSE messages on a stream.
 
 Owns what is on its way, and knows which requests wait for an answer.  It answers by itself what home has allowed it to
-(see access_lists, foretelling, written_ahead).  Never blocks; its user waits for the descriptors.
+(see access_lists, foretelling, rosters, written_ahead).  Never blocks; its user waits for the descriptors.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from migrated.mfs.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.fuse_wire import NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
 from migrated.mfs.news_order import ECHO
 from migrated.mfs.order import Counts
+from migrated.mfs.rosters import AMENDMENT, ROSTER, Rosters
 from migrated.mfs.written_ahead import CREDIT, DONE, JOINED_BYTES, WrittenAhead
 
 Stream = socket.socket | ssl.SSLSocket
@@ -94,6 +95,7 @@ class Line:
         self._plain = PlainFiles()
         self._about_attributes = {Opcode.GETXATTR} if for_everybody else {Opcode.GETXATTR, Opcode.LISTXATTR}
         self._foretold = Foretold()
+        self._rosters = Rosters()
         self._ahead = WrittenAhead(order) if order is not None else None
 
     def has_room(self) -> bool:
@@ -106,7 +108,7 @@ class Line:
 
     def is_lazy(self) -> bool:
         """Whether something is to be sent within LAZY_S."""
-        return self._lazy_bytes > 0
+        return self._lazy_bytes > 0 or self._rosters.has_unused()
 
     def is_urgent(self) -> bool:
         """Whether something is to be sent now."""
@@ -171,6 +173,9 @@ class Line:
         self._send_wants_read, self.more_soon, self._lazy_bytes = False, False, 0
         if self._ahead:
             self._ahead.sent()
+        if self._rosters and self.has_room() and (unused := self._rosters.give_back(time.monotonic())):
+            self.room()[: len(unused)] = unused
+            self._out_end += len(unused)
         try:
             while self._out_start < self._out_end:
                 # OpenSSL wants an unfinished write repeated with the very same bytes.
@@ -217,7 +222,9 @@ class Line:
             return self._plain.answer(opcode, unique, node_id, request, now)
         if opcode == Opcode.IOCTL:  # home has none, and Python asks every file whether it is a terminal
             return error_reply(unique, errno.ENOTTY)
-        return self._foretold.answer(opcode, unique, node_id, request, now) if self._foretold else b""
+        if self._foretold and (answer := self._foretold.answer(opcode, unique, node_id, request, now)):
+            return answer
+        return self._rosters.answer(opcode, unique, node_id, request, now) if self._rosters else b""
 
     def _deliver(self) -> None:
         inbox, end = self._inbox, self._in_end
@@ -255,10 +262,15 @@ class Line:
             self._ahead.told(message, time.monotonic())
         elif code == FORETOLD:
             self._foretold.told(message, time.monotonic())
+        elif code == ROSTER:
+            self._rosters.told(message, time.monotonic())
+        elif code == AMENDMENT:
+            self._rosters.amended(message)
         elif code == Notify.INVAL_INODE and len(message) == _ABOUT_INODE.size:
             node_id, offset, _ = _ABOUT_INODE.unpack(message)
             self._plain.forget(node_id)
             self._foretold.forget(node_id)
+            self._rosters.forget(node_id)
             if offset >= 0:
                 self._slowly(message)
                 self._behind = True

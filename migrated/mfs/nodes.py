@@ -157,6 +157,11 @@ class NodeTable:
             return self._add_closed(key, _REGULAR, parent, name), status
         return self._adopt(os.open(str(fd), os.O_PATH | os.O_CLOEXEC), parent, name)
 
+    def add_unknown(self, status: os.stat_result, parent: Node, name: bytes) -> Node | None:
+        """As lookup(), for a regular file that was found to be like `status`; None when it or its name is known."""
+        key = (status.st_dev, status.st_ino)
+        return None if self._is_known(key, parent, name) else self._add_closed(key, _REGULAR, parent, name)
+
     def again(self, node: Node) -> tuple[Node, os.stat_result]:
         """Count one more lookup of a node that is known."""
         status = os.stat(node.fd)

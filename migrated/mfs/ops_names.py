@@ -24,11 +24,7 @@ from migrated.mfs.fuse_structs import (
     Header,
 )
 from migrated.mfs.fuse_wire import decode_dev, forgets, name_at
-from migrated.mfs.node import Node
 from migrated.mfs.session import AnsweredLater, Operation, Session, checked_name
-
-SETTLED_S: Final = 60.0
-"""A directory that was changed less long ago may be changed again in a moment."""
 
 
 def lookup(session: Session, header: Header, body: memoryview) -> bytes:
@@ -51,27 +47,20 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         for file in session.common.values() if name.endswith(DELETED.encode()) else ():
             if file.is_called(name):
                 return session.entry(*nodes.adopt_open(file.fd, parent, b""))
-        if session.watch is not None and _is_settled(session, parent) and session.watch.awaits(parent, name):
+        if session.watch is not None and session.remembers_missing(parent) and session.watch.awaits(parent, name):
             return session.missing()
+        if session.rosters is not None:
+            session.rosters.missed(parent, (header.uid, header.gid), name, time.monotonic())
         raise
     slot = (parent.id, name) if name != b".." and session.may_promise(parent) else None
     entry = session.entry(node, status, slot, is_passing=is_contested)
     if node.kind == stat.S_IFLNK and node.refs == 1:  # the kernel remembers what it has been told once
         tell_target(session, node)
+    elif node.kind == stat.S_IFREG and node.refs == 1 and session.rosters is not None:
+        session.rosters.found(parent, (header.uid, header.gid), time.monotonic())
     if doors is not None and node.kind == SOCKET and not doors.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry
-
-
-def _is_settled(session: Session, directory: Node) -> bool:
-    """Whether it is one of the system's, in which compilers, loaders and shells look for the same names in vain.
-
-    Elsewhere a missing name is asked for each time: the news of a file may reach the kernel after the answer about a
-    younger one, and jobs make a second file to say that the first is ready.
-    """
-    status = os.stat(directory.fd)
-    is_the_systems = status.st_uid == 0 != session.uid and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
-    return is_the_systems and time.time() - status.st_mtime > SETTLED_S
 
 
 def forget(session: Session, header: Header, body: memoryview) -> bytes:

@@ -157,6 +157,8 @@ def _poller(stream: socket.socket | ssl.SSLSocket, session: Session) -> select.p
         poller.register(watch.fd, select.POLLIN)
         if watch.order is not None:
             poller.register(watch.order.asked, select.POLLIN)
+    elif session.rosters is not None:
+        poller.register(session.rosters.keeper.fd, select.POLLIN)
     if locks is not None and locks.desk is not None:
         poller.register(locks.desk, select.POLLIN)
     if doors is not None:
@@ -169,7 +171,7 @@ def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection
     watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
     if isinstance(stream, ssl.SSLSocket) and stream.pending():
         return
-    sign_s = connection.session.options.heartbeat_s
+    sign_s, rosters = connection.session.options.heartbeat_s, connection.session.rosters
     told_at = time.monotonic()
     while True:
         if watch is not None and doors is not None:
@@ -185,6 +187,8 @@ def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection
             watch.answer(watch.order)
         elif watch is not None and watch.fd in ready:
             watch.look()
+        elif rosters is not None and rosters.keeper.fd in ready:
+            rosters.keeper.look()
         if doors is not None and doors.channel.fileno() in ready:
             doors.look()
         late = connection.late()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import time
 from collections import deque
 from collections.abc import Callable
@@ -27,6 +28,8 @@ from migrated.mfs.listing import Entry
 from migrated.mfs.node import Node
 from migrated.mfs.nodes import FD_MARGIN, NodeTable
 from migrated.mfs.promises import PROMISED_S, Promises, Slot
+from migrated.mfs.roster_keeper import RosterKeeper, keeper_for_everybody
+from migrated.mfs.roster_making import RosterMaker
 from migrated.mfs.walks import Walk
 from migrated.mfs.watch import watch
 from migrated.mfs.written_ahead import Credits
@@ -37,6 +40,8 @@ if TYPE_CHECKING:
 MAX_OPEN_FILES: Final = 1 << 20
 DIRECTORY: Final = 0o040000
 REGULAR: Final = 0o100000
+SETTLED_S: Final = 60.0
+"""A directory that was changed less long ago may be changed again in a moment."""
 _LISTED_MAX: Final = 1024
 _TOLD_AT_ONCE: Final = 32
 _NS: Final = 1_000_000_000
@@ -157,7 +162,14 @@ class Session:
         self.promises = Promises(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s))
         believed_s = max(options.entry_timeout_s, options.attr_timeout_s)
         self.watch = watch(believed_s, self.promises) if options.watch else None
-        self.walk = Walk(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s) / 2)
+        kept_s = min(options.entry_timeout_s, options.attr_timeout_s) / 2
+        self.walk = Walk(self.nodes, kept_s)
+        keeper = None
+        if kept_s and self.watch is not None:
+            keeper = self.watch.rosters = RosterKeeper(self.watch.fd, kept_s, owns_fd=False)
+        elif kept_s and asker is not None:
+            keeper = keeper_for_everybody(kept_s)
+        self.rosters = None if keeper is None else RosterMaker(self, keeper)
         self.doors: Doors | None = None
         self.common: dict[tuple[int, int], CommonFile] = {}
         self.files: dict[int, OpenFile] = {}
@@ -197,6 +209,13 @@ class Session:
         self.nodes.close()
         if self.watch is not None:
             self.watch.close()
+        if self.rosters is not None:
+            self.rosters.keeper.close()
+
+    @property
+    def user(self) -> int:
+        """With whose rights the request is carried out."""
+        return self.uid if self.asker is None else self.asker.uid
 
     def file(self, handle: int) -> OpenFile:
         """The open file; raises OSError EBADF."""
@@ -290,10 +309,21 @@ class Session:
         if self.promises.told(node, st, slot, time.monotonic()):
             entry = attr = PROMISED_S, 0
         # No access list counts for a file's owner.
-        user = self.uid if self.asker is None else self.asker.uid
-        is_checked = node.kind == DIRECTORY or st.st_uid != user
+        is_checked = node.kind == DIRECTORY or st.st_uid != self.user
         self.tells_of(node, with_lacking=is_checked)
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
+
+    def remembers_missing(self, directory: Node) -> bool:
+        """Whether it is one of the system's, in which compilers, loaders and shells look for the same names in vain.
+
+        Elsewhere the kernel is to remember no missing name: the news of a file may reach it after the answer about a
+        younger one, and jobs make a second file to say that the first is ready.
+        """
+        if self.watch is None:
+            return False
+        status = os.stat(directory.fd)
+        is_the_systems = status.st_uid == 0 != self.uid and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+        return is_the_systems and time.time() - status.st_mtime > SETTLED_S
 
     def missing(self) -> bytes:
         """Answer of LOOKUP by which the kernel remembers that there is no such name."""

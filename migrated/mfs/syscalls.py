@@ -1,7 +1,7 @@
 """System calls that Python's os module lacks, by ctypes.
 
 Owns: mounts (mount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
-utimensat, getdents64, setfsuid, setfsgid, inotify, open_by_handle_at and quotactl_fd.
+utimensat, getdents64, fstatfs, setfsuid, setfsgid, inotify, open_by_handle_at and quotactl_fd.
 Each wrapper raises OSError with the kernel's errno; none of them keeps state or decides anything.
 """
 
@@ -54,6 +54,7 @@ _libc.fallocate64.argtypes = [_i, _i, _off, _off]
 _libc.utimensat.argtypes = [_i, _s, _p, _i]
 _libc.getdents64.argtypes = [_i, _p, ctypes.c_size_t]
 _libc.getdents64.restype = ctypes.c_ssize_t
+_libc.fstatfs.argtypes = [_i, _p]
 _libc.pivot_root.argtypes = [_s, _s]
 _libc.syscall.restype = _l
 _libc.setfsuid.argtypes = [_u]
@@ -75,6 +76,7 @@ _CAPABILITY_VERSION_3: Final = 0x20080522
 _GET_QUOTA: Final = 0x800007 << 8
 _OF_GROUP: Final = 1
 _QUOTA_BYTES: Final = 72
+_STATFS_WORDS: Final = 32
 _BTRFS_FS_INFO: Final = 0x8400941F  # linux/btrfs.h
 _BTRFS_INFO: Final = struct.Struct("=16x16s992x")
 _TIMESPECS: Final = struct.Struct("=qqqq")
@@ -152,6 +154,13 @@ def utimens(path: str, atime: tuple[int, int], mtime: tuple[int, int]) -> None:
 def getdents(fd: int, buffer: ctypes.Array[ctypes.c_char]) -> int:
     """getdents64(2): bytes filled, 0 at the end of the directory."""
     return _check(_libc.getdents64(fd, buffer, len(buffer)), "getdents64")
+
+
+def file_system_type(fd: int) -> int:
+    """The magic number that fstatfs(2) gives."""
+    words = (_ul * _STATFS_WORDS)()
+    _check(_libc.fstatfs(fd, words), "fstatfs")
+    return int(words[0])
 
 
 def set_fs_ids(uid: int, gid: int) -> None:

@@ -18,6 +18,7 @@ from migrated.mfs.fuse_wire import ask_for_attributes, ask_for_name, forget_page
 from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.node import Node
 from migrated.mfs.promises import Promises
+from migrated.mfs.roster_keeper import RosterKeeper
 
 MAX_DIRECTORIES: Final = 8192
 MAX_DOUBTS: Final = 4096
@@ -56,6 +57,7 @@ class Watch:
         self._changed: set[int] = set()
         self._news = bytearray()
         self.order: NewsOrder | None = None
+        self.rosters: RosterKeeper | None = None
         self._renamed: deque[tuple[int, bytes]] = deque(maxlen=_RENAMED_MAX)
 
     def close(self) -> None:
@@ -83,10 +85,11 @@ class Watch:
             self._add(parent)
         self._told[parent.id, node.name] = node.id
 
-    def enter(self, directory: Node) -> None:
-        """The guest is about to be told what is in it: changes count from now on."""
+    def enter(self, directory: Node) -> bool:
+        """The guest is about to be told what is in it: changes count from now on.  Whether it is watched."""
         if directory.id not in self._watched:
             self._add(directory)
+        return self._watched.get(directory.id, False)
 
     def listed(self, told: dict[tuple[int, bytes], int]) -> None:
         """As `told`, for many in a directory that was entered: their numbers, by its own and their names."""
@@ -118,11 +121,13 @@ class Watch:
         to these `names`.
         """
         self._turn()
-        known = len(self._news)
+        known, is_amended = len(self._news), False
         if self.order is not None:
             self.order.takes_events()
         for number, mask, name in syscalls.inotify_events(self.fd):
             directory = self._directories.get(number)
+            if self.rosters is not None and self.rosters.heard(number, mask, name):
+                is_amended |= directory != changed or name not in names
             if directory is None or not name:
                 continue
             node_id = self._node_of(directory, name)
@@ -140,7 +145,7 @@ class Watch:
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 self._news += ask_for_attributes(node_id)
         if self.order is not None:
-            self.order.has_taken(is_news=len(self._news) > known)
+            self.order.has_taken(is_news=is_amended or len(self._news) > known)
 
     def gained(self, node_id: int) -> bytes:
         """The guest has got a lock on the file: the messages that must come before it hears of that, after which it

@@ -1,0 +1,83 @@
+"""Both ends of an MFS connection in one thread, with the test in the kernel's place.
+
+Home does something only when it is asked or told to, so that a test decides what happens between any two steps.  For a
+child process (see mfs_lab.in_child): it changes the working directory.
+"""
+
+import contextlib
+import os
+import socket
+from pathlib import Path
+from typing import NamedTuple
+
+from migrated.mfs.asker import Asker
+from migrated.mfs.connection import Connection
+from migrated.mfs.fuse_constants import ROOT_ID, Opcode
+from migrated.mfs.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
+from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, message_length, request
+from migrated.mfs.line import Line
+from migrated.mfs.session import ServerOptions, Session
+
+_BYTES = 1 << 20
+
+
+class Answer(NamedTuple):
+    """`error`: positive errno.  `is_homes`: home was asked."""
+
+    error: int
+    body: bytes
+    is_homes: bool
+
+    @property
+    def node(self) -> int:
+        return ENTRY_HEAD.unpack(self.body).nodeid
+
+    @property
+    def size(self) -> int:
+        return ATTR.unpack(self.body, ENTRY_HEAD.size).size
+
+
+class Ends:
+    """`root` as a guest has it, or `for_everybody` as /mfs has.  `top`: its node."""
+
+    def __init__(self, root: Path, *, for_everybody: bool = False, believed_s: float = 600.0) -> None:
+        options = ServerOptions(believed_s, believed_s, watch=not for_everybody)
+        self.session = Session(os.open(root, os.O_PATH), options, flush=False, asker=Asker() if for_everybody else None)
+        os.chdir("/proc/self/fd")
+        self.connection = Connection(self.session)
+        self._kernel, self._device = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._home, stream = socket.socketpair()
+        for end in (self._kernel, self._home, stream):
+            end.setblocking(False)
+        self.line = Line(self._device.fileno(), stream, None, lambda _: None, for_everybody=for_everybody)
+        self.top = self.ask(Opcode.LOOKUP, ROOT_ID, b".\0").node
+
+    def ask(self, opcode: int, node: int, body: bytes, user: int = 0) -> Answer:
+        message = request(opcode, 1, node, body, uid=user, gid=user)
+        self.line.room()[: len(message)] = message
+        self.line.take(len(message))
+        is_homes = self.line.is_urgent()
+        if is_homes:
+            self._serve()
+        while True:
+            reply = self._kernel.recv(_BYTES)
+            _, error, unique = REPLY_HEADER.unpack(reply)
+            if unique:
+                return Answer(-error, reply[REPLY_HEADER_BYTES:], is_homes)
+
+    def look_up(self, name: str, user: int = 0) -> Answer:
+        return self.ask(Opcode.LOOKUP, self.top, os.fsencode(name) + b"\0", user)
+
+    def hear(self, message: bytes | memoryview) -> None:
+        """Home says this."""
+        self._home.sendall(message)
+        self.line.receive()
+
+    def _serve(self) -> None:
+        self.line.send()
+        with contextlib.suppress(BlockingIOError):
+            asked = memoryview(self._home.recv(_BYTES))
+            while asked:
+                self.connection.answer(asked[: message_length(asked)])
+                asked = asked[message_length(asked) :]
+        self.hear(self.connection.take())
