@@ -11,6 +11,7 @@ import contextlib
 import errno
 import fcntl
 import itertools
+import math
 import os
 import stat
 import sys
@@ -30,9 +31,9 @@ from migrated.mfs.rosters import User, roster
 if TYPE_CHECKING:
     from migrated.mfs.session import Session
 
-LOOKUPS_MIN: Final = 4
-_BYTES_A_MISS, _BYTES_A_FILE = 4096, 384
-"""So much of a directory's size is read, or read and looked up, in the time of one round trip."""
+_MISSES_MIN, _FILES_MIN = 4, 2
+_BYTES_A_TRIP, _FILES_A_TRIP = 4096, 8
+"""In the time of one round trip so much of a directory's size is read, or so many files are looked at."""
 NAMES_MAX, FILES_MAX = 8192, 2048
 _DIRECTORY_BYTES_MAX: Final = 256 << 10
 _TALLIES_MAX: Final = 1024
@@ -44,16 +45,20 @@ _UNLISTED: Final = (b".", b"..", INNER_ROOT.encode(), DOORS)
 
 
 class _Tally:
-    """What one user has looked up in one directory.  `size`: of that, in bytes, once it matters."""
+    """What one user has looked up in one directory.
 
-    __slots__ = ("found", "has_files", "has_names", "missing", "size", "until_s")
+    `size`: of that, in bytes, once it matters.  `files_at`: after so many were `found` the roster is to have the files.
+    """
+
+    __slots__ = ("files_at", "found", "has_names", "missing", "size", "until_s")
 
     def __init__(self, until_s: float) -> None:
         self.until_s = until_s
         self.found = 0
         self.missing: set[bytes] = set()  # who waits for one name is no reason
         self.size: int | None = None
-        self.has_names = self.has_files = False
+        self.has_names = False
+        self.files_at = math.inf
 
 
 class RosterMaker:
@@ -70,16 +75,16 @@ class RosterMaker:
         tally = self._tally(directory, user, now)
         if not tally.has_names:
             tally.missing.add(name)
-            if _pays(tally, directory, len(tally.missing), _BYTES_A_MISS):
-                self._make(directory, user, tally, now)
+            if _pays(tally, directory, len(tally.missing), _MISSES_MIN):
+                self._make(directory, user, tally, now, may_have_files=False)
 
     def found(self, directory: Node, user: User, now: float) -> None:
         """A file was found that the kernel did not know."""
         tally = self._tally(directory, user, now)
         tally.found += 1
-        if self.tells_files and not tally.has_files and _pays(tally, directory, tally.found, _BYTES_A_FILE):
-            tally.has_files = True
-            self._make(directory, user, tally, now)
+        is_due = tally.found >= tally.files_at if tally.has_names else _pays(tally, directory, tally.found, _FILES_MIN)
+        if is_due and self.tells_files:
+            self._make(directory, user, tally, now, may_have_files=True)
 
     def _tally(self, directory: Node, user: User, now: float) -> _Tally:
         tally = self._tallies.get((directory.id, user))
@@ -89,18 +94,22 @@ class RosterMaker:
             tally = self._tallies[directory.id, user] = _Tally(now + self.keeper.held_s)
         return tally
 
-    def _make(self, directory: Node, user: User, tally: _Tally, now: float) -> None:
+    def _make(self, directory: Node, user: User, tally: _Tally, now: float, *, may_have_files: bool) -> None:
         session, keeper = self._session, self.keeper
-        tally.has_names, tally.until_s = True, now + keeper.held_s
+        tally.has_names, tally.files_at, tally.until_s = True, math.inf, now + keeper.held_s
         if session.watch is not None and not session.watch.enter(directory):
             return
         try:
             if syscalls.file_system_type(directory.fd) not in _TRUTHFUL:
                 return
-            given = keeper.begin(directory, now, with_files=tally.has_files)
+            given = keeper.begin(directory, now, with_files=may_have_files)
             names = _names_in(directory)
             is_remembered = session.remembers_missing(directory)  # by the kernel, which is better still
-            entries = self._entries(directory, names) if tally.has_files and len(names) <= FILES_MAX else {}
+            files_at = len(names) / _FILES_A_TRIP if len(names) <= FILES_MAX else math.inf
+            if may_have_files and tally.found >= files_at:
+                entries = self._entries(directory, names)
+            else:
+                entries, tally.files_at = {}, max(files_at, _FILES_MIN)
         except OSError:  # each name will be asked for, as in any directory that may not be read
             return
         given.asked_for.update(itertools.filterfalse(entries.__contains__, names))
@@ -139,12 +148,13 @@ class RosterMaker:
         return entries
 
 
-def _pays(tally: _Tally, directory: Node, lookups: int, bytes_a_lookup: int) -> bool:
-    if lookups < LOOKUPS_MIN:
+def _pays(tally: _Tally, directory: Node, lookups: int, least: int) -> bool:
+    """Whether it is time to read the directory."""
+    if lookups < least:
         return False
     if tally.size is None:
         tally.size = os.stat(directory.fd).st_size
-    return tally.size <= _DIRECTORY_BYTES_MAX and lookups >= LOOKUPS_MIN + tally.size // bytes_a_lookup
+    return tally.size <= _DIRECTORY_BYTES_MAX and lookups >= least + tally.size // _BYTES_A_TRIP
 
 
 def _names_in(directory: Node) -> list[bytes]:

@@ -108,6 +108,16 @@ def test_who_waits_for_one_name_asks_home(run: Run, for_everybody: bool) -> None
     run(work)
 
 
+def test_the_more_files_there_are_the_later_home_looks_at_all(run: Run) -> None:
+    def work() -> None:
+        for number in range(ENOUGH, 798):
+            (HOME / f"file{number}").touch()
+        ends = Ends(HOME)
+        assert [ends.look_up(f"file{number}").is_homes for number in range(200)] == [True] * 100 + [False] * 100
+
+    run(work)
+
+
 CHANGES: dict[str, tuple[str, Callable[[], object], int | None]] = {
     "made": ("new", lambda: (HOME / "new").write_text("a"), 1),
     "moved in": ("new", lambda: (HOME / "other").rename(HOME / "new"), 3),
