@@ -110,6 +110,19 @@ def test_a_promised_name_that_goes_is_seen_to_be_gone(everywhere: Cluster) -> No
     home.wait_for(lambda: "No such file" in says(home, "ls /mfs/2/tmp/promised"), "its end", PROMISED_S / 2)
 
 
+def test_who_finds_a_second_file_finds_the_first_among_names_that_were_missing(everywhere: Cluster) -> None:
+    home, other = everywhere.nodes[1], everywhere.nodes[2]
+    other.path_of("/tmp/data").mkdir()
+    script = (
+        "cd /mfs/2/tmp; for n in $(seq 20); do test -e data/$n; done; echo ready;"
+        " until test -e second; do :; done; test -e data/20"
+    )
+    with start(home, "/bin/sh", "-c", script, user="om") as process:
+        other.path_of("/tmp/data/20").touch()
+        other.path_of("/tmp/second").touch()
+        assert process.wait(60) == 0
+
+
 def test_nobody_hangs_on_a_node_that_is_gone(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
     other.path_of("/tmp/large").write_bytes(bytes(1 << 20))  # a small one would come along with its opening
