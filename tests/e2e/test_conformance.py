@@ -33,6 +33,7 @@ ROWS = [
     ("files/mapping_written", "away, on, home"),
     ("order/told_of_writes", "away"),
     ("order/told_of_changes", "away"),
+    ("order/told_of_names", "away"),
     ("pipes/in_flight", "away, home"),
     ("pipes/last_data", "away, home"),
     ("terminals/own_window", "away, on, home"),

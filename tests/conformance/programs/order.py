@@ -59,5 +59,36 @@ def told_of_changes() -> None:
     with_peer(mover, peer)
 
 
+@row("who has looked for many names in vain finds the one that home tells of, by a pipe or by a second file", "forks")
+def told_of_names() -> None:
+    (asked_out, asked_in), (told_out, told_in) = os.pipe(), os.pipe()
+    os.mkdir("data"), os.mkdir("ready")
+
+    def mover() -> None:
+        os.close(asked_out), os.close(told_in)
+        for turn in turns():
+            for number in range(300):
+                name = f"{turn:6d}{number:6d}"
+                equal([os.path.exists(f"data/{name}{end}") for end in ("", *"abcdefgh")], [False] * 9)
+                os.write(asked_in, name.encode())
+                if number % 2:
+                    os.read(told_out, 1)
+                else:
+                    while not os.path.exists(f"ready/{name}"):
+                        pass
+                equal(os.path.exists(f"data/{name}"), True, f"the file of round {number}")
+
+    def peer() -> None:
+        os.close(asked_in), os.close(told_out)
+        while name := os.read(asked_out, 12).decode():
+            Path("data", name).touch()
+            if int(name[6:]) % 2:
+                os.write(told_in, b".")
+            else:
+                Path("ready", name).touch()
+
+    with_peer(mover, peer)
+
+
 if __name__ == "__main__":
     main()
