@@ -45,6 +45,7 @@ DUMP_TRIES, DUMP_PAUSE_S = 4, 0.02
 REJOIN_TRIES, REJOIN_PAUSE_S = 5, 0.1
 _REQUEST_BYTES = 65536
 _FAREWELL_S = 5.0
+_Move = Callable[[], Awaitable[dict[str, Any]]]
 
 
 class HomeShim:
@@ -183,26 +184,21 @@ class HomeShim:
                 return await self._between_locks(lambda: self._copied(lambda: self._move(destination, progress)))
         raise MosixError("bad-request", "The shim knows no such request.")
 
-    async def _copied(self, move: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+    async def _copied(self, move: _Move) -> dict[str, Any]:
         """Move; when CRIU cannot do that at this moment, in the middle of a call to itself say, at others."""
-        for _ in range(DUMP_TRIES):
-            try:
-                return await move()
-            except MosixError as error:
-                if not any(part in error.message for part in PASSING_FAILURES):
-                    raise
-            await asyncio.sleep(DUMP_PAUSE_S)
-        return await move()
 
-    async def _between_locks(self, move: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+        async def has_passed(error: MosixError) -> bool:
+            return any(part in error.message for part in PASSING_FAILURES) and await asyncio.sleep(DUMP_PAUSE_S, True)
+
+        return await _again(move, DUMP_TRIES, has_passed)
+
+    async def _between_locks(self, move: _Move) -> dict[str, Any]:
         """Move; when the process has a lock that cannot be handed over, then at a moment at which it has none."""
-        for _ in range(LOCK_TRIES):
-            try:
-                return await move()
-            except HoldsLock:
-                if not await until_unlocked(self._shim, LOCK_PATIENCE_S):
-                    raise
-        return await move()
+
+        async def has_passed(error: MosixError) -> bool:
+            return isinstance(error, HoldsLock) and await until_unlocked(self._shim, LOCK_PATIENCE_S)
+
+        return await _again(move, LOCK_TRIES, has_passed)
 
     async def _move(self, destination: Destination, progress: Any) -> dict[str, Any]:
         if self._shim.state is not State.LOCAL:
@@ -236,11 +232,11 @@ class HomeShim:
 
     async def _rejoin(self, progress: Any) -> dict[str, Any]:
         """Home in place or not at all, for its parent is to move with it.  Much of what hinders that passes."""
-        for _ in range(REJOIN_TRIES):
-            with contextlib.suppress(NotInPlace, ThreadIdTaken):
-                return await self._in_place(progress, with_newborns=True)
-            await asyncio.sleep(REJOIN_PAUSE_S)
-        return await self._in_place(progress, with_newborns=True)
+
+        async def has_passed(error: MosixError) -> bool:
+            return isinstance(error, NotInPlace | ThreadIdTaken) and await asyncio.sleep(REJOIN_PAUSE_S, True)
+
+        return await _again(lambda: self._in_place(progress, with_newborns=True), REJOIN_TRIES, has_passed)
 
     async def _in_place(self, progress: Any, *, with_newborns: bool) -> dict[str, Any]:
         conversation = self._away_conversation()
@@ -308,6 +304,17 @@ class HomeShim:
         node = self._shim.residence.destination.node if self._shim.residence is not None else 0
         words = {State.AWAY: f"running on node {node}", State.DEAD: "gone"}
         return words.get(self._shim.state, "running at home")
+
+
+async def _again(move: _Move, times: int, has_passed: Callable[[MosixError], Awaitable[bool]]) -> dict[str, Any]:
+    """Move; after an error up to so many times more, when `has_passed` has waited and thinks that worth it."""
+    for _ in range(times):
+        try:
+            return await move()
+        except MosixError as error:
+            if not await has_passed(error):
+                raise
+    return await move()
 
 
 async def _sequel(reader: asyncio.StreamReader) -> dict[str, Any]:
