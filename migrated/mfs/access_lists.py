@@ -12,6 +12,7 @@ no kernel remembers the answer, and `ls -l` would ask for each file.
 from __future__ import annotations
 
 import errno
+import functools
 import os
 import stat
 import struct
@@ -88,6 +89,7 @@ def lacks(node_id: int, what: int, believed_s: float) -> bytes:
     return notification(NO_LIST, _RECORD.pack(node_id, what, believed_s))
 
 
+@functools.lru_cache(maxsize=16)
 def _kind_of(name: bytes) -> int:
     """What a file must lack so as not to have this attribute; 0 when only home can tell."""
     for beginning, kind in _BEGINNINGS.items():

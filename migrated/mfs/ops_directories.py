@@ -129,6 +129,8 @@ def list_ahead(session: Session) -> None:
         return
     try:
         parent = session.nodes.get(node_id)
+        rosters = session.rosters
+        is_quiet = (lambda: False) if rosters is None else rosters.listens_to(parent, time.monotonic())
         may_promise, status = session.may_promise(parent), os.stat(parent.fd)
         directory = OpenDirectory(os.open(str(parent.fd), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC), parent)
         try:
@@ -142,7 +144,7 @@ def list_ahead(session: Session) -> None:
         now = time.monotonic()
         listing = look_up_all(session, parent, entries, may_promise=may_promise)
         _may_be_asked_about(session, listing)
-        walk.keep(Made(parent, status, may_promise, listing, directory.position, is_end), now)
+        walk.keep(Made(parent, status, may_promise, listing, directory.position, is_end, is_quiet), now)
 
 
 def _may_be_asked_about(session: Session, listing: Listing) -> None:

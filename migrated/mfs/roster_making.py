@@ -16,6 +16,7 @@ import os
 import stat
 import sys
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from migrated.core.inner_root import INNER_ROOT
@@ -86,6 +87,26 @@ class RosterMaker:
         if is_due and self.tells_files:
             self._make(directory, user, tally, now, may_have_files=True)
 
+    def listens_to(self, directory: Node, now: float) -> Callable[[], bool]:
+        """What tells that nothing has happened to its names and files from now on; never so where it cannot know.
+
+        Raises OSError.
+        """
+        if not self._can_watch(directory):
+            return lambda: False
+        given = self.keeper.begin(directory, now, with_files=True)
+
+        def is_quiet() -> bool:
+            if self.keeper.has_events():
+                (self._session.watch or self.keeper).look()
+            return not given.asked_for and any(one is given for one in self.keeper.given.values())
+
+        return is_quiet
+
+    def _can_watch(self, directory: Node) -> bool:
+        watch = self._session.watch
+        return (watch is None or watch.enter(directory)) and syscalls.file_system_type(directory.fd) in _TRUTHFUL
+
     def _tally(self, directory: Node, user: User, now: float) -> _Tally:
         tally = self._tallies.get((directory.id, user))
         if tally is None or now >= tally.until_s:
@@ -97,10 +118,8 @@ class RosterMaker:
     def _make(self, directory: Node, user: User, tally: _Tally, now: float, *, may_have_files: bool) -> None:
         session, keeper = self._session, self.keeper
         tally.has_names, tally.files_at, tally.until_s = True, math.inf, now + keeper.held_s
-        if session.watch is not None and not session.watch.enter(directory):
-            return
         try:
-            if syscalls.file_system_type(directory.fd) not in _TRUTHFUL:
+            if not self._can_watch(directory):
                 return
             given = keeper.begin(directory, now, with_files=may_have_files)
             names = _names_in(directory)

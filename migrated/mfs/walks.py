@@ -1,14 +1,17 @@
 """Who walks down a tree in the order of its names, as `ls -R` does, finds the next listing made.
 
-Home makes it while the guest is busy with the last one, and only after a right guess.  It is never older than one that
-is made on demand: before it is given the directory and each file are compared, which takes a tenth as long.
+Home makes it while the guest is busy with the last one, and only after a right guess.  It is no older than one that
+is made on demand: before it is given the directory and each file are compared, which takes a tenth as long.  For a
+moment inotify vouches for plain files instead, as it does for those of a roster.
 Owns the lookups of the one listing that waits.  `now`: monotonic seconds.
 """
 
 from __future__ import annotations
 
 import os
+import stat
 from collections import deque
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from migrated.mfs.listing import Listing
@@ -17,12 +20,15 @@ from migrated.mfs.nodes import NodeTable
 from migrated.mfs.promises import is_settled
 
 GUESSES_MAX: Final = 1024
+_VOUCHED_S: Final = 0.1
+"""What inotify does not hear of, a change by a mapping say, is to be seen within a second all the same."""
 
 
 class Made(NamedTuple):
     """The beginning of a directory, which nobody has asked for yet.
 
-    `status`: of the directory, before it was read; `position`: behind the last entry; `is_end`: there are no more.
+    `status`: of the directory, before it was read; `position`: behind the last entry; `is_end`: there are no more;
+    `is_quiet`: whether it is sure that inotify has had nothing to tell of it since.
     """
 
     directory: Node
@@ -31,6 +37,7 @@ class Made(NamedTuple):
     listing: Listing
     position: int
     is_end: bool
+    is_quiet: Callable[[], bool]
 
 
 class Walk:
@@ -56,7 +63,8 @@ class Walk:
                 pass
         made, fits = self._made, read_bytes >= self.read_bytes and now < self._until_s
         self.next, self.read_bytes = None, read_bytes
-        if made and fits and made.directory is directory and made.may_promise == may_promise and _is_true(made):
+        fits = fits and made is not None and made.directory is directory and made.may_promise == may_promise
+        if made and fits and _is_true(made, is_fresh=now < self._until_s - self._kept_s + _VOUCHED_S):
             self._made = None
             return made
         self._drop()
@@ -85,12 +93,14 @@ class Walk:
             self._nodes.forget(node.id, 1)
 
 
-def _is_true(made: Made) -> bool:
-    fd = made.directory.fd
+def _is_true(made: Made, *, is_fresh: bool) -> bool:
+    fd, is_vouched_for = made.directory.fd, is_fresh and made.is_quiet()
     try:
         if os.stat(fd).st_ctime_ns != made.status.st_ctime_ns:
             return False
         for (_, name), before in zip(made.listing.ids, made.listing.statuses, strict=True):
+            if is_vouched_for and before.st_nlink == 1 and stat.S_ISREG(before.st_mode):
+                continue
             status = os.stat(name, dir_fd=fd, follow_symlinks=False)
             if status != before or status.st_ctime_ns != before.st_ctime_ns:  # the first compares whole seconds
                 return False

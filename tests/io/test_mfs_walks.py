@@ -22,8 +22,8 @@ NAMES = (b"f0", b"f1", b"f2")
 class Guest:
     """Has listed the root, and with that knows the directories a to d."""
 
-    def __init__(self, root: Path, read_bytes: int) -> None:
-        self.session = Session(os.open(root, os.O_PATH), ServerOptions(19.0, 19.0), flush=False)
+    def __init__(self, root: Path, read_bytes: int, *, watch: bool) -> None:
+        self.session = Session(os.open(root, os.O_PATH), ServerOptions(19.0, 19.0, watch=watch), flush=False)
         os.chdir("/proc/self/fd")
         self._connection = Connection(self.session)
         self._read_bytes = read_bytes
@@ -58,7 +58,14 @@ class Guest:
         return len(self.session.nodes) - before
 
 
-def walking(root: Path, work: Callable[[Guest], None], read_bytes: int = 4096, settled_ns: int = 50_000_000) -> None:
+def walking(
+    root: Path,
+    work: Callable[[Guest], None],
+    read_bytes: int = 4096,
+    settled_ns: int = 50_000_000,
+    *,
+    watch: bool = False,
+) -> None:
     for directory in "dcba":
         (root / directory).mkdir()
         for name in NAMES:
@@ -68,7 +75,7 @@ def walking(root: Path, work: Callable[[Guest], None], read_bytes: int = 4096, s
         vars(promises)["SETTLED_NS"] = 50_000_000
         eventually(lambda: all(promises.is_settled(path.stat()) for path in root.rglob("*")), "time stands still")
         vars(promises)["SETTLED_NS"] = settled_ns
-        work(Guest(root, read_bytes))
+        work(Guest(root, read_bytes, watch=watch))
 
     in_child(inside)
 
@@ -113,8 +120,9 @@ CHANGES: dict[str, Callable[[Path], object]] = {
 }
 
 
+@pytest.mark.parametrize("watch", [False, True], ids=["compared", "heard"])
 @pytest.mark.parametrize("change", CHANGES)
-def test_what_has_changed_meanwhile_is_listed_as_it_is(tmp_path: Path, change: str) -> None:
+def test_what_has_changed_meanwhile_is_listed_as_it_is(tmp_path: Path, change: str, watch: bool) -> None:
     def work(guest: Guest) -> None:
         guest.read(b"a")
         before = len(guest.session.nodes)
@@ -125,7 +133,7 @@ def test_what_has_changed_meanwhile_is_listed_as_it_is(tmp_path: Path, change: s
         assert shown == {name: (one.st_ino, one.st_size, one.st_mode) for name, one in statuses.items()}
         assert len(guest.session.nodes) == before + len(shown)
 
-    walking(tmp_path, work)
+    walking(tmp_path, work, watch=watch)
 
 
 def test_a_listing_of_files_that_have_just_changed_is_not_kept(tmp_path: Path) -> None:
