@@ -90,7 +90,7 @@ def shelter_ghosts(images_dir: str, uid: int) -> None:
     libraries, and what is not `uid`'s.  To be called before the restore.  Raises ValueError, OSError.
 
     These are mostly libraries of which a newer version has been installed.  What somebody writes to stays where it was,
-    since it may grow.
+    since it may grow, unless its user could not make it there.  The caller has the root of the processes.
     """
     directory = Path(images_dir)
     if not (ghosts := _ghosts(directory)):
@@ -100,16 +100,33 @@ def shelter_ghosts(images_dir: str, uid: int) -> None:
 
     def sheltered(file: bytes) -> bytes:
         ghost = ghosts.get(numbers_of(file)[_FILE_ID])
-        if ghost is None or ghost in written:
+        if ghost is None:
             return file
-        is_program = any(number == _BUILD_ID for number, _, _ in fields(file))
-        if not is_program and numbers_of(first_entry(directory / f"ghost-file-{ghost:x}.img"))[_OWNER] == uid:
+        told = numbers_of(first_entry(directory / f"ghost-file-{ghost:x}.img"))
+        is_foreign = told[_OWNER] != uid or any(number == _BUILD_ID for number, _, _ in fields(file))
+        if not (is_foreign and ghost not in written) and _can_be_made(file, told[_MODE], uid):
             return file
         place = directory / f"deleted-{ghost:x}"
         place.mkdir(exist_ok=True)
-        return replace_bytes(file, _NAME, lambda name: os.path.join(os.fsencode(place), os.path.basename(name)))
+        return replace_bytes(file, _NAME, lambda name: os.path.join(os.fsencode(place), os.path.basename(name) or b"#"))
 
     rewrite(directory / "files.img", lambda entry: replace_bytes(entry, _FILE_REGULAR, sheltered))
+
+
+def _can_be_made(file: bytes, mode: int, uid: int) -> bool:
+    """Whether there is a chance that the user can make a ghost of this mode where `file` was, and open it."""
+    if not stat.S_ISREG(mode):
+        return True
+    name = next(value for number, _, value in fields(file) if number == _NAME and isinstance(value, bytes))
+    above = next(path for path in Path(os.fsdecode(name)).parents if os.path.lexists(path)).stat()
+    if name.endswith(b"/") or not stat.S_ISDIR(above.st_mode):  # the first was made by O_TMPFILE while away
+        return False
+    may_write = above.st_mode & (stat.S_IWUSR if above.st_uid == uid else stat.S_IWGRP | stat.S_IWOTH)
+    return not uid or bool(may_write and mode & stat.S_IRUSR and (mode & stat.S_IWUSR or not _is_written(file)))
+
+
+def _is_written(file: bytes) -> bool:
+    return bool(numbers_of(file)[_FLAGS] & os.O_ACCMODE)
 
 
 def without_ghost(images: dict[str, bytes], descriptions: set[int], inode: int) -> tuple[dict[str, bytes], set[int]]:
