@@ -65,11 +65,6 @@ class FamilyRefill:
         """Those who have begun one, from `plan` on."""
         return {pid for pid, refill in self._refills.items() if refill.is_other_program}
 
-    @property
-    def is_daring(self) -> bool:
-        """Whether it takes what home's kernel may refuse although `plan` has found nothing."""
-        return bool(self.other_programs or self._regrouped or self._ancestors)
-
     def begin(self) -> None:
         """As Refill.begin, for all."""
         for refill in self._refills.values():

@@ -144,7 +144,7 @@ async def come_home(
             raise MosixError(
                 "timeout", f"The guest's node took too long; process {shim.pid} goes on there.", 5
             ) from None
-        if isinstance(failure, RefillFailed) and refill is not None and refill.is_daring:
+        if isinstance(failure, RefillFailed):  # there is another way home
             raise NotInPlace(shim.pid, [failure.why]) from failure
         raise
     finally:

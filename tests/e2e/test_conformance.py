@@ -104,6 +104,8 @@ ROWS = [
     ("rights/hard_limits", "away, home"),
     ("rights/takes_turns", "away, on, home"),
     ("internet/port_taken", "away"),
+    ("files/deleted_for_good", "away, on, home"),
+    ("files/long_paths", "away, home"),
     ("queues/fifo_end", "away"),
     ("queues/fifo_without_blocking", "away"),
     ("filesystem/directories_made_again", "away, on, home"),

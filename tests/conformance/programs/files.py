@@ -236,6 +236,41 @@ def flags_changed() -> None:
             fcntl.fcntl(fd, fcntl.F_SETFL, wanted | (os.O_APPEND if wanted and fd == file else 0))
 
 
+@row("deleted files that its user could not make again where they were")
+def deleted_for_good() -> None:
+    def deleted(path: str, mode: int = 0o600) -> int:
+        os.makedirs(os.path.dirname(path))
+        fd = os.open(path, os.O_RDWR | os.O_CREAT, mode)
+        os.unlink(path)
+        return fd
+
+    def made(turn: int) -> list[int]:
+        fds = [deleted(f"read-only-{turn}/file", 0o400), deleted(f"closed-{turn}/file"), deleted(f"gone-{turn}/file")]
+        fds.append(os.open(f"gone-{turn}", os.O_TMPFILE | os.O_RDWR, 0o600))
+        os.chmod(f"closed-{turn}", 0o555)
+        os.rmdir(f"gone-{turn}")
+        fresh(f"gone-{turn}")
+        return fds
+
+    kept = made(0)
+    for turn in turns():
+        for fd in kept:
+            equal(os.pread(fd, 9, 0), b"x" * os.lseek(fd, 0, os.SEEK_CUR))
+            os.write(fd, b"x")
+        kept += made(turn)
+
+
+@row("a working directory and files whose paths have some thousand bytes")
+def long_paths() -> None:
+    kept = []
+    for _ in turns():
+        equal([os.pread(fd, 9, 0) for fd in kept], [b"deep"] * len(kept))
+        for _ in range(15 if not kept else 0):
+            os.mkdir("d" * 200)
+            os.chdir("d" * 200)
+        kept.append(os.open(fresh(f"file-{len(kept)}", b"deep"), os.O_RDONLY))
+
+
 @row("an open file with several names")
 def hard_links() -> None:
     fd = os.open(fresh("one", b"linked"), os.O_RDWR)
