@@ -104,7 +104,8 @@ def shelter_ghosts(images_dir: str, uid: int) -> None:
             return file
         told = numbers_of(first_entry(directory / f"ghost-file-{ghost:x}.img"))
         is_foreign = told[_OWNER] != uid or any(number == _BUILD_ID for number, _, _ in fields(file))
-        if not (is_foreign and ghost not in written) and _can_be_made(file, told[_MODE], uid):
+        is_written = ghost in written
+        if (is_written or not is_foreign) and _can_be_made(file, told[_MODE], uid, is_written=is_written):
             return file
         place = directory / f"deleted-{ghost:x}"
         place.mkdir(exist_ok=True)
@@ -113,7 +114,7 @@ def shelter_ghosts(images_dir: str, uid: int) -> None:
     rewrite(directory / "files.img", lambda entry: replace_bytes(entry, _FILE_REGULAR, sheltered))
 
 
-def _can_be_made(file: bytes, mode: int, uid: int) -> bool:
+def _can_be_made(file: bytes, mode: int, uid: int, *, is_written: bool) -> bool:
     """Whether there is a chance that the user can make a ghost of this mode where `file` was, and open it."""
     if not stat.S_ISREG(mode):
         return True
@@ -122,11 +123,7 @@ def _can_be_made(file: bytes, mode: int, uid: int) -> bool:
     if name.endswith(b"/") or not stat.S_ISDIR(above.st_mode):  # the first was made by O_TMPFILE while away
         return False
     may_write = above.st_mode & (stat.S_IWUSR if above.st_uid == uid else stat.S_IWGRP | stat.S_IWOTH)
-    return not uid or bool(may_write and mode & stat.S_IRUSR and (mode & stat.S_IWUSR or not _is_written(file)))
-
-
-def _is_written(file: bytes) -> bool:
-    return bool(numbers_of(file)[_FLAGS] & os.O_ACCMODE)
+    return not uid or bool(may_write and mode & stat.S_IRUSR and (mode & stat.S_IWUSR or not is_written))
 
 
 def without_ghost(images: dict[str, bytes], descriptions: set[int], inode: int) -> tuple[dict[str, bytes], set[int]]:

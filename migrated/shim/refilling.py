@@ -131,6 +131,7 @@ def _keep_home_offsets(shim: HomeState, found: Survey, present: list[Descriptor]
 
 
 def _keep_home_flags(found: Survey, present: list[Descriptor], state: BodyState, relays: dict[str, int]) -> None:
+    """Others at home may have changed the flags of what they share with the original (see `rightful_flags`)."""
     departed = {entry.fd: entry for entry in found.descriptors}
     here = {entry.fd: entry for entry in present}
     for file in state.files:
