@@ -8,6 +8,7 @@ images/{fdinfo,regfile,remap-file-path}.proto.
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import stat
 from functools import partial
@@ -26,6 +27,7 @@ from .images import (
     set_varints,
     tasks,
 )
+from .opened import regular_files
 
 _REMAPPED, _NUMBER, _KIND = 1, 2, 3
 _GHOST = 1
@@ -34,6 +36,7 @@ _FILE_ID, _FLAGS, _NAME, _BUILD_ID = 1, 2, 6, 11
 _OWNER, _MODE, _INODE = 1, 3, 5
 _REMAPS = "remap-fpath.img"
 _NUMBER_BITS = 30
+_GHOST_DIRECTORY = re.compile(r"removed\.cr\.[0-9a-f]+\.ghost")
 
 
 def number_ghosts(images_dir: str) -> None:
@@ -83,6 +86,12 @@ def name_ghost_directories(images_dir: str) -> None:
         return file if ghost is None else replace_bytes(file, _NAME, partial(named, ghost))
 
     rewrite(directory / "files.img", lambda entry: replace_bytes(entry, _FILE_REGULAR, renamed))
+
+
+def ghost_directories(images: dict[str, bytes]) -> list[str]:
+    """Paths of those that a restore of these images makes, and leaves when it is cut off.  Raises ValueError."""
+    paths = (file.path for file in regular_files(images).values()) if _REMAPS in images else ()
+    return [path for path in paths if _GHOST_DIRECTORY.fullmatch(os.path.basename(path))]
 
 
 def shelter_ghosts(images_dir: str, uid: int) -> None:

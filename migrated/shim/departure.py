@@ -20,6 +20,7 @@ from migrated.core.lease import certain_after_s
 from migrated.core.ledger import State
 from migrated.core.reasons import listed
 from migrated.criu.dump import local_helper
+from migrated.criu.ghost_names import ghost_directories
 from migrated.criu.pagemap import Run
 from migrated.criu.standby import Standby
 from migrated.deputy.channel import DeputyChannel
@@ -232,6 +233,7 @@ async def _copy(
         images, memory = await dump
         left_in_process(memory)
         images = shim.files.departs(images)
+        residence.ghosts = ghost_directories(images)
         await shim.at("home-dumped")
         await send_images(residence.link, images)
         await progress({"phase": "restore"})

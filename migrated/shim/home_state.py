@@ -112,6 +112,8 @@ class Residence:
     pages_port: int
     files_port: int
     streamed: bool = False
+    ghosts: list[str] = field(default_factory=list)
+    """Directories that its restore makes at home for a moment."""
 
 
 @dataclass

@@ -15,6 +15,7 @@ from typing import Any
 
 from migrated.core.devices import KnownDevices
 from migrated.core.ledger import State
+from migrated.criu.ghost_names import ghost_directories
 from migrated.criu.lock_images import has_file_locks, with_file_locks
 from migrated.criu.opened import opened_files
 from migrated.deputy.file_locks import read_file_locks
@@ -118,6 +119,7 @@ async def _transfer(
     if origin.file_server is not None:
         shim.files.take_made_away(origin.file_server.pid)
     images = shim.fifos.reveal(_with_locks(shim, origin, residence, shim.files.goes_on(images)))
+    residence.ghosts = ghost_directories(images)
     prepare = _prepare(shim, dumped)
     if residence.file_server is None:  # it has home's own files
         images, handed = shim.files.hand_in(shim.fifos.conceal(images))

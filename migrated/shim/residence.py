@@ -120,6 +120,9 @@ def close_residence(residence: Residence) -> None:
     """Drop the connections and the file server: from now on nothing of this epoch has any effect at home."""
     if residence.file_server is not None:
         residence.file_server.kill()
+    while residence.ghosts:
+        with contextlib.suppress(OSError):  # only a restore that was cut off has left them
+            os.rmdir(residence.ghosts.pop())
     if residence.locks is not None:
         residence.locks.close()
     residence.doors.close()

@@ -126,7 +126,7 @@ def directories_made_again() -> None:
     remove_under_its_feet()
     for _ in turns():
         equal([os.stat(one).st_nlink for one in (".", *kept)], [0] * (len(kept) + 1), "links of the removed")
-        equal(os.path.isdir(f"{top}/a/b"), True, "that the new ones are there")
+        equal([names for _, names, _ in os.walk(top)], [["a"], ["b"], []], "the directories")
         remove_under_its_feet()
 
 
