@@ -26,11 +26,11 @@ from migrated.survey.facts import (
     namespaces,
     personality_of,
     read_facts,
-    read_lines,
 )
 from migrated.survey.family_sockets import inner_sockets, known_sockets, name_reasons, with_outer_sockets
 from migrated.survey.inet_sockets import listening_sockets
 from migrated.survey.kinship import STAND_IN, family_reasons
+from migrated.survey.mapped import mapping_reasons
 from migrated.survey.open_sockets import socket_reasons, unix_reasons
 from migrated.survey.quiet_stat import quiet_stat
 from migrated.survey.system_v import own_queues, own_semaphores, shared_memory_reasons
@@ -38,7 +38,6 @@ from migrated.survey.unix_sockets import UnixSocket
 
 PIPES = ("pipe", "fifo")
 _HEADLESS = "its main thread has ended"
-_UNNAMED = " (deleted)"
 _REALTIME_POLICIES = {1, 2, 6}  # SCHED_FIFO, SCHED_RR, SCHED_DEADLINE
 # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT, READ_IMPLIES_EXEC
 _CARRIED_PERSONALITY = 0x0020000 | 0x0040000 | 0x0200000 | 0x0400000
@@ -170,7 +169,7 @@ def _own_reasons(facts: ProcessFacts, tables: dict[int, list[Descriptor]], pairs
         *_class_reasons(facts),
         *_namespace_reasons(facts.pid),
         *_execution_reasons(facts.pid),
-        *_mapping_reasons(facts.pid, set(tables)),
+        *mapping_reasons(facts.pid, set(tables)),
         *_session_reasons(facts, descriptors),
         *_descriptor_reasons(facts, descriptors, pairs, set(tables)),
     ]
@@ -271,39 +270,6 @@ def _inner_session_reasons(found: list[Survey], everything: list[Descriptor]) ->
     ]
 
 
-def _mapping_reasons(pid: int, family: set[int]) -> list[str]:
-    try:
-        lines = read_lines(f"/proc/{pid}/maps")
-    except (FileNotFoundError, ProcessLookupError) as gone:
-        raise ProcessVanished(pid) from gone
-    if not lines:
-        return ["clone_vm"]
-    reasons = []
-    own_memory: set[str] = set()
-    for line in lines:
-        fields = line.split(None, 5)
-        name = fields[5] if len(fields) > 5 else ""
-        shared = fields[1][3] == "s"
-        if shared and _is_common(name, is_written=fields[1][1] == "w"):
-            own_memory.add(f" {fields[3]} {fields[4]} ")
-        elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
-            if name not in ("/dev/zero", "/dev/null"):
-                reasons.append("mmap_dev")
-        elif shared and name.startswith(("/memfd:", "/dev/zero", "anon_inode:")):
-            reasons.append("monkey")
-    if own_memory and _mapped_elsewhere(family, own_memory):
-        reasons.append("monkey")
-    return reasons
-
-
-def _is_common(name: str, *, is_written: bool) -> bool:
-    """Whether a shared mapping is memory that a family can have in common, but not two nodes."""
-    if name.startswith(("/memfd:", "/dev/zero")):
-        return name.endswith(_UNNAMED)
-    is_file = name.startswith("/") and not name.startswith(("/dev/", "/SYSV"))
-    return name.startswith("/dev/shm/") or (is_file and is_written)
-
-
 def _descriptor_reasons(
     facts: ProcessFacts, descriptors: list[Descriptor], pairs: set[int], family: set[int]
 ) -> list[str]:
@@ -351,17 +317,6 @@ def _one_descriptor(pid: int, entry: Descriptor, family: set[int]) -> list[str]:
     if entry.kind == "anon":
         return anonymous_reasons(pid, entry.fd, entry.target, family)
     return []
-
-
-def _mapped_elsewhere(family: set[int], wanted: set[str]) -> bool:
-    """Whether a process outside the family maps one of these, named by device and inode as in /proc/PID/maps."""
-    for name in os.listdir("/proc"):
-        if name.isdigit() and int(name) not in family:
-            with contextlib.suppress(OSError):  # gone meanwhile
-                text = Path(f"/proc/{name}/maps").read_text(errors="replace")
-                if any(key in text for key in wanted):
-                    return True
-    return False
 
 
 def identity(path: str) -> tuple[int, int]:

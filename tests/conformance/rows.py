@@ -27,6 +27,7 @@ ORDER = (
     "files",
     "locks",
     "filesystem",
+    "paths",
     "devices",
     "pipes",
     "order",

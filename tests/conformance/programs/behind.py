@@ -25,7 +25,7 @@ def with_children(group: str, name: str) -> None:
 
 @row("files of O_TMPFILE, open and mapped")
 def tmpfile() -> None:
-    with_children("files", "tmpfile")
+    with_children("paths", "tmpfile")
 
 
 @row("its terminal keeps its name", "terminal shell")

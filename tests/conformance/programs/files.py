@@ -1,14 +1,11 @@
 """Open files: offsets, flags, locks, what happens to a file while it is open."""
 # ruff: noqa: SIM115  (files stay open over the moves)
 
-import contextlib
 import errno
 import fcntl
 import mmap
 import os
-import signal
 import time
-from pathlib import Path
 
 from steps import calm, during, equal, main, row, step, turns
 
@@ -151,78 +148,6 @@ def deleted_at_home() -> None:
         os.close(fd)
 
 
-@row("O_TMPFILE")
-def tmpfile() -> None:
-    fd = os.open(".", os.O_TMPFILE | os.O_RDWR, 0o600)
-    os.write(fd, b"nameless")
-    mapped, others = mmap.mmap(fd, 8), []
-    for turn in turns():
-        equal(os.pread(fd, 20, 0), b"nameless" if turn == 1 else b"turn %3d" % (turn - 1))
-        mapped[:] = b"turn %3d" % turn
-        equal([os.pread(other, 20, 0) for other in others], [b"%d" % other for other in others])
-        others += [os.open(".", os.O_TMPFILE | os.O_RDWR | flags, 0o600) for flags in (0, os.O_EXCL)]
-        for other in others[-2:]:
-            os.write(other, b"%d" % other)
-        os.close(others.pop(0))
-
-
-@row("files of O_TMPFILE get their names after moves, whether made at home or away")
-def tmpfile_linked() -> None:
-    def nameless(flags: int = 0) -> int:
-        fd = os.open(".", os.O_TMPFILE | os.O_RDWR | flags, 0o600)
-        os.write(fd, b"first")
-        return fd
-
-    def give_name(fd: int, name: str) -> None:
-        os.link(f"/proc/self/fd/{fd}", name, dst_dir_fd=here, follow_symlinks=True)
-        os.write(fd, b" second")
-        equal(os.fstat(fd).st_nlink, 1)
-        equal(os.stat(name).st_ino, os.fstat(fd).st_ino)
-        equal(Path(name).read_bytes(), b"first second")
-
-    here = os.open(".", os.O_PATH)
-    oldest, last, never, named = nameless(), nameless(), nameless(os.O_EXCL), []
-    mapped = mmap.mmap(oldest, 5)
-    for turn in turns():
-        equal(os.pread(oldest, 5, 0), b"first" if turn == 1 else b"%5d" % (turn - 1))
-        mapped[:] = b"%5d" % turn
-        for fd, name in named:
-            os.pwrite(fd, b"%5d" % turn, 0)
-            equal(Path(name).read_bytes(), b"%5d second" % turn)
-        give_name(last, f"turn-{turn}")
-        named.append((last, f"turn-{turn}"))
-        last = nameless()
-    mapped[:] = b"first"
-    give_name(oldest, "oldest")
-    with contextlib.suppress(FileNotFoundError):
-        give_name(never, "never")
-    equal(os.path.exists("never"), False, "that one with O_EXCL has a name")
-
-
-@row("names that are no UTF-8, or have ends of lines in them: of open and mapped files, its directory, and itself")
-def odd_names() -> None:
-    def made(name: bytes) -> tuple[bytes, int, mmap.mmap]:
-        fd = os.open(name, os.O_RDWR | os.O_CREAT)
-        os.write(fd, b"00")
-        return name, fd, mmap.mmap(fd, 2)
-
-    directory = b"d \n\xff\\040"
-    names = [b"a\nb", b"caf\xe9", b"x (deleted)", b"n" * 254, b"Icon\r", b"c\x0b\x1cd"]
-    os.mkdir(directory)
-    os.chdir(directory)
-    Path("/proc/self/comm").write_bytes(b"cut in a \xc3")
-    signal.alarm(999)
-    files = [made(name) for name in names]
-    for turn in turns():
-        equal(os.path.basename(os.getcwdb()), directory)
-        for name, fd, mapped in files:
-            mapped[:1] = b"%d" % turn
-            mapped.flush()
-            os.pwrite(fd, b"%d" % turn, 1)
-            equal(Path(os.fsdecode(name)).read_bytes(), b"%d%d" % (turn, turn), repr(name))
-        files += [made(b"%d" % turn + name) for name in names]
-
-
 @row("status flags that it changes at every place: of a file, a pipe, an event counter and its output")
 def flags_changed() -> None:
     file = os.open(fresh("file"), os.O_RDWR)
@@ -234,41 +159,6 @@ def flags_changed() -> None:
         wanted = os.O_NONBLOCK if turn < 3 else 0
         for fd in descriptors:
             fcntl.fcntl(fd, fcntl.F_SETFL, wanted | (os.O_APPEND if wanted and fd == file else 0))
-
-
-@row("deleted files that its user could not make again where they were")
-def deleted_for_good() -> None:
-    def deleted(path: str, mode: int = 0o600) -> int:
-        os.makedirs(os.path.dirname(path))
-        fd = os.open(path, os.O_RDWR | os.O_CREAT, mode)
-        os.unlink(path)
-        return fd
-
-    def made(turn: int) -> list[int]:
-        fds = [deleted(f"read-only-{turn}/file", 0o400), deleted(f"closed-{turn}/file"), deleted(f"gone-{turn}/file")]
-        fds.append(os.open(f"gone-{turn}", os.O_TMPFILE | os.O_RDWR, 0o600))
-        os.chmod(f"closed-{turn}", 0o555)
-        os.rmdir(f"gone-{turn}")
-        fresh(f"gone-{turn}")
-        return fds
-
-    kept = made(0)
-    for turn in turns():
-        for fd in kept:
-            equal(os.pread(fd, 9, 0), b"x" * os.lseek(fd, 0, os.SEEK_CUR))
-            os.write(fd, b"x")
-        kept += made(turn)
-
-
-@row("a working directory and files whose paths have some thousand bytes")
-def long_paths() -> None:
-    kept = []
-    for _ in turns():
-        equal([os.pread(fd, 9, 0) for fd in kept], [b"deep"] * len(kept))
-        for _ in range(15 if not kept else 0):
-            os.mkdir("d" * 200)
-            os.chdir("d" * 200)
-        kept.append(os.open(fresh(f"file-{len(kept)}", b"deep"), os.O_RDONLY))
 
 
 @row("an open file with several names")

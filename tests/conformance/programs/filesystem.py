@@ -110,38 +110,6 @@ def deleted_directory() -> None:
         refused(errno.ENOENT, os.open, "new", os.O_CREAT | os.O_WRONLY)
 
 
-@row("removed directories that it has open or stands in, whose names are another's by now")
-def directories_made_again() -> None:
-    os.mkdir("top")
-    top, kept = os.path.abspath("top"), []
-
-    def remove_under_its_feet() -> None:
-        os.makedirs(f"{top}/a/b", exist_ok=True)
-        kept.append(os.open(f"{top}/a", os.O_RDONLY))
-        os.chdir(f"{top}/a/b")
-        os.rmdir(f"{top}/a/b")
-        os.rmdir(f"{top}/a")
-        os.makedirs(f"{top}/a/b")
-
-    remove_under_its_feet()
-    for _ in turns():
-        equal([os.stat(one).st_nlink for one in (".", *kept)], [0] * (len(kept) + 1), "links of the removed")
-        equal([names for _, names, _ in os.walk(top)], [["a"], ["b"], []], "the directories")
-        remove_under_its_feet()
-
-
-@row("a working directory that it enters and removes at every place")
-def stands_in_removed() -> None:
-    top = os.getcwd()
-    for _ in turns():
-        equal(os.path.exists("marker"), False, "that it stands where it began")
-        os.chdir(top)
-        open("marker", "w").close()
-        os.mkdir("inner")
-        os.chdir("inner")
-        os.rmdir("../inner")
-
-
 @row("a changed root directory", "root before=mkdir -p jail/dir && echo inside > jail/file")
 def changed_root() -> None:
     os.chroot("jail")

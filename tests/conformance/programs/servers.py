@@ -1,6 +1,7 @@
 """Servers with processes of their own, as they are at home and away, asked without a pause by others at home."""
 
 import contextlib
+import errno
 import os
 import select
 import signal
@@ -139,6 +140,47 @@ def chosen_ports() -> None:
                     ports.append(sock.getsockname()[1])
                 equal(taken.intersection(ports), set(), "what others have")
                 equal(len(set(ports)), len(ports), "the number of different ports")
+
+    with_peer(mover, lambda: None)
+
+
+@row("a port that another program has at home is taken, and one of its own is free when it has closed it", "forks")
+def port_taken() -> None:
+    kinds = socket.SOCK_STREAM, socket.SOCK_DGRAM
+
+    def bound(kind: int, address: tuple[str, int], *options: int) -> socket.socket:
+        sock = socket.socket(socket.AF_INET, kind)
+        for option in options:
+            sock.setsockopt(socket.SOL_SOCKET, option, 1)
+        sock.bind(address)
+        if kind == socket.SOCK_STREAM:
+            sock.listen()
+        return sock
+
+    def refusal(kind: int, address: tuple[str, int]) -> int | None:
+        try:
+            bound(kind, address, socket.SO_REUSEADDR).close()
+        except OSError as error:
+            return error.errno
+        return None
+
+    theirs = {kind: bound(kind, ("127.0.0.1", 0)) for kind in kinds}
+    for_all = bound(socket.SOCK_STREAM, ("127.0.0.1", 0), socket.SO_REUSEPORT)
+
+    def mover() -> None:
+        ports, shared = {kind: sock.getsockname()[1] for kind, sock in theirs.items()}, for_all.getsockname()
+        for sock in (*theirs.values(), for_all):
+            sock.close()
+        own = {kind: bound(kind, ("127.0.0.1", 0)) for kind in kinds}
+        for _ in turns():
+            for kind in kinds:
+                for host in ("127.0.0.1", "0.0.0.0"):
+                    equal(refusal(kind, (host, ports[kind])), errno.EADDRINUSE)
+                bound(kind, ("127.0.0.2", ports[kind])).close()
+                address = own[kind].getsockname()
+                own[kind].close()
+                own[kind] = bound(kind, address)
+            bound(socket.SOCK_STREAM, shared, socket.SO_REUSEPORT).close()
 
     with_peer(mover, lambda: None)
 
