@@ -13,12 +13,12 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from migrated.core.deleted import DELETED
 from migrated.criu.images import fields, filter_entries, numbers_of, read_entries, replace_bytes, rewrite, tasks
 
 _FILE_ID, _FILE_REGULAR, _NAME = 2, 3, 6
 _REMAPPED, _KIND = 1, 3
 _LINKED = 0
-_DELETED = " (deleted)"
 
 
 def use_other_names(images_dir: str) -> None:
@@ -67,8 +67,8 @@ def _other_names(images_dir: str, lost: set[bytes]) -> Iterator[tuple[bytes, byt
         for link in _links(task.pid):
             with contextlib.suppress(OSError):  # closed, or in a directory that is gone
                 target = os.readlink(link)
-                name = os.fsencode(target.removesuffix(_DELETED))
-                if target.endswith(_DELETED) and name in lost:
+                name = os.fsencode(target.removesuffix(DELETED))
+                if target.endswith(DELETED) and name in lost:
                     other = _beside(task.pid, os.path.dirname(name), os.stat(link))
                     if other is not None:
                         yield name, other

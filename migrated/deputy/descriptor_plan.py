@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 
 import msgspec
 
+from migrated.core.deleted import DELETED
 from migrated.core.file_locks import POSIX, FileLock
 from migrated.deputy.body_state import OpenFile
 from migrated.deputy.event_kinds import can_make, can_set, is_far_below
 
-_DELETED = " (deleted)"
 _PATH_KINDS = frozenset({"file", "directory", "device"})
 # The offset in a directory is home's own: MFS hands it through.
 SEEKABLE_KINDS = frozenset({"file", "directory"})
@@ -117,7 +117,7 @@ def _place_file(plan: DescriptorPlan, ours: dict[int, OpenFile], entry: OpenFile
         or _mode(own) != _mode(entry)
         or _is_copy(own, entry)
     ):
-        if entry.link.endswith(_DELETED):
+        if entry.link.endswith(DELETED):
             plan.reasons.append(f"it opened {entry.link} while away")
         plan.opens.append(entry)
         return None
@@ -128,7 +128,7 @@ def _place_file(plan: DescriptorPlan, ours: dict[int, OpenFile], entry: OpenFile
 
 def _is_copy(own: OpenFile, entry: OpenFile) -> bool:
     """Whether the body had a copy of a file without a name, to which it may have written."""
-    return entry.kind == "file" and entry.link.endswith(_DELETED) and own.inode != entry.inode
+    return entry.kind == "file" and entry.link.endswith(DELETED) and own.inode != entry.inode
 
 
 def _mode(entry: OpenFile) -> int:

@@ -10,6 +10,7 @@ from collections import Counter
 
 import msgspec
 
+from migrated.core.deleted import DELETED
 from migrated.deputy.mappings import Mapping
 
 
@@ -94,7 +95,7 @@ def layout_reasons(present: list[Mapping], wanted: list[Mapping]) -> list[str]:
     if any(m.is_shared and not m.is_shared_anonymous and is_memory_shared(m) for m in wanted):
         reasons.append("shared memory")
     for step in layout_steps(present, wanted):
-        if isinstance(step, Map) and step.path.endswith(" (deleted)"):
+        if isinstance(step, Map) and step.path.endswith(DELETED):
             reasons.append(f"it mapped {step.path} while away")
     return reasons
 
@@ -122,7 +123,7 @@ def sharing_reasons(layouts: list[tuple[list[Mapping], list[Mapping]]]) -> list[
 
 def is_memory_shared(mapping: Mapping) -> bool:
     """Whether the body's content of a shared mapping is not in a file of home: anonymous, System V, memfd, deleted."""
-    if not mapping.is_file or mapping.name.endswith(" (deleted)"):
+    if not mapping.is_file or mapping.name.endswith(DELETED):
         return True
     return mapping.name.startswith(("/dev/zero", "/SYSV", "/memfd:", "anon_inode:"))
 

@@ -14,6 +14,7 @@ import signal
 import struct
 from pathlib import Path
 
+from migrated.core.deleted import DELETED
 from migrated.deputy.body_state import BodyState, Program
 from migrated.deputy.hollow import Hollow
 from migrated.deputy.mappings import Mapping, read_stat
@@ -30,7 +31,6 @@ _SCRATCH_BYTES = 2048
 _MOVE_THERE = 3  # MREMAP_MAYMOVE | MREMAP_FIXED
 _STACK = 0x132  # MAP_GROWSDOWN | MAP_ANONYMOUS | MAP_FIXED | MAP_PRIVATE
 _CLONE_VM, _CLONE_NEWUSER = 0x100, 0x1000_0000
-_DELETED = " (deleted)"
 
 
 def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
@@ -38,7 +38,7 @@ def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
     versions = {
         one.name: _version(f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}")
         for one in mappings
-        if one.is_file and one.flags == "r-xp" and not one.name.endswith(_DELETED)
+        if one.is_file and one.flags == "r-xp" and not one.name.endswith(DELETED)
     }
     return Program(path, _bounds(pid), _vector(pid), versions)
 
@@ -52,7 +52,7 @@ def is_other_program(hollow: Hollow, program: Program) -> bool:
 
 def program_reasons(pid: int, program: Program) -> list[str]:
     """Why the deputy `pid` cannot become this program; empty when it can."""
-    if program.path.endswith(_DELETED):
+    if program.path.endswith(DELETED):
         return [f"it has begun {program.path} while away"]
     for name, version in program.versions.items():
         try:

@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from collections.abc import Mapping as Table
 from pathlib import Path
 
+from migrated.core.deleted import DELETED
 from migrated.core.file_locks import FLOCK
 from migrated.deputy.blob import CODE
 from migrated.deputy.body_state import BodyState, OpenFile
@@ -45,7 +46,6 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.jail.kernel import copy_descriptor
-from migrated.mfs.common_files import DELETED
 from migrated.mfs.grants import open_served
 from omprotocol.errors import MosixError
 

@@ -20,9 +20,9 @@ import os
 from collections.abc import Iterator
 from typing import Final
 
+from migrated.core.deleted import DELETED
 from migrated.jail.kernel import copy_descriptor, open_same
 
-DELETED: Final = " (deleted)"
 FILES_MAX: Final = 4096
 _NO_LOG: Final = -1
 _USABLE: Final = 0o600

@@ -8,9 +8,9 @@ import stat
 import time
 from typing import Final
 
+from migrated.core.deleted import DELETED
 from migrated.core.inner_root import INNER_ROOT
 from migrated.mfs import syscalls
-from migrated.mfs.common_files import DELETED
 from migrated.mfs.doors import BOUND_NAME_MAX, DIRECTORY, SOCKET
 from migrated.mfs.foretelling import tell_target
 from migrated.mfs.fuse_constants import ROOT_ID, Opcode

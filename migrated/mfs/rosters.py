@@ -13,8 +13,8 @@ import struct
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
+from migrated.core.deleted import DELETED
 from migrated.mfs.access_lists import NO_LIST
-from migrated.mfs.common_files import DELETED
 from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import BATCH_FORGET_IN, FORGET_ONE
 from migrated.mfs.fuse_wire import (

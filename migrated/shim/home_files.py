@@ -11,6 +11,7 @@ import os
 from collections import defaultdict
 from collections.abc import Iterable
 
+from migrated.core.deleted import DELETED
 from migrated.criu.ghost_names import without_ghost
 from migrated.criu.opened import Opened, as_one, opened_files, regular_files, with_path
 from migrated.deputy.body_state import OpenFile
@@ -18,7 +19,7 @@ from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.open_files import is_same_open_file
 from migrated.deputy.revive import CREATION_FLAGS
 from migrated.jail.kernel import copy_descriptor
-from migrated.mfs.common_files import DELETED, FILES_MAX, CommonFile, CommonFiles, is_tmpfile, open_in_mount_of
+from migrated.mfs.common_files import FILES_MAX, CommonFile, CommonFiles, is_tmpfile, open_in_mount_of
 from migrated.mfs.grants import served_files
 from migrated.shim.common_offsets import HomeOffsets
 from migrated.shim.own_memory import PREFIX

@@ -12,13 +12,13 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 
+from migrated.core.deleted import DELETED
 from migrated.criu.dump import DumpRequest, run_dump
 from migrated.criu.images import images_of
 from migrated.criu.pagemap import Run, take_memory_left, without
 from migrated.criu.standby import Standby
 from migrated.deputy.mappings import read_mappings
 from migrated.deputy.own_pages import own_pages
-from migrated.mfs.common_files import DELETED
 from migrated.shim.children import Child, fork_child
 from migrated.shim.fault_points import fault_point, fault_point_blocking
 from migrated.shim.home_state import HomeState, Residence

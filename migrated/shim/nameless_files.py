@@ -13,10 +13,11 @@ from collections.abc import Iterable
 
 import msgspec
 
+from migrated.core.deleted import DELETED
 from migrated.deputy.body_state import BodyState, OpenFile
 from migrated.deputy.mappings import Mapping
 from migrated.deputy.revive import CREATION_FLAGS
-from migrated.mfs.common_files import DELETED, open_in_mount_of
+from migrated.mfs.common_files import open_in_mount_of
 from migrated.mfs.grants import served_files
 from migrated.shim.channel_state import OwnMemory
 from migrated.shim.own_memory import PREFIX, made_memory

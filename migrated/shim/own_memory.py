@@ -7,12 +7,13 @@ import fcntl
 import os
 from collections.abc import Mapping
 
+from migrated.core.deleted import DELETED
 from migrated.deputy.body_state import BodyState
 from migrated.deputy.file_data import data_in
 from migrated.deputy.mappings import SHARED_ANONYMOUS
 from migrated.shim.channel_state import OwnMemory
 
-PREFIX, _DELETED = "/memfd:", " (deleted)"
+PREFIX = "/memfd:"
 
 
 def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnMemory]:
@@ -38,7 +39,7 @@ def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnM
                     most_bytes -= len(part[1])
                     if most_bytes < 0:
                         return found
-                plain = name.removeprefix(PREFIX).removesuffix(_DELETED)
+                plain = name.removeprefix(PREFIX).removesuffix(DELETED)
                 found.append(OwnMemory(inode, plain, size_bytes, fcntl.fcntl(memory, fcntl.F_GET_SEALS), parts))
             finally:
                 os.close(memory)

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from migrated.cluster_files.identical import fingerprints
+from migrated.core.deleted import DELETED
 from migrated.criu.images import images_of
 from migrated.deputy.file_locks import read_file_locks
 from migrated.known import read_guests
-from migrated.mfs.common_files import DELETED
 from migrated.mfs.foretelling import NAMES_OF_A_JAIL
 from migrated.mfs.grants import Grants, uses_of
 from migrated.mfs.news_order import NewsOrder

@@ -16,6 +16,7 @@ from typing import Literal
 
 import msgspec
 
+from migrated.core.deleted import DELETED
 from migrated.survey.facts import ProcessVanished, read_lines
 from migrated.survey.quiet_stat import FileStatus, quiet_stat
 
@@ -186,4 +187,4 @@ def _kind(target: str, info: FileStatus) -> Kind:
         return "device"
     if stat.S_ISDIR(mode):
         return "directory"
-    return "deleted" if info.st_nlink == 0 or target.endswith(" (deleted)") else "file"
+    return "deleted" if info.st_nlink == 0 or target.endswith(DELETED) else "file"

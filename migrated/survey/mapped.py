@@ -6,9 +6,8 @@ import contextlib
 import os
 from pathlib import Path
 
+from migrated.core.deleted import DELETED
 from migrated.survey.facts import ProcessVanished, read_lines
-
-_UNNAMED = " (deleted)"
 
 
 def mapping_reasons(pid: int, family: set[int]) -> list[str]:
@@ -40,7 +39,7 @@ def mapping_reasons(pid: int, family: set[int]) -> list[str]:
 def _is_common(name: str, *, is_written: bool) -> bool:
     """Whether a shared mapping is memory that a family can have in common, but not two nodes."""
     if name.startswith(("/memfd:", "/dev/zero")):
-        return name.endswith(_UNNAMED)
+        return name.endswith(DELETED)
     is_file = name.startswith("/") and not name.startswith(("/dev/", "/SYSV"))
     return name.startswith("/dev/shm/") or (is_file and is_written)
 
