@@ -128,6 +128,9 @@ class BodyState(msgspec.Struct):
     wishes: MemoryWishes = MemoryWishes()
 
 
+_DECODER = msgspec.msgpack.Decoder(BodyState)
+
+
 def encode_state(state: BodyState) -> bytes:
     """Encode for the wire."""
     return encode(state)
@@ -135,4 +138,4 @@ def encode_state(state: BodyState) -> bytes:
 
 def decode_state(data: bytes) -> BodyState:
     """Decode what another node sent. Raises as any_names.decode does."""
-    return decode(data, msgspec.msgpack.Decoder(BodyState))
+    return decode(data, _DECODER)

@@ -40,13 +40,6 @@ class RefillFailed(MosixError):
         self.why = why
 
 
-class ThreadIdTaken(RefillFailed):
-    """Since it was planned somebody has got the number of one of its threads, or a group or session has that."""
-
-    def __init__(self, pid: int, tid: int) -> None:
-        super().__init__(pid, f"thread id {tid} is taken at home")
-
-
 class CaptureFailed(MosixError):
     """The body could not be read; it runs on where it is."""
 

@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 
-from migrated.deputy.error import ProcessGone, ThreadIdTaken
+from migrated.deputy.error import ProcessGone, RefillFailed
 from migrated.deputy.mappings import read_threads
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import ALL_SIGNALS, Call
@@ -21,7 +21,7 @@ _EXIT_TIMEOUT_S = 10.0
 
 def match_threads(pid: int, tracees: list[Tracee], wanted: set[int], prepare: Callable[[Tracee], None]) -> None:
     """End and create threads of `pid`, all of which are held, until there are those `wanted`; `tracees` changes with
-    them.  `prepare` makes a new one ready for calls.  Raises ThreadIdTaken, ProcessGone, OSError, TimeoutError.
+    them.  `prepare` makes a new one ready for calls.  Raises RefillFailed, ProcessGone, OSError, TimeoutError.
     """
     for tracee in list(tracees):
         if tracee.tid not in wanted:
@@ -43,7 +43,7 @@ def _create(pid: int, tid: int, tracees: list[Tracee], prepare: Callable[[Tracee
         # Somebody else was faster: this number is not the one.
         _end(born)
         _wait_until(pid, len(tracees))
-    raise ThreadIdTaken(pid, tid)
+    raise RefillFailed(pid, f"thread id {tid} is taken at home")  # by a thread, a group or a session
 
 
 @contextlib.contextmanager

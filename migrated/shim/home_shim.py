@@ -21,7 +21,6 @@ import msgspec
 
 from migrated.core.ledger import State
 from migrated.criu.error import PASSING_FAILURES
-from migrated.deputy.error import ThreadIdTaken
 from migrated.shim.away_life import AwayLife
 from migrated.shim.conversation import Conversation
 from migrated.shim.departure import depart
@@ -224,7 +223,7 @@ class HomeShim:
     async def _home(self, here: Destination, progress: Any) -> dict[str, Any]:
         try:
             return await self._in_place(progress, with_newborns=False)
-        except (NotInPlace, ThreadIdTaken) as reasons:
+        except NotInPlace as reasons:
             if self._shim.record.node == here.node:
                 return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))  # all that can be had
             _log.info("home.behind_the_deputy", extra={"pid": self._shim.pid, "why": reasons.message})
@@ -234,7 +233,7 @@ class HomeShim:
         """Home in place or not at all, for its parent is to move with it.  Much of what hinders that passes."""
 
         async def has_passed(error: MosixError) -> bool:
-            return isinstance(error, NotInPlace | ThreadIdTaken) and await asyncio.sleep(REJOIN_PAUSE_S, True)
+            return isinstance(error, NotInPlace) and await asyncio.sleep(REJOIN_PAUSE_S, True)
 
         return await _again(lambda: self._in_place(progress, with_newborns=True), REJOIN_TRIES, has_passed)
 
