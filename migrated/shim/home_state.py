@@ -104,6 +104,7 @@ class Residence:
     destination: Destination
     migration_id: str
     token: str
+    user: Credentials
     link: Link
     news: NewsOrder
     doors: HomeDoors

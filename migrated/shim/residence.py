@@ -26,6 +26,7 @@ from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.server import serve
 from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
+from migrated.network.user import acting_as
 from migrated.readiness import readable
 from migrated.shim.booking import Booking
 from migrated.shim.children import Child, fork_child
@@ -69,6 +70,7 @@ async def open_residence(shim: HomeState, booking: Booking) -> Residence:
         destination=destination,
         migration_id=hello.migration_id,
         token=hello.token,
+        user=shim.user,
         link=link,
         news=news,
         file_server=server,
@@ -121,7 +123,8 @@ def close_residence(residence: Residence) -> None:
     if residence.file_server is not None:
         residence.file_server.kill()
     while residence.ghosts:
-        with contextlib.suppress(OSError):  # only a restore that was cut off has left them
+        # Only a restore that was cut off has left them.  Their paths are another node's word.
+        with contextlib.suppress(OSError), acting_as(residence.user):
             os.rmdir(residence.ghosts.pop())
     if residence.locks is not None:
         residence.locks.close()
