@@ -121,6 +121,7 @@ class BodyState(msgspec.Struct):
     is_subreaper: int
     program: Program
     locked: list[tuple[int, int]] = []
+    guards: list[tuple[int, int]] = []
     filters: int = 0
     confined: list[str] = []
     ceilings: dict[int, int] = {}

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from migrated.deputy.mappings import read_flagged
+from migrated.deputy.mappings import read_flagged, read_locked
 from migrated.deputy.ptrace import InjectedCallFailed, Tracee
 from migrated.deputy.x86 import Call
 
@@ -72,6 +72,14 @@ def ask_again(main: Tracee, wishes: MemoryWishes) -> None:
     for barrier in set(_BARRIERS) & set(wishes.barriers):
         _ask(main, Call.MEMBARRIER, 2 * barrier, 0, 0)
     _ask(main, Call.PRCTL, _PR_SET_THP_DISABLE, wishes.no_huge_pages & 1, wishes.no_huge_pages & ~1, 0, 0)
+
+
+def lock_again(main: Tracee, wanted: list[tuple[int, int]]) -> None:
+    """Have the original lock these ranges, and no others.  Raises OSError, ProcessGone."""
+    for start, end in set(read_locked(main.tid)) - set(wanted):
+        main.call(Call.MUNLOCK, start, end - start)
+    for start, end in wanted:
+        main.call(Call.MLOCK, start, end - start)
 
 
 def _ask(main: Tracee, call: Call, *arguments: int) -> None:

@@ -10,8 +10,9 @@ from migrated.deputy.mappings import Mapping
 from migrated.deputy.x86 import PAGE_BYTES
 
 _AT_ONCE_PAGES = 1 << 20
-# Top byte of a pagemap entry: 0x80 present, 0x40 swapped, 0x20 page of a file. Documentation/admin-guide/mm/pagemap.rst
-_IS_OWN = bytes(1 if byte & 0xC0 and not byte & 0x20 else 0 for byte in range(256))
+# Top byte of a pagemap entry: 0x80 present, 0x40 swapped, 0x20 page of a file, 0x04 guard region, which counts as
+# swapped.  Documentation/admin-guide/mm/pagemap.rst
+_IS_OWN = bytes(1 if byte & 0xC0 and not byte & 0x24 else 0 for byte in range(256))
 _RUN = re.compile(rb"\x01+")
 
 

@@ -27,10 +27,12 @@ from migrated.deputy.event_descriptors import join_sets, leave_sets, made, set_l
 from migrated.deputy.event_kinds import SET
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.given import put_descriptor, take_descriptor
+from migrated.deputy.guards import set_guards
 from migrated.deputy.held import release_all, seize_all
 from migrated.deputy.hollow import Hollow, become_deputy
 from migrated.deputy.layout import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
-from migrated.deputy.mappings import Mapping, read_locked, read_mappings, read_status, read_threads, without
+from migrated.deputy.mappings import Mapping, read_mappings, read_status, read_threads, without
+from migrated.deputy.memory_wishes import lock_again
 from migrated.deputy.open_files import is_same_open_file, read_open_files
 from migrated.deputy.program import become_program, emptied, is_other_program, program_reasons
 from migrated.deputy.ptrace import Tracee
@@ -160,6 +162,7 @@ class Refill:
                 raise RefillFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present(), self._state.mappings):
                 self._lay(main, step)
+            set_guards(main, self._state.guards)
 
     @property
     def held(self) -> Tracee:
@@ -211,7 +214,7 @@ class Refill:
             revive_process(self._tracees[0], self._state, self._descriptors, self._hollow.stack, self._reopen)
             self._give()
             set_status_flags(self._tracees[0], self._state.files)
-            self._lock_memory(self._tracees[0])
+            lock_again(self._tracees[0], self._state.locked)
             revive_rights(self._tracees, self._state, self._hollow.stack)
 
     def complete(self) -> None:
@@ -365,14 +368,6 @@ class Refill:
             self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC})
         finally:
             os.close(fd)
-
-    def _lock_memory(self, main: Tracee) -> None:
-        """Lock what the body had locked, and nothing else."""
-        locked = read_locked(self.pid)
-        for start, end in set(locked) - set(self._state.locked):
-            main.call(Call.MUNLOCK, start, end - start)
-        for start, end in self._state.locked:
-            main.call(Call.MLOCK, start, end - start)
 
     def _late_signals(self) -> list[bytes]:
         """What the deputy had forwarded and nobody has read: it belongs to the process again."""

@@ -17,6 +17,7 @@ from migrated.deputy.body_state import BodyState, ThreadState, Timer, decode_sta
 from migrated.deputy.confinement import read_confinement
 from migrated.deputy.error import CaptureFailed, ProcessGone
 from migrated.deputy.file_data import CHUNK_BYTES, data_in
+from migrated.deputy.guards import read_guards
 from migrated.deputy.held import Freezing, release_all, seize_family
 from migrated.deputy.left_calls import take_up_call
 from migrated.deputy.mappings import (
@@ -176,6 +177,7 @@ class BodySnapshot:
             is_subreaper=is_subreaper,
             program=read_program(self.pid, executable, mappings),
             locked=read_locked(self.pid),
+            guards=read_guards(self.pid),
             confined=read_confinement(self.pid),
             ceilings={number: hard for number, (_, hard) in read_limits(os.getpid()).items()},
             filters=filters,

@@ -24,7 +24,7 @@ from migrated.shim.guest_departing import freeze_settled, offsets_of
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.inner_pipes import filled_pipes
 from migrated.shim.link import Link
-from migrated.shim.messages import Captured, OwnTerminal, Pages, PagesEnd
+from migrated.shim.messages import Captured, Failed, OwnTerminal, Pages, PagesEnd
 from migrated.shim.own_channels import bytes_in, read_pipes, read_sockets
 from migrated.shim.own_memory import read_memories
 from migrated.shim.own_terminals import MASTERS, fill_own_terminals, take_own_terminals
@@ -129,12 +129,16 @@ class GuestCapture:
         )
 
     async def send_pages(self, link: Link) -> None:
-        """Send all of the memory.  Raises LinkLost."""
+        """Send all of the memory, or say why not: they go on here then.  Raises LinkLost."""
         told: set[tuple[int, int]] = set()
-        for snapshot in self._snapshots.values():
-            for address, data in snapshot.pages(told):
-                await link.send(Pages(address=address, data=bytes(data), pid=snapshot.state.pid))
-        await link.send(PagesEnd())
+        try:
+            for snapshot in self._snapshots.values():
+                for address, data in snapshot.pages(told):
+                    await link.send(Pages(address=address, data=bytes(data), pid=snapshot.state.pid))
+        except OSError as error:
+            await link.send(Failed(f"its memory could not be read ({error})"))
+        else:
+            await link.send(PagesEnd())
 
     def release(self) -> None:
         """Let them go on."""
