@@ -1,4 +1,5 @@
-"""Event counters that count as semaphores (EFD_SEMAPHORE), which CRIU would make anew as plain ones.
+"""Event counters that count as semaphores (EFD_SEMAPHORE), which CRIU would make anew as plain ones, and those above
+32 bits, which it would cut.
 
 It does not write of which kind a counter is: that is put into the images after the dump.  For the restore one is made
 here and handed in, which CRIU does for regular files only; so it is one of those in the images from then on.
@@ -51,16 +52,16 @@ def mark_semaphores(images_dir: str) -> None:
 
 
 def make_semaphores(images_dir: str) -> dict[str, int]:
-    """Make those that are marked: a descriptor, which the caller owns, for each of CRIU's keys.  The restore must be
-    given all of them.  Raises ValueError, OSError.
+    """Make those that are marked or large: a descriptor, which the caller owns, for each of CRIU's keys.  The restore
+    must be given all of them.  Raises ValueError, OSError.
     """
     made: dict[str, int] = {}
     files: dict[int, bytes] = {}
     for number, counter in _counters(images_dir).items():
         numbers = numbers_of(counter)
-        if numbers[_FLAGS] & _SEMAPHORE:
+        if numbers[_FLAGS] & _SEMAPHORE or numbers[_COUNT] >> 32:
             key = f"semaphore:[{number}]"
-            made[key] = os.eventfd(0, _SEMAPHORE | os.EFD_CLOEXEC | numbers[_FLAGS] & os.O_NONBLOCK)
+            made[key] = os.eventfd(0, os.EFD_CLOEXEC | numbers[_FLAGS] & (_SEMAPHORE | os.O_NONBLOCK))
             os.eventfd_write(made[key], numbers[_COUNT])
             owner = next(value for field, _, value in fields(counter) if field == _OWNER and isinstance(value, bytes))
             files[number] = _regular_file(number, numbers[_FLAGS], owner, f"/{key}".encode())

@@ -37,7 +37,9 @@ def made(file: OpenFile) -> int:
         with select.epoll() as new:
             return os.dup(new.fileno())
     if file.link == COUNTER:
-        return os.eventfd(value_of(file), flags | (os.EFD_SEMAPHORE if is_semaphore(file) else 0))
+        counter = os.eventfd(0, flags | (os.EFD_SEMAPHORE if is_semaphore(file) else 0))
+        os.eventfd_write(counter, value_of(file))  # a first value has 32 bits only
+        return counter
     if file.link == SIGNALS:
         return _signals(-1, file, flags)
     return own_call(_SYS_TIMERFD_CREATE, int(file.details[0].split()[1]), flags)
