@@ -1,4 +1,5 @@
-"""How the kernel runs a thread, which no image holds: processors, policy, I/O priority, timer slack, personality.
+"""How the kernel runs a thread, which no image holds: processors, policy, I/O priority, timer slack, personality;
+and with the first thread what it does with the process when memory is short or it dumps core.
 
 Plain values by thread id, only where they are not what every process begins with.  Nothing here fails: a node that
 cannot grant one of them gives what it has.
@@ -18,18 +19,21 @@ from migrated.survey.facts import ProcessVanished, personality_of
 from . import kernel
 
 _USUAL_SLACK_NS = 50_000
+_USUAL_CORE = 0x33
 READ_IMPLIES_EXEC = 0x0400000
 """A personality that ends with execve(2), also that of who restores a process."""
 
 
 class Attributes(msgspec.Struct, omit_defaults=True):
-    """Of one thread; 0 and nothing stand for the usual."""
+    """Of one thread; 0 and nothing stand for the usual.  `oom_score_adj`, `coredump_filter`: see proc(5)."""
 
     processors: list[int] = []
     policy: int = 0
     io_priority: int = 0
     timer_slack_ns: int = 0
     personality: int = 0  # nobody can give it to another thread: see shim/guest_frozen.py
+    oom_score_adj: int = 0
+    coredump_filter: int = _USUAL_CORE
 
 
 class Settings(msgspec.Struct, omit_defaults=True):
@@ -56,6 +60,9 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
                     timer_slack_ns=0 if slack_ns == _USUAL_SLACK_NS else slack_ns,
                     personality=personality_of(tid),
                 )
+                if tid == pid:
+                    one.oom_score_adj = int(Path(f"/proc/{pid}/oom_score_adj").read_text())
+                    one.coredump_filter = int(Path(f"/proc/{pid}/coredump_filter").read_text(), 16)
                 if one != Attributes():
                     found[_own_id(tid)] = one
     return found
@@ -69,7 +76,7 @@ def differ_from(personality: int, threads: Mapping[int, Attributes]) -> bool:
 def write_attributes(wanted: Mapping[int, Attributes]) -> None:
     """Give these new threads what they had, as far as this node can.  The caller is root."""
     for tid, one in wanted.items():
-        _change(tid, Attributes(policy=one.policy), one)  # the policy is in the images
+        _change(tid, Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj), one)  # these are in the images
 
 
 def follow_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
@@ -100,6 +107,12 @@ def _change(tid: int, present: Attributes, wanted: Attributes) -> None:
     if wanted.timer_slack_ns != present.timer_slack_ns:
         with contextlib.suppress(OSError):
             Path(f"/proc/{tid}/timerslack_ns").write_text(str(wanted.timer_slack_ns or _USUAL_SLACK_NS))
+    if wanted.oom_score_adj != present.oom_score_adj:
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{tid}/oom_score_adj").write_text(str(wanted.oom_score_adj))
+    if wanted.coredump_filter != present.coredump_filter:
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{tid}/coredump_filter").write_text(str(wanted.coredump_filter))
 
 
 def _own_id(tid: int) -> int:
