@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 _SHOWN = 4
+NOT_MOUNTED = "is a POSIX message queue, or was opened in another mount namespace"
+"""Said of a descriptor."""
 
 
 def listed(reasons: Sequence[str]) -> str:

@@ -26,23 +26,24 @@ from migrated.deputy.mappings import (
     read_mappings,
     read_stat,
     read_status,
-    read_text,
     read_timers,
     without,
 )
-from migrated.deputy.ptrace import Tracee
+from migrated.deputy.ptrace import InjectedCallFailed, Tracee
 from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
+from migrated.survey.descriptors import descriptor_limit
 from omprotocol.errors import MosixError
 
 _AF_UNIX, _SOCK_SEQPACKET, _SOCK_CLOEXEC = 1, 5, 0o2000000
 _F_DUPFD_CLOEXEC = 1030
 _SFD_NONBLOCK, _SFD_CLOEXEC = 0o4000, 0o2000000
-_PROT_RWX, _PROT_RW = 7, 3
-_MAP_PRIVATE_ANONYMOUS = 0x22
+_PROT_RX, _PROT_RW = 5, 3
+_MAP_PRIVATE_ANONYMOUS, _MAP_GROWSDOWN, _MAP_NORESERVE = 0x22, 0x100, 0x4000
 _MADV_DONTNEED, _MADV_REMOVE, _MADV_DONTNEED_LOCKED = 4, 9, 24
-# The channel stays below this number: a high one makes the kernel allocate a large table of descriptors.
-_FD_CEILING = 256
+# The channel stays below the usual limit, at 8 bytes of the kernel's for each number.  A body that gets as far cannot
+# come home in place.
+_FD_CEILING = 1024
 _OWN_FDS = 3
 START_TICKS = 19
 """Field 22 of proc_pid_stat(5), counted as read_stat does."""
@@ -219,10 +220,7 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
         undo.callback(_quietly, tracee.put_back)
         tracee.prepare()
     fault("pages")
-    code = main.call(Call.MMAP, _CODE_HINT, PAGE_BYTES, _PROT_RWX, _MAP_PRIVATE_ANONYMOUS, WORD, 0)
-    undo.callback(_quietly, main.call, Call.MUNMAP, code, PAGE_BYTES)
-    stack = main.call(Call.MMAP, code + 2 * PAGE_BYTES, PAGE_BYTES, _PROT_RW, _MAP_PRIVATE_ANONYMOUS, WORD, 0)
-    undo.callback(_quietly, main.call, Call.MUNMAP, stack, PAGE_BYTES)
+    code, stack = _map_pages(main, undo)
     main.write(code, CODE)
     fault("channel")
     fds = open_channel(main, stack, undo)
@@ -252,9 +250,26 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
     )
 
 
+def _map_pages(main: Tracee, undo: contextlib.ExitStack) -> tuple[int, int]:
+    """Addresses of code and stack.  The copy runs already, so nothing may be asked for that the process could be denied
+    although CRIU has got its own pages: none that is writable and executable (PR_SET_MDWE), none within RLIMIT_DATA.
+    """
+
+    def page(hint: int, protection: int, flags: int) -> int:
+        address = main.call(Call.MMAP, hint, PAGE_BYTES, protection, _MAP_PRIVATE_ANONYMOUS | flags, WORD, 0)
+        undo.callback(_quietly, main.call, Call.MUNMAP, address, PAGE_BYTES)
+        return address
+
+    code = page(_CODE_HINT, _PROT_RX, _MAP_NORESERVE)  # the flag keeps it from being merged with other code of ours
+    try:
+        return code, page(code + 2 * PAGE_BYTES, _PROT_RW, 0)
+    except InjectedCallFailed:
+        return code, page(code + 2 * PAGE_BYTES, _PROT_RW, _MAP_GROWSDOWN)  # a stack does not count as data
+
+
 def open_channel(main: Tracee, scratch: int, undo: contextlib.ExitStack) -> list[int]:
     """Make the socket pair and the signalfd at numbers the process is unlikely to use itself."""
-    base = max(min(_descriptor_limit(main.tid), _FD_CEILING) - 2 * _OWN_FDS, 3)
+    base = max(min(descriptor_limit(main.tid), _FD_CEILING) - 2 * _OWN_FDS, 3)
     main.call(Call.SOCKETPAIR, _AF_UNIX, _SOCK_SEQPACKET | _SOCK_CLOEXEC, 0, scratch)
     low = list(struct.unpack("ii", main.read(scratch, 8)))
     for fd in low:
@@ -264,20 +279,15 @@ def open_channel(main: Tracee, scratch: int, undo: contextlib.ExitStack) -> list
     undo.callback(_quietly, main.call, Call.CLOSE, low[-1])
     high = []
     for fd in low:
-        high.append(main.call(Call.FCNTL, fd, _F_DUPFD_CLOEXEC, base))
+        try:
+            high.append(main.call(Call.FCNTL, fd, _F_DUPFD_CLOEXEC, base))
+        except InjectedCallFailed:  # those that it has to spare are lower ones
+            high.append(main.call(Call.FCNTL, fd, _F_DUPFD_CLOEXEC, 0))
         undo.callback(_quietly, main.call, Call.CLOSE, high[-1])
     for fd in low:
         main.call(Call.CLOSE, fd)
     main.write(scratch, bytes(8))
     return high
-
-
-def _descriptor_limit(pid: int) -> int:
-    for line in read_text(pid, "limits").splitlines():
-        if line.startswith("Max open files"):
-            soft = line.split()[3]
-            return _FD_CEILING if soft == "unlimited" else int(soft)
-    return _FD_CEILING
 
 
 def _descriptors(pid: int) -> list[int]:

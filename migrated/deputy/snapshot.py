@@ -51,6 +51,8 @@ _SIGCHLD = 17
 _SIGEV_NAMES = {"signal": 0, "none": 1, "thread": 2}
 _SIGEV_THREAD_ID = 4
 _WALL = 0x40000000
+_READ_WRITE, _SHARED_ANONYMOUS = 3, 0x21
+"""Private memory would count against RLIMIT_DATA."""
 
 
 class BodySnapshot:
@@ -139,7 +141,7 @@ class BodySnapshot:
     def _read(self) -> BodyState:
         main = self._tracees[0]
         status = read_status(self.pid)
-        scratch = main.call(Call.MMAP, 0, PAGE_BYTES, 3, 0x22, WORD, 0)
+        scratch = main.call(Call.MMAP, 0, PAGE_BYTES, _READ_WRITE, _SHARED_ANONYMOUS, WORD, 0)
         try:
             inside = int(status.get("NSpid", str(self.pid)).split()[-1])
             caught = int(status["SigCgt"], 16) | int(status["SigIgn"], 16) | 1 << (_SIGCHLD - 1)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from migrated.survey.facts import ProcessVanished, children, parent_of, read_facts
 
-_COUNTER = "[eventfd]"
+_COUNTER, _PROCESS = "[eventfd]", "[pidfd]"
 _MOVABLE = frozenset({_COUNTER, "[eventpoll]", "[timerfd]", "[signalfd]", "inotify"})
 _ENDED = -1
 
@@ -18,13 +18,29 @@ def anonymous_reasons(pid: int, fd: int, target: str, family: set[int]) -> list[
     goes along.
     """
     name = target.removeprefix("anon_inode:")
-    if name == "[pidfd]":
+    if name == _PROCESS:
         other = int(_fields(pid, fd).get("Pid", _ENDED))
         outside = other != _ENDED and other not in family and not _is_ended_child(other, family)
         return [f"descriptor {fd} is the pidfd of process {other}, which stays"] if outside else []
     if name == _COUNTER and (other := _sharer(pid, _fields(pid, fd), family)):
         return [f"descriptor {fd} is an eventfd that process {other}, which stays, has as well"]
-    return [] if name in _MOVABLE else [f"descriptor {fd} is {name.strip('[]')}"]
+    return [] if name in _MOVABLE else [_of_its_kind(fd, name)]
+
+
+def acquired_kinds(pid: int) -> list[str]:
+    """As `anonymous_reasons`, for all descriptors of a guest, whose family is alone in its jail."""
+    reasons = []
+    with contextlib.suppress(OSError):  # it has ended
+        for fd in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(OSError):  # closed meanwhile
+                kind, _, name = os.readlink(f"/proc/{pid}/fd/{fd}").partition(":")
+                if kind == "anon_inode" and name not in {*_MOVABLE, _PROCESS}:
+                    reasons.append(_of_its_kind(int(fd), name))
+    return reasons
+
+
+def _of_its_kind(fd: int, name: str) -> str:
+    return f"descriptor {fd} is {name.strip('[]')}"
 
 
 def _is_ended_child(pid: int, family: set[int]) -> bool:

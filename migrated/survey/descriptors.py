@@ -31,6 +31,8 @@ PTY_MAJORS = range(136, 144)
 _PTMX = (5, 2)
 _OTHER_END = 1 << 30  # the kernel counts pipes: none of the family's is a billion younger
 _ACCESS_MASK = os.O_ACCMODE
+_SPARE = 6
+"""The three of a deputy, and a copy of each."""
 
 
 class Descriptor(msgspec.Struct, frozen=True):
@@ -88,6 +90,23 @@ def read_descriptors(pid: int) -> list[Descriptor]:
         raise ProcessVanished(pid) from gone
     found = (_describe(pid, number) for number in numbers)
     return [entry for entry in found if entry is not None]
+
+
+def descriptor_limit(pid: int) -> int:
+    """Its soft RLIMIT_NOFILE.  Raises OSError."""
+    limits = Path(f"/proc/{pid}/limits").read_text().partition("Max open files")[2].split()
+    if not limits:
+        raise ProcessLookupError(pid)
+    return int(limits[0])
+
+
+def spare_reason(pid: int) -> str:
+    """Why it may not open what CRIU and its deputy have it open; "" when it may, or has ended."""
+    with contextlib.suppress(OSError):
+        limit = descriptor_limit(pid)
+        if limit - sum(int(name) < limit for name in os.listdir(f"/proc/{pid}/fd")) < _SPARE:
+            return f"it uses nearly all of the {limit} descriptors that it may have"
+    return ""
 
 
 def socket_links(pid: int) -> dict[str, int]:

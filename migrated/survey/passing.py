@@ -8,7 +8,9 @@ import signal
 import socket
 from collections.abc import Callable, Collection, Iterable
 
-from migrated.survey.descriptors import socket_links
+from migrated.core.reasons import listed
+from migrated.survey.anonymous import acquired_kinds
+from migrated.survey.descriptors import socket_links, spare_reason
 from migrated.survey.facts import ProcessVanished, read_facts, read_of_threads, stat_fields
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
@@ -69,6 +71,8 @@ def acquired_reason(pids: Iterable[int], own_session: int | None) -> str:
                 return f"the main thread of {facts.comm} has ended"
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
                 return "holds the terminal of a session"
+            if reason := spare_reason(pid) or listed(acquired_kinds(pid)):
+                return reason
     return ""
 
 

@@ -15,10 +15,11 @@ from pathlib import Path
 
 import msgspec
 
+from migrated.core.reasons import NOT_MOUNTED
 from migrated.jail import kernel
 from migrated.survey.anonymous import anonymous_reasons
 from migrated.survey.common_pipes import with_parted_pipes
-from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, read_descriptors
+from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, read_descriptors, spare_reason
 from migrated.survey.facts import (
     ProcessFacts,
     ProcessVanished,
@@ -37,6 +38,7 @@ from migrated.survey.system_v import own_queues, own_semaphores, shared_memory_r
 from migrated.survey.unix_sockets import UnixSocket
 
 PIPES = ("pipe", "fifo")
+_BY_PATH = ("file", "deleted", "directory", "fifo", "null")
 _HEADLESS = "its main thread has ended"
 _REALTIME_POLICIES = {1, 2, 6}  # SCHED_FIFO, SCHED_RR, SCHED_DEADLINE
 # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT, READ_IMPLIES_EXEC
@@ -274,14 +276,14 @@ def _descriptor_reasons(
     facts: ProcessFacts, descriptors: list[Descriptor], pairs: set[int], family: set[int]
 ) -> list[str]:
     """`pairs`: sockets whose other end the family holds as well.  A look at one that is being closed keeps it open."""
-    reasons: list[str] = []
+    reasons = [reason] if (reason := spare_reason(facts.pid)) else []
     known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # where its root is another, it sees only a part
     pairs = pairs | (listening_sockets() if any(entry.kind == "socket" for entry in descriptors) else set())
     for entry in descriptors:
         if entry.kind != "socket" or entry.inode not in pairs:
             reasons.extend(_one_descriptor(facts.pid, entry, family))
-        if entry.kind in ("file", "directory", "fifo", "null") and entry.mount_id not in known_mounts:
-            reasons.append(f"descriptor {entry.fd} was opened in another mount namespace")
+        if entry.kind in _BY_PATH and entry.mount_id not in known_mounts and not entry.target.startswith("/memfd:"):
+            reasons.append(f"descriptor {entry.fd} {NOT_MOUNTED}")
     return reasons
 
 

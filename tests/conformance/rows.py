@@ -51,6 +51,7 @@ ORDER = (
     "rejoined",
     "identity",
     "rights",
+    "limits",
     "exits",
 )
 
