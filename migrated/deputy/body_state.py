@@ -48,7 +48,8 @@ class OpenFile(msgspec.Struct, array_like=True):
     """One descriptor. `kind`: file, directory, device, tty, pipe, socket, anonymous; `twin`: the lowest descriptor
     of the same open file description; `details`: what else tells whether two event descriptors are alike;
     `inode`: its number, for a file the same at home and through MFS; `timer`: for a timerfd; `shared`: as `twin`
-    within a family of several, with the PID.
+    within a family of several, with the PID.  Found at home: `is_parted`, see shared_files.mark_parted; `is_served`,
+    whether the file is known to be home's of that `inode`.
     """
 
     fd: int
@@ -61,6 +62,8 @@ class OpenFile(msgspec.Struct, array_like=True):
     inode: int = 0
     timer: TimerDescriptor | None = None
     shared: tuple[int, int] | None = None
+    is_parted: bool = False
+    is_served: bool = False
 
 
 class Timer(msgspec.Struct, array_like=True):

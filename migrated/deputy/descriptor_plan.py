@@ -15,6 +15,8 @@ from migrated.core.file_locks import POSIX, FileLock
 from migrated.deputy.body_state import OpenFile
 from migrated.deputy.event_kinds import can_make, can_set, is_far_below
 
+_AS_OPENED = os.O_ACCMODE | os.O_PATH | os.O_SYNC
+"""The flags that an open file keeps."""
 _PATH_KINDS = frozenset({"file", "directory", "device"})
 # The offset in a directory is home's own: MFS hands it through.
 SEEKABLE_KINDS = frozenset({"file", "directory"})
@@ -114,8 +116,9 @@ def _place_file(plan: DescriptorPlan, ours: dict[int, OpenFile], entry: OpenFile
         own is None
         or own.link != entry.link
         or own.kind != entry.kind
-        or _mode(own) != _mode(entry)
+        or (own.flags ^ entry.flags) & _AS_OPENED
         or _is_copy(own, entry)
+        or entry.is_parted
     ):
         if entry.link.endswith(DELETED):
             plan.reasons.append(f"it opened {entry.link} while away")
@@ -137,7 +140,7 @@ def _mode(entry: OpenFile) -> int:
 
 def _place_events(plan: DescriptorPlan, own: OpenFile | None, entry: OpenFile, body: set[int]) -> int | None:
     """`body`: its descriptors."""
-    is_there = own is not None and own.link == entry.link
+    is_there = own is not None and own.link == entry.link and not entry.is_parted
     if own is not None and is_there and own.details == entry.details:
         return entry.fd
     if own is not None and is_there and can_set(entry, body) and not is_far_below(entry, own):

@@ -60,7 +60,7 @@ def read_open_files(pid: int) -> list[OpenFile]:
             raise ProcessGone(pid) from error
         info = read_text(pid, f"fdinfo/{fd}")
         fields = dict(line.split(":", 1) for line in info.splitlines() if ":" in line)
-        _, twin = _first_of((pid, fd), firsts.setdefault(link, []))
+        _, twin = first_of((pid, fd), firsts.setdefault(link, []))
         details = sorted(detail_of(line) for line in info.splitlines() if line.startswith(_DETAILS))
         flags, offset = int(fields["flags"], 8), int(fields["pos"])
         timer = read_timer_descriptor(fields)
@@ -73,7 +73,7 @@ def find_shared(states: Mapping[int, BodyState]) -> None:
     firsts: dict[str, list[tuple[int, int]]] = {}
     for pid, state in states.items() if len(states) > 1 else ():
         for file in state.files:
-            holder, fd = _first_of((pid, file.fd), firsts.setdefault(file.link, []))
+            holder, fd = first_of((pid, file.fd), firsts.setdefault(file.link, []))
             file.shared = states[holder].pid, fd
 
 
@@ -90,7 +90,7 @@ def detail_of(line: str) -> str:
     return f"inotify {fields['wd']} {int(fields['mask'], 16) & _INOTIFY_EVENTS:x}"
 
 
-def _first_of(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tuple[int, int]:
+def first_of(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tuple[int, int]:
     """The first descriptor, with its PID, for the open file of this one.  `firsts`: those with its link, in the order
     that the kernel has for open files; it is added if it is a new one.
     """

@@ -31,6 +31,8 @@ _TIMER_TRIES = 4096
 _SS_ONSTACK = 1
 _O_CLOEXEC = 0o2000000
 CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
+FLAGS_OF_A_NAME = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
+"""Those of open(2) with which a file cannot be opened again through /proc."""
 _PATH_BYTES_MAX = 2047
 _NEVER = frozenset({9, 19})
 _REFUSED = frozenset({errno.EACCES, errno.EPERM})

@@ -1,12 +1,12 @@
 """Open files that several of a family have in common: at home they must be one again, with one offset.
 
 What a body has opened, or given another number, while away is opened anew by its name.  That is left to the first who
-has it; the others get it from him.
+has it; the others get it from him.  What was one when they left, and is not any more, must not be one at home either.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -15,7 +15,9 @@ from migrated.deputy.births import WITH_STATE
 from migrated.deputy.body_state import BodyState
 from migrated.deputy.descriptor_plan import SEEKABLE_KINDS
 from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.open_files import first_of
 from migrated.deputy.taken_locks import TakenLock
+from migrated.survey.descriptors import Descriptor
 
 Holder = tuple[int, int]
 """PID and number of a descriptor."""
@@ -38,6 +40,21 @@ def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict
         if own and not any(read_file_locks(state.pid)):
             found |= own
     return found
+
+
+def mark_parted(states: Sequence[BodyState], present: Mapping[int, Sequence[Descriptor]]) -> None:
+    """Set `is_parted` where a body has opened a file again in the place of a descriptor that was the twin of an earlier
+    one.  `present`: what each original has, by PID.
+    """
+    firsts: dict[str, list[Holder]] = {}
+    heirs: dict[Holder, Holder] = {}
+    for state in states:
+        links = {entry.fd: entry.target for entry in present[state.pid]}
+        for file in state.files:
+            if file.kind in WITH_STATE and links.get(file.fd) == file.link:
+                at_home = first_of((state.pid, file.fd), firsts.setdefault(file.link, []))
+                away = file.shared or (state.pid, file.twin)
+                file.is_parted = heirs.setdefault(at_home, away) != away
 
 
 def with_first_holder(taken: TakenLock, firsts: dict[Holder, Holder]) -> TakenLock:

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 
 import msgspec
 
 from migrated.core.deleted import DELETED
 from migrated.deputy.body_state import BodyState, OpenFile
 from migrated.deputy.mappings import Mapping
-from migrated.deputy.revive import CREATION_FLAGS
+from migrated.deputy.revive import FLAGS_OF_A_NAME
 from migrated.mfs.common_files import open_in_mount_of
 from migrated.mfs.grants import served_files
 from migrated.shim.channel_state import OwnMemory
@@ -31,7 +31,7 @@ class NamelessFiles:
     ) -> None:
         self._root = f"/proc/{pid}/root"
         self._held = contextlib.ExitStack()
-        self._opened: dict[tuple[int, int, int], int] = {}
+        self._opened: dict[tuple[int, int, int, Hashable], int] = {}
         names = [one.name for state in states for one in state.mappings]
         names += [one.link for state in states for one in state.files]
         are_there_any = any(name.endswith(DELETED) for name in names)
@@ -44,17 +44,17 @@ class NamelessFiles:
         """Our descriptor for what the body has as `file`, at its offset; None when it is no such file."""
         if file.kind != "file" or not file.link.endswith(DELETED):
             return None
-        ours = self._open(file.link, file.inode, file.flags & ~(CREATION_FLAGS | os.O_TMPFILE))
+        ours = self._open(file.link, file.inode, file.flags & ~FLAGS_OF_A_NAME, file.shared or file.twin)
         if ours is not None:
             os.lseek(ours, file.offset, os.SEEK_SET)
         return ours
 
-    def rename(self, mappings: list[Mapping]) -> tuple[list[Mapping], dict[str, int]]:
-        """The same mappings, but those of such files by names that tell them apart; and our descriptor for each."""
+    def rename(self, state: BodyState) -> tuple[list[Mapping], dict[str, int]]:
+        """Its mappings, but those of such files by names that tell them apart; and our descriptor for each."""
         renamed, files = [], {}
-        for one in mappings:
+        for one in state.mappings:
             if one.name.endswith(DELETED) and not one.is_shared_anonymous:
-                writes = one.is_shared and "w" in one.flags
+                writes = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
                 ours = self._open(one.name, one.inode, os.O_RDWR if writes else os.O_RDONLY)
                 if ours is not None:
                     one = msgspec.structs.replace(one, name=f"{one.inode} {one.flags} {one.name}, ours")
@@ -66,14 +66,16 @@ class NamelessFiles:
         """Drop our own descriptors."""
         self._held.close()
 
-    def _open(self, name: str, inode: int, flags: int) -> int | None:
-        """What is called `name`.  Numbers of inodes are those of a file system only, which its directory tells."""
+    def _open(self, name: str, inode: int, flags: int, description: Hashable = None) -> int | None:
+        """What is called `name`, opened once for each `description`.  Numbers of inodes are those of a file system
+        only, which its directory tells.
+        """
         directory = "" if name.startswith(PREFIX) else self._root + os.path.dirname(name)
         with contextlib.suppress(OSError):
             device = os.stat(directory).st_dev if directory else 0
-            key = device, inode, flags
+            key = device, inode, flags, description
             if key not in self._opened:
-                ours = self._open_served(directory, *key) if directory else self._open_memory(inode, flags)
+                ours = self._open_served(directory, *key[:3]) if directory else self._open_memory(inode, flags)
                 if ours is None:
                     return None
                 self._opened[key] = ours

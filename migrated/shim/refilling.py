@@ -10,7 +10,7 @@ from migrated.core.packets import UDP
 from migrated.deputy.body_state import OpenFile
 from migrated.deputy.refill import Refill
 from migrated.deputy.refill_family import FamilyRefill
-from migrated.deputy.shared_files import first_holders, with_first_holder
+from migrated.deputy.shared_files import first_holders, mark_parted, with_first_holder
 from migrated.deputy.snapshot import BodyState
 from migrated.deputy.status_flags import rightful_flags
 from migrated.deputy.taken_locks import TakenLock
@@ -101,6 +101,7 @@ def family_refill(
     locks = [with_first_holder(one, inherited) for one in locks]
     founds = {found.facts.pid: found for found in shim.survey.everyone}
     present = {state.pid: read_descriptors(state.pid) for state in states}
+    mark_parted(states, present)
     kept = _kept_pipes(present, shim.survey.inner_pipes, captured, states)
     refills = {}
     for state in states:
@@ -113,7 +114,7 @@ def family_refill(
         _keep_home_flags(original, present[pid], state, relays)
         others = [file for file in files if file.link not in relays]
         gifts = _gifts(shim, captured, others, original.facts.pid, present[pid], own) | logs
-        state.mappings, mapped = own.files.rename(state.mappings)
+        state.mappings, mapped = own.files.rename(state)
         own_locks = [one for one in locks if one.lock.pid == pid]
         refills[pid] = Refill(pid, hollows[pid], state, relays, gifts, file_server_of(shim), own_locks, mapped, shared)
     ended = {pid: (hollows[pid], status) for pid, status in captured.zombies.items() if pid in hollows}
