@@ -30,7 +30,7 @@ from .images import (
 from .opened import regular_files
 
 _REMAPPED, _NUMBER, _KIND = 1, 2, 3
-_GHOST = 1
+_LINKED, _GHOST = 0, 1
 _FILE_REGULAR = 3
 _FILE_ID, _FLAGS, _NAME, _BUILD_ID = 1, 2, 6, 11
 _OWNER, _MODE, _INODE = 1, 3, 5
@@ -137,20 +137,32 @@ def _can_be_made(file: bytes, mode: int, uid: int, *, is_written: bool) -> bool:
 
 def without_ghost(images: dict[str, bytes], descriptions: set[int], inode: int) -> tuple[dict[str, bytes], set[int]]:
     """The images without the copy of the deleted file of this inode number, and those of the open files `descriptions`
-    that were to be opened from it.  Raises ValueError.
+    that were to be opened from it, or from a link to it.  Raises ValueError.
     """
     if _REMAPS not in images:
         return images, set()
     ghosts: dict[int, str] = {}
     for numbers in map(numbers_of, entries(_REMAPS, images[_REMAPS])):
-        if numbers.get(_KIND) == _GHOST and numbers[_REMAPPED] in descriptions:
-            name, start = f"ghost-file-{numbers[_NUMBER]:x}.img", HEADER_BYTES + 4
-            length = int.from_bytes(images[name][HEADER_BYTES:start], "little")  # the contents follow the message
-            if numbers_of(images[name][start : start + length]).get(_INODE) == inode:
+        if numbers.get(_KIND, _LINKED) == _LINKED and numbers[_REMAPPED] in descriptions:
+            ghosts[numbers[_REMAPPED]] = ""
+        elif numbers.get(_KIND) == _GHOST and numbers[_REMAPPED] in descriptions:
+            name = f"ghost-file-{numbers[_NUMBER]:x}.img"
+            if _inode_of(images[name]) == inode:
                 ghosts[numbers[_REMAPPED]] = name
     rest = {name: raw for name, raw in images.items() if name not in ghosts.values()}
     rest[_REMAPS] = filtered(_REMAPS, images[_REMAPS], lambda entry: numbers_of(entry)[_REMAPPED] not in ghosts)
     return rest, set(ghosts)
+
+
+def ghost_inodes(images: dict[str, bytes]) -> set[int]:
+    """Numbers of the deleted files of which there are copies in the images.  Raises ValueError."""
+    return {_inode_of(image) for name, image in images.items() if name.startswith("ghost-file-")}
+
+
+def _inode_of(ghost: bytes) -> int:
+    start = HEADER_BYTES + 4
+    length = int.from_bytes(ghost[HEADER_BYTES:start], "little")  # the contents follow the message
+    return numbers_of(ghost[start : start + length]).get(_INODE, 0)
 
 
 def _ghosts(directory: Path) -> dict[int, int]:

@@ -14,15 +14,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from migrated.core.deleted import DELETED
-from migrated.criu.images import fields, filter_entries, numbers_of, read_entries, replace_bytes, rewrite, tasks
+from migrated.criu.images import filter_entries, numbers_of, read_entries, replace_bytes, rewrite
+from migrated.criu.opened import opened_files, regular_files
 
 _FILE_ID, _FILE_REGULAR, _NAME = 2, 3, 6
 _REMAPPED, _KIND = 1, 3
 _LINKED = 0
+_TABLES = ("files.img", "ids-*.img", "fdinfo-*.img")
 
 
 def use_other_names(images_dir: str) -> None:
-    """Name such files anew.  One without another name beside the lost one stays as it is: the restore refuses it.
+    """Name such files anew.  One without another name beside the lost one stays as it is: see shim/home_files.py.
 
     The processes of the images are still there, frozen, under the numbers they have there.  Raises ValueError, OSError.
     """
@@ -36,9 +38,7 @@ def use_other_names(images_dir: str) -> None:
     }
     if not linked:
         return
-    lost = _names_of(images_dir, linked)
-    found = dict(_other_names(images_dir, set(lost.values())))
-    named = {number: found[name] for number, name in lost.items() if name in found}
+    named = dict(_other_names(images_dir, linked))
 
     def renamed(entry: bytes) -> bytes:
         other = named.get(numbers_of(entry).get(_FILE_ID, 0))
@@ -50,39 +50,34 @@ def use_other_names(images_dir: str) -> None:
     filter_entries(remaps, lambda entry: numbers_of(entry).get(_REMAPPED, 0) not in named)
 
 
-def _names_of(images_dir: str, numbers: set[int]) -> dict[int, bytes]:
-    names = {}
-    for entry in read_entries(str(Path(images_dir) / "files.img")):
-        number = numbers_of(entry).get(_FILE_ID, 0)
-        if number in numbers:
-            regular = next(value for field, _, value in fields(entry) if field == _FILE_REGULAR)
-            assert isinstance(regular, bytes)
-            names[number] = next(value for field, _, value in fields(regular) if field == _NAME and value != 0)
-    return {number: name for number, name in names.items() if isinstance(name, bytes)}
+def _other_names(images_dir: str, linked: set[int]) -> Iterator[tuple[int, bytes]]:
+    """The other name, a whole path, for those of the open files `linked` that have one.
+
+    Several may have lost the same name.  Those that are only mapped cannot be told apart then, and get none.
+    """
+    images = {path.name: path.read_bytes() for kind in _TABLES for path in Path(images_dir).glob(kind)}
+    opened = opened_files(images)
+    links = {one.description: [(pid, f"fd/{one.fd}")] for pid, files in opened.items() for one in files}
+    for description, file in regular_files(images).items():
+        if description in linked:
+            with contextlib.suppress(OSError):  # it has been killed
+                places = links.get(description) or [one for pid in opened for one in _mapped(pid, file.path + DELETED)]
+                directory = os.path.dirname(file.path)
+                others = {name_in(f"/proc/{pid}/root{directory}", f"/proc/{pid}/{link}") for pid, link in places}
+                if len(others) == 1 and (other := others.pop()):
+                    yield description, os.fsencode(os.path.join(directory, other))
 
 
-def _other_names(images_dir: str, lost: set[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """(lost name, other name), whole paths."""
-    for task in tasks(images_dir):
-        for link in _links(task.pid):
-            with contextlib.suppress(OSError):  # closed, or in a directory that is gone
-                target = os.readlink(link)
-                name = os.fsencode(target.removesuffix(DELETED))
-                if target.endswith(DELETED) and name in lost:
-                    other = _beside(task.pid, os.path.dirname(name), os.stat(link))
-                    if other is not None:
-                        yield name, other
+def _mapped(pid: int, name: str) -> list[tuple[int, str]]:
+    links = [f"map_files/{where}" for where in os.listdir(f"/proc/{pid}/map_files")]
+    return [(pid, link) for link in links if os.readlink(f"/proc/{pid}/{link}") == name]
 
 
-def _links(pid: int) -> Iterator[str]:
-    for directory in ("fd", "map_files"):
-        with contextlib.suppress(OSError):
-            yield from (f"/proc/{pid}/{directory}/{name}" for name in os.listdir(f"/proc/{pid}/{directory}"))
-
-
-def _beside(pid: int, directory: bytes, status: os.stat_result) -> bytes | None:
-    with os.scandir(b"/proc/%d/root%s" % (pid, directory)) as entries:
+def name_in(directory: str, link: str) -> str | None:
+    """A name that this file in /proc has in `directory`, which may be gone.  Raises OSError."""
+    status = os.stat(link)
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), os.scandir(directory) as entries:
         for entry in entries:
             if entry.inode() == status.st_ino and entry.stat(follow_symlinks=False).st_dev == status.st_dev:
-                return os.path.join(directory, entry.name)
+                return entry.name
     return None

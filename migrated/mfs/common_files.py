@@ -7,7 +7,7 @@ at the end of the file.
 
 A *nameless* one, in which GNU parallel or `make -O` collect what a job prints, must not travel as a copy.  The guest
 finds it by what /proc calls it: "NAME (deleted)".  Nor must a *tmpfile*, made by O_TMPFILE, even if nobody else has it:
-a copy could not be given a name.
+a copy could not be given a name.  For other deleted files see migrated.shim.own_deleted.
 """
 
 from __future__ import annotations
@@ -33,6 +33,12 @@ def is_tmpfile(link: str) -> bool:
     """Whether this file in /proc was made by O_TMPFILE, and its owner could open it where it was.  Raises OSError."""
     (directory, name), status = os.path.split(os.readlink(link)), os.stat(link)
     return name == f"#{status.st_ino}{DELETED}" and status.st_mode & _USABLE == _USABLE and os.path.isdir(directory)
+
+
+def has_lost_name(link: str) -> bool:
+    """Whether the name of this file in /proc has been deleted; it may have others.  Raises OSError."""
+    path = os.readlink(link)
+    return not os.stat(link).st_nlink or (path.endswith(DELETED) and not os.path.lexists(path))
 
 
 def open_in_mount_of(directory: str, link: str, flags: int) -> int:
@@ -92,8 +98,8 @@ class CommonFile:
         return os.fsdecode(name) == (self._name if self.is_tmpfile else os.path.basename(os.readlink(str(self.fd))))
 
     def is_nameless(self) -> bool:
-        """Whether it has been deleted by now, or was opened without a name."""
-        return self.is_tmpfile or not os.stat(self.fd).st_nlink
+        """Whether the name by which it was opened has been deleted by now, or it was opened without one."""
+        return self.is_tmpfile or has_lost_name(f"/proc/self/fd/{self.fd}")
 
 
 class CommonFiles:

@@ -129,7 +129,7 @@ class NodeTable:
         """Attributes of the node, without opening it for that; raises OSError."""
         node = self._by_id.get(number)
         if node is not None and node.fd < 0 and node.parent is not None and node.parent.fd >= 0:
-            with contextlib.suppress(FileNotFoundError):
+            with contextlib.suppress(FileNotFoundError, PermissionError):
                 status = os.stat(node.name, dir_fd=node.parent.fd, follow_symlinks=False)
                 if node.is_like(status):
                     return status
@@ -346,8 +346,8 @@ class NodeTable:
             item.used = True
 
     def _find_again(self, node: Node, above: Node) -> int:
-        """By its name, else, where home has renamed it, through a file that the guest has open."""
-        with contextlib.suppress(FileNotFoundError):
+        """By its name, else, where that is gone or out of reach, through a file that the guest has open."""
+        with contextlib.suppress(FileNotFoundError if node.used_fd < 0 else OSError):
             fd = self._open_path(node.name, above.fd)
             if node.is_like(os.stat(fd)):
                 return fd

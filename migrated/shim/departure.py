@@ -215,7 +215,7 @@ async def _take_frozen(
     shim.objects = OwnObjects.of([one.facts for one in found.everyone])
     shim.record.members = shim.family.born
     shim.relays = HomeRelays.take(shim.survey, elsewhere)
-    shim.files.take(shim.survey)
+    shim.files.take(shim.survey, shim.user)
     shim.old_events = OldEvents.take(shim.survey)
     shim.network.keep(take_sockets(shim.survey))
     shim.addresses.shared = shim.network.shared

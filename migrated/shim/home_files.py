@@ -10,18 +10,23 @@ import contextlib
 import os
 from collections import defaultdict
 from collections.abc import Iterable
+from pathlib import Path
 
+from migrated.cluster_files.identical import fingerprints
 from migrated.core.deleted import DELETED
 from migrated.criu.ghost_names import without_ghost
 from migrated.criu.opened import Opened, as_one, opened_files, regular_files, with_path
 from migrated.deputy.body_state import OpenFile
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.open_files import is_same_open_file
-from migrated.deputy.revive import CREATION_FLAGS
+from migrated.deputy.revive import FLAGS_OF_A_NAME
 from migrated.jail.kernel import copy_descriptor
-from migrated.mfs.common_files import FILES_MAX, CommonFile, CommonFiles, is_tmpfile, open_in_mount_of
+from migrated.mfs.common_files import FILES_MAX, CommonFile, CommonFiles, open_in_mount_of
 from migrated.mfs.grants import served_files
+from migrated.mfs.node import Key
+from migrated.mfs.session import Credentials
 from migrated.shim.common_offsets import HomeOffsets
+from migrated.shim.own_deleted import staying
 from migrated.shim.own_memory import PREFIX
 from migrated.shim.relay_spec import LAST_NEW, RelaySpec
 from migrated.survey.descriptors import Descriptor, external_file
@@ -29,7 +34,6 @@ from migrated.survey.survey import Survey, descriptors_elsewhere, identity
 from omprotocol.errors import MosixError
 
 Images = dict[str, bytes]
-_OF_ITS_NAME = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
 _MADE_AWAY = "//"
 """Behind its directory, for a tmpfile that was made through FUSE."""
 _OUTPUTS = (1, 2)
@@ -38,16 +42,18 @@ _OUTPUTS = (1, 2)
 class HomeFiles(CommonFiles):
     """Those of the family of `pid`.  All methods raise OSError, those with images ValueError as well."""
 
-    def __init__(self, pid: int) -> None:
+    def __init__(self, pid: int, run_dir: Path) -> None:
         super().__init__()
         self._pid = pid
+        self._run_dir = run_dir
         self._handed: list[int] = []
         self._taken = 0
+        self._lost_away: dict[Key, str] = {}
         self.offsets = HomeOffsets()
         self.tracked: dict[str, int] = {}
         """Descriptors whose last offset others need.  No more: the jail keeps these open, and with them their locks."""
 
-    def take(self, found: Survey) -> None:
+    def take(self, found: Survey, user: Credentials) -> None:
         """Find those of a frozen family.  Raises MosixError when they are too many."""
         files = [(one.facts.pid, entry) for one in found.everyone for entry in one.descriptors]
         wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
@@ -61,11 +67,11 @@ class HomeFiles(CommonFiles):
         # Deleted files of one name may be as many files as processes: each of an MPI job has /dev/shm/open_mpi.0000.
         theirs = {identity(_link(fd, pid)) for descriptors in others.values() for pid, fd in descriptors}
         wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # of each file the last descriptor counts
-        theirs |= {(entry.device, entry.inode) for pid, entry in wanted if _is_own_tmpfile(pid, entry, found.facts.uid)}
         common = {key: (pid, entry) for pid, entry in wanted if (key := (entry.device, entry.inode)) in theirs}
         if len(common) > FILES_MAX:
             raise self._refusal(f"more than {FILES_MAX} files")
-        locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if common else set()
+        deleted = {(one.device, one.inode): _link(one.fd, pid) for pid, one in wanted if one.kind == "deleted"}
+        locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if common or deleted else set()
         for pid, entry in common.values():
             if _is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
                 file = self.add(copy_descriptor(pid, entry.fd))
@@ -73,21 +79,38 @@ class HomeFiles(CommonFiles):
             else:  # a copy would keep its locks when the family has closed it
                 self.add(os.open(_link(entry.fd, pid), os.O_PATH))
         self._taken = len(self._files)
+        for key in self._staying(deleted, {identity(_link(fd, pid)) for pid, fd in locks}, user):
+            self.add(os.open(deleted[key], os.O_PATH))
         shared = [entry for entry in found.files if str(entry.fd) in self.tracked and not entry.flags & os.O_APPEND]
         self.offsets.take(self._pid, [entry for entry in shared if self._log_of(entry) is None])
 
-    def take_made_away(self, server: int) -> None:
-        """Have the tmpfiles, too, that the family has made while away and has open through this file server."""
+    def take_anew(self, server: int, user: Credentials) -> None:
+        """Choose again among the deleted files that only the family has, which is away with this file server."""
         served = served_files(server)
-        still_open = [os.dup(file.fd) for file in self._files[self._taken :] if file.key in served]
-        self._close_all_but(self._taken)
-        for fd in still_open:
-            self.add(fd)
-        known = {file.key for file in self}
-        for key, (use, *_) in served.items():
-            with contextlib.suppress(OSError):  # then it travels as a copy
-                if key not in known and is_tmpfile(use.link) and len(self._files) < FILES_MAX:
+        locked = {identity(_link(lock.fd, pid)) for pid in (server, self._pid) for lock in read_file_locks(pid)}
+        ours = {file.key: os.dup(file.fd) for file in self._files[self._taken :] if file.key in served}
+        try:
+            self._close_all_but(self._taken)
+            self._lost_away.clear()
+            links = {key: _link(fd) for key, fd in ours.items()}
+            links |= {key: uses[0].link for key, uses in served.items() if key not in ours}
+            for key in self._staying(links, locked, user):
+                if key in ours:
+                    self.add(ours.pop(key))
+                    continue
+                with contextlib.suppress(OSError):  # then it travels as a copy
+                    use = served[key][0]
                     self.add(open_in_mount_of(os.path.dirname(use.path), use.link, os.O_PATH))
+                    self._lost_away[key] = use.path  # ours may have another of its names
+        finally:
+            for fd in ours.values():
+                os.close(fd)
+
+    def _staying(self, links: dict[Key, str], locked: set[Key], user: Credentials) -> list[Key]:
+        known = {file.key for file in self}
+        links = {key: link for key, link in links.items() if key not in known}
+        chosen = staying(links, locked, map(_path, self), user, fingerprints(self._run_dir)) if links else []
+        return chosen[: FILES_MAX - len(known)]
 
     @property
     def has_tmpfiles(self) -> bool:
@@ -117,16 +140,16 @@ class HomeFiles(CommonFiles):
         """
         if not self._files:
             return images
-        names = [os.path.basename(_path(file)) for file in self if file.is_nameless()]
-        if len(set(names)) < len(names):
-            raise self._refusal("two deleted files of one name")
         opened = _by_path(images)
+        lost = {file.key: _path(file) for file in self if file.is_nameless()} | self._lost_away
+        if len(set(map(os.path.basename, lost.values()))) < len(lost):
+            raise self._refusal("two deleted files of one name")
         for file in self:
             handed = opened[external_file(file.fd)]
             images = _follow_log(images, file, handed)
             descriptions = {entry.description for entry in handed}
-            if file.is_nameless():
-                paths = _path(file).removesuffix(DELETED), os.path.dirname(_path(file)) + _MADE_AWAY
+            if file.key in lost:
+                paths = lost[file.key].removesuffix(DELETED), os.path.dirname(lost[file.key]) + _MADE_AWAY
                 alike = {entry.description for path in paths for entry in opened[path]}
                 images, copied = without_ghost(images, alike, file.key[1])
                 descriptions |= copied
@@ -144,7 +167,7 @@ class HomeFiles(CommonFiles):
                     self._handed.append(os.dup(file.fd))
                 elif file.is_nameless():
                     # Of one that is only mapped the images do not say whether it is written to.
-                    flags = entry.flags & ~_OF_ITS_NAME if entry.description in with_descriptor else os.O_RDWR
+                    flags = entry.flags & ~FLAGS_OF_A_NAME if entry.description in with_descriptor else os.O_RDWR
                     self._handed.append(os.open(_link(file.fd), flags))
                     if entry.position:
                         os.lseek(self._handed[-1], entry.position, os.SEEK_SET)
@@ -198,10 +221,6 @@ def _may_change(pid: int, entry: Descriptor, uid: int) -> bool:
     if entry.kind not in ("file", "deleted") or entry.target.startswith(PREFIX) or entry.flags & os.O_PATH:
         return False
     return entry.access != os.O_RDONLY or (entry.kind == "deleted" and os.stat(_link(entry.fd, pid)).st_uid == uid)
-
-
-def _is_own_tmpfile(pid: int, entry: Descriptor, uid: int) -> bool:
-    return is_tmpfile(_link(entry.fd, pid)) and os.stat(_link(entry.fd, pid)).st_uid == uid
 
 
 def _is_like_a_log(entry: Descriptor) -> bool:

@@ -167,7 +167,7 @@ class HomeState:
 
     def __post_init__(self) -> None:
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
-        self.files = HomeFiles(self.pid)
+        self.files = HomeFiles(self.pid, Path(self.spec.run_dir))
         self.fifos = PrivateFifos(self.work_dir / "images")
         self.signals = HomeSignals(lambda: self.hollows, self.unused)
         self.born_away = BornAway(lambda: self.hollows)

@@ -117,7 +117,7 @@ async def _transfer(
     dumped, images = await receive_dumped(old, PAGES_TIMEOUT_S)
     shim.network.hold()
     if origin.file_server is not None:
-        shim.files.take_made_away(origin.file_server.pid)
+        shim.files.take_anew(origin.file_server.pid, shim.user)
     images = shim.fifos.reveal(_with_locks(shim, origin, residence, shim.files.goes_on(images)))
     residence.ghosts = ghost_directories(images)
     prepare = _prepare(shim, dumped)

@@ -1,9 +1,12 @@
 """Files and directories whose paths are odd, gone, or yet to be given."""
 
 import contextlib
+import ctypes
+import fcntl
 import mmap
 import os
 import signal
+from collections.abc import Callable
 from pathlib import Path
 
 from steps import equal, main, row, turns
@@ -79,6 +82,133 @@ def deleted_for_good() -> None:
             equal(os.pread(fd, 9, 0), b"x" * os.lseek(fd, 0, os.SEEK_CUR))
             os.write(fd, b"x")
         kept += made(turn)
+
+
+@row("deleted files that it has opened twice have two offsets")
+def deleted_opened_twice() -> None:
+    def opened_twice(name: str) -> list[int]:
+        Path(name).write_bytes(bytes(99))
+        fds = [os.open(name, os.O_RDWR | os.O_NOFOLLOW) for _ in range(2)]
+        os.unlink(name)
+        return fds
+
+    offsets = dict.fromkeys(opened_twice("first"), 0)
+    for turn in turns():
+        equal({fd: os.lseek(fd, 0, os.SEEK_CUR) for fd in offsets}, offsets, "offsets")
+        offsets |= dict.fromkeys(opened_twice(f"turn-{turn}"), 0)
+        for fd in offsets:
+            offsets[fd] += len(os.read(fd, fd))
+
+
+@row("a copy of a descriptor, in whose place it has opened the same file again, has an offset of its own")
+def opened_again() -> None:
+    Path("file").write_bytes(bytes(9))
+    first = os.open("file", os.O_RDONLY)
+    second = os.dup(first)
+    for turn in turns():
+        is_copy = turn % 2 == 1
+        os.lseek(first, 1, os.SEEK_SET)
+        os.lseek(second, 5, os.SEEK_SET)
+        equal(os.lseek(first, 0, os.SEEK_CUR), 5 if is_copy else 1, "the offset")
+        os.close(second)
+        second = os.open("file", os.O_RDONLY) if is_copy else os.dup(first)
+
+
+@row("files that were locked and then deleted")
+def deleted_and_locked() -> None:
+    def locked(name: str) -> list[int]:
+        fds = [os.open(f"{name}-{kind}", os.O_RDWR | os.O_CREAT) for kind in ("flock", "lockf")]
+        fcntl.flock(fds[0], fcntl.LOCK_EX)
+        fcntl.lockf(fds[1], fcntl.LOCK_EX)
+        for kind in ("flock", "lockf"):
+            os.unlink(f"{name}-{kind}")
+        return fds
+
+    kept = locked("first")
+    for turn in turns():
+        for fd in kept:
+            equal(os.pread(fd, 9, 0), b"x" * os.lseek(fd, 0, os.SEEK_CUR))
+            os.write(fd, b"x")
+        kept += locked(f"turn-{turn}")
+
+
+@row("open files are of use while it has closed their directory to itself")
+def out_of_reach() -> None:
+    os.mkdir("room")
+    kept = []
+    for turn in turns():
+        kept.append(os.open(f"room/{turn}", os.O_RDWR | os.O_CREAT))
+        os.chmod("room", 0)
+        for fd in kept:
+            os.ftruncate(fd, turn)
+            equal(os.fstat(fd).st_size, turn)
+        os.chmod("room", 0o700)
+
+
+@row("deleted files keep their inode numbers, and a mapping of one can be made writable")
+def deleted_and_the_same() -> None:
+    calls = ctypes.CDLL(None)
+
+    def deleted(name: str) -> tuple[int, int, mmap.mmap]:
+        fd = os.open(name, os.O_RDWR | os.O_CREAT)
+        os.write(fd, b"0")
+        os.unlink(name)
+        mapped = mmap.mmap(fd, 1)
+        protect(mapped, mmap.PROT_READ)
+        return fd, os.fstat(fd).st_ino, mapped
+
+    def protect(mapped: mmap.mmap, how: int) -> None:
+        equal(calls.mprotect(ctypes.byref(ctypes.c_char.from_buffer(mapped)), 1, how), 0, "mprotect")
+
+    kept = [deleted("first")]
+    for turn in turns():
+        for fd, inode, mapped in kept:
+            protect(mapped, mmap.PROT_READ | mmap.PROT_WRITE)
+            mapped[0] = turn
+            equal((os.fstat(fd).st_ino, os.pread(fd, 1, 0)[0]), (inode, turn))
+            protect(mapped, mmap.PROT_READ)
+        kept.append(deleted(f"turn-{turn}"))
+
+
+@row("a file that it had by O_PATH, and has opened under the same number")
+def opened_for_good() -> None:
+    Path("file").write_bytes(b"x")
+    fd = os.open("file", os.O_PATH)
+    for turn in turns():
+        if turn > 1:
+            equal(os.pread(fd, 1, 0), b"x")
+        os.close(fd)
+        fd = os.open("file", os.O_RDONLY)
+
+
+def keeps_linked(names: Callable[[int], tuple[str, str]]) -> None:
+    """Write to files that were made under the first of their `names`, and have only the second by now."""
+
+    def made(number: int) -> tuple[int, str]:
+        passing, lasting = names(number)
+        fd = os.open(passing, os.O_RDWR | os.O_CREAT)
+        os.link(passing, lasting)
+        os.unlink(passing)
+        return fd, lasting
+
+    kept = [made(98), made(99)]
+    for turn in turns():
+        for fd, name in kept:
+            os.pwrite(fd, b"%d %d" % (fd, turn), 0)
+            equal(Path(name).read_bytes(), b"%d %d" % (fd, turn), name)
+        kept.append(made(turn))
+
+
+@row("open files whose only name is in another directory by now, as in a maildir")
+def linked_elsewhere() -> None:
+    os.mkdir("tmp")
+    os.mkdir("new")
+    keeps_linked(lambda number: (f"tmp/{number}", f"new/{number}"))
+
+
+@row("open files that were all made under one name, and have others by now")
+def linked_namesakes() -> None:
+    keeps_linked(lambda number: ("tmp", f"file-{number}"))
 
 
 @row("names that are no UTF-8, or have ends of lines in them: of open and mapped files, its directory, and itself")
