@@ -10,15 +10,23 @@ import errno as errno_names
 import os
 import re
 
+from migrated.core.reasons import NOT_MOUNTED
 from omprotocol.errors import EXIT_FAILED, MosixError
 
 LOG_TAIL_LINES = 12
 _LOG_TAIL_BYTES = 256 * 1024
 
 
-PASSING_FAILURES = ("Dangling connection", "in-flight socket", "task interruption", "with specified index")
+NAME_CHANGED = "was renamed or replaced just then"
+PASSING_FAILURES = (
+    "Dangling connection",
+    "in-flight socket",
+    "task interruption",
+    "with specified index",
+    NAME_CHANGED,
+)
 """Parts of messages, also of other nodes: CRIU cannot copy the state a process is in, or somebody was quicker to take
-the number of a terminal.  At another moment it works.
+the number of a terminal, or a name.  At another moment it works.
 """
 
 
@@ -55,6 +63,10 @@ def plain_reason(log_tail: list[str]) -> str:
     for line in log_tail:
         if ghost := re.search(r"Can't dump ghost file (.*) of (\d+) size", line):
             return f"it uses {ghost[1]}, which is deleted and with {int(ghost[2]) >> 20} MB too large to be copied"
+        if unknown := re.search(r"Can't lookup mount=\d+ for fd=(\d+)", line):
+            return f"descriptor {unknown[1]} {NOT_MOUNTED}"
+        if "Unaccessible path opened" in line:  # its own look has put the guest's kernel right
+            return f"one of its files {NAME_CHANGED}"
     return re.sub(r"^(\([\d.]+\)\s+)?(\d+: )?Error \([^)]*\): ", "", log_tail[0]) if log_tail else ""
 
 

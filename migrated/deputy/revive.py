@@ -170,6 +170,9 @@ def _copy(main: Tracee, plan: DescriptorPlan, flags: Mapping[int, int]) -> None:
 def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:
     main.write(scratch, _path(entry.link))
     fd = main.call(Call.OPEN, scratch, entry.flags & ~CREATION_FLAGS, 0)
+    if entry.is_served and os.stat(f"/proc/{main.tid}/fd/{fd}").st_ino != entry.inode:
+        main.call(Call.CLOSE, fd)
+        raise OSError(errno.ESTALE, f"{entry.link} has just been replaced")
     if fd != entry.fd:
         main.call(Call.DUP3, fd, entry.fd, entry.flags & _O_CLOEXEC)
         main.call(Call.CLOSE, fd)

@@ -33,6 +33,7 @@ from migrated.deputy.semaphores import family_undo
 from migrated.network.kept import take_sockets
 from migrated.network.spaces import home_addresses
 from migrated.shim.booking import Booking, as_told, book, can_be_streamed
+from migrated.shim.changed_names import check_names, names_held
 from migrated.shim.claim import Claimed
 from migrated.shim.conversation import Conversation
 from migrated.shim.fate import ask_fate
@@ -176,12 +177,15 @@ async def _move_frozen(
     await progress({"phase": "copy"})
     assert shim.survey is not None
     residence.link.post(prepare)
+    family = [shim.pid, *shim.family.members]
+    names = names_held(family)
     early = certain(shim.survey.facts) if residence.streamed else []
     async with dumping(shim, residence, freezer, helper, prepare.packet_pipes) as dump:
         conversation = converse(residence)
         conversation.patience_s = max(certain_after_s(shim.spec.lease_s), PATIENCE_S)
         try:
-            await _copy(shim, residence, dump, early, conversation, progress)
+            images = await _copy(shim, residence, dump, early, conversation, progress)
+            check_names(shim.pid, names_held(family) - names, images)
             await _commit(shim, residence, conversation)
             report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=residence.destination.node)
             report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
@@ -227,8 +231,8 @@ async def _take_frozen(
 
 async def _copy(
     shim: HomeState, residence: Residence, dump: Dump, early: list[Run], conversation: Conversation, progress: Progress
-) -> None:
-    """Until the copy is complete at its gate."""
+) -> dict[str, bytes]:
+    """Until the copy is complete at its gate; returns the images that it was made from."""
     async with carried(residence, shim.pid, early) as left_in_process:
         images, memory = await dump
         left_in_process(memory)
@@ -240,6 +244,7 @@ async def _copy(
         await shim.at("home-prepared")
         patience_s = GATE_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
         await while_served(residence, conversation.answer(AtGate, patience_s))
+    return images
 
 
 async def _commit(shim: HomeState, residence: Residence, conversation: Conversation) -> None:

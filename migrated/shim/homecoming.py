@@ -26,6 +26,7 @@ from migrated.deputy.snapshot import BodyState, decode_state
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.jail.attributes import follow_attributes
 from migrated.network.user import bring_again
+from migrated.shim.changed_names import follow_names
 from migrated.shim.conversation import Conversation
 from migrated.shim.frames import unframed
 from migrated.shim.home_locks import HoldsLock, Phase
@@ -101,6 +102,8 @@ async def come_home(
         await residence.link.send(Capture())
         captured = await conversation.answer(Captured, CAPTURE_TIMEOUT_S)
         states = [_decoded(shim.pid, raw) for raw in (captured.state, *captured.members)]
+        if residence.file_server is not None:
+            follow_names(shim.pid, residence.file_server.pid, states)
         locks = _locks_taken_away(shim, residence, states)
         _give_all_deputies(shim, captured, states, newborns if with_newborns else None)
         own = OwnThings(shim, captured, states)

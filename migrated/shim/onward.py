@@ -21,6 +21,7 @@ from migrated.criu.opened import opened_files
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.shim.booking import book
+from migrated.shim.changed_names import check_names
 from migrated.shim.conversation import Conversation
 from migrated.shim.departure import GATE_TIMEOUT_S, ProcessLost, until_running
 from migrated.shim.fate import ask_fate
@@ -30,7 +31,7 @@ from migrated.shim.home_state import Destination, HomeState, MoveReport, Residen
 from migrated.shim.image_parts import receive_dumped, send_images
 from migrated.shim.link import LinkLost
 from migrated.shim.messages import AtGate, Dumped, Finish, Go, Prepare, SendOn
-from migrated.shim.residence import close_residence, open_residence, while_served
+from migrated.shim.residence import close_residence, names_in_use, open_residence, while_served
 from migrated.survey.mount_kinds import devices_of_mounts, kinds_of_mounts
 from omprotocol.errors import MosixError
 
@@ -105,6 +106,7 @@ async def _transfer(
     await progress({"phase": "copy"})
     target = residence.destination
     await shim.network.settled()
+    names = names_in_use(shim)
     await origin.link.send(
         SendOn(
             address=target.address,
@@ -120,7 +122,7 @@ async def _transfer(
         shim.files.take_anew(origin.file_server.pid, shim.user)
     images = shim.fifos.reveal(_with_locks(shim, origin, residence, shim.files.goes_on(images)))
     residence.ghosts = ghost_directories(images)
-    prepare = _prepare(shim, dumped)
+    prepare, by_names = _prepare(shim, dumped), images
     if residence.file_server is None:  # it has home's own files
         images, handed = shim.files.hand_in(shim.fifos.conceal(images))
         prepare.relays.extend(handed)
@@ -128,6 +130,7 @@ async def _transfer(
     await residence.link.send(prepare)
     await send_images(residence.link, images)
     await while_served(residence, conversation.answer(AtGate, GATE_TIMEOUT_S))
+    check_names(shim.pid, names_in_use(shim) - names, by_names)
     await shim.at("home-onward-ready")
     return dumped, sum(map(len, images.values()))
 

@@ -29,6 +29,7 @@ from migrated.mfs.view import View
 from migrated.network.user import acting_as
 from migrated.readiness import readable
 from migrated.shim.booking import Booking
+from migrated.shim.changed_names import Names, names_held, names_served
 from migrated.shim.children import Child, fork_child
 from migrated.shim.home_doors import HomeDoors
 from migrated.shim.home_locks import HomeLocks
@@ -99,6 +100,12 @@ def file_server_of(shim: HomeState) -> int | None:
     """PID of the process that serves the body's files now; None before it has left."""
     residence = shim.residence
     return residence.file_server.pid if residence is not None and residence.file_server is not None else None
+
+
+def names_in_use(shim: HomeState) -> Names:
+    """Those of home's files that a family which has left has open or mapped.  Raises OSError."""
+    server = file_server_of(shim)
+    return names_held(_bodies_here(shim)) if server is None else names_served(server)
 
 
 def has_locked_here(shim: HomeState) -> bool:

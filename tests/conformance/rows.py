@@ -28,6 +28,7 @@ ORDER = (
     "locks",
     "filesystem",
     "paths",
+    "namesakes",
     "devices",
     "pipes",
     "order",

@@ -109,6 +109,12 @@ ROWS = [
     ("queues/fifo_end", "away"),
     ("queues/fifo_without_blocking", "away"),
     ("paths/directories_made_again", "away, on, home"),
+    ("paths/linked_elsewhere", "away, on, home"),
+    ("paths/linked_namesakes", "away"),
+    ("namesakes/replaced_meanwhile", "away"),
+    ("limits/highest_descriptors", "away"),
+    ("limits/data", "away, home"),
+    ("limits/no_writable_code", "away"),
 ]
 IN_PLACE = [
     ("families/executed_state", "away, home"),
@@ -118,6 +124,10 @@ IN_PLACE = [
     ("queues/fifos_kept", "away, home"),
     ("rights/memory_wishes", "away, home"),
     ("rights/mapped_how", "away, home"),
+    ("namesakes/rotated", "away, on, home"),
+    ("paths/deleted_opened_twice", "away, home"),
+    ("paths/opened_again", "away, home"),
+    ("limits/guard_regions", "away, home"),
 ]
 
 
