@@ -8,12 +8,12 @@ Source: semop(2), unshare(2) on CLONE_SYSVSEM.
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Sequence
 
 from migrated.deputy.held import Freezing, release_all, seize_family
 from migrated.deputy.ptrace import Tracee
-from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
+from migrated.deputy.scratch import scratch_in
+from migrated.deputy.x86 import PAGE_BYTES, Call
 
 Undo = dict[int, dict[int, int]]
 """Set of semaphores -> number of a semaphore -> what is added to it at the end of the process."""
@@ -54,7 +54,7 @@ def give_undo(main: Tracee, undo: Undo) -> None:
     """Have a stopped process, which has none of it yet, undo this at its end; the values stay.  Raises OSError."""
     main.prepare()
     try:
-        with _scratch(main) as scratch:
+        with scratch_in(main, _SCRATCH_BYTES) as scratch:
             for number, changes in undo.items():
                 steps = []
                 for at, change in changes.items():
@@ -69,7 +69,7 @@ def give_undo(main: Tracee, undo: Undo) -> None:
 def _take(threads: Sequence[Tracee], sets: Collection[int]) -> Undo:
     main = threads[0]
     undo: Undo = {}
-    with _scratch(main) as scratch:
+    with scratch_in(main, _SCRATCH_BYTES) as scratch:
         before = {number: _values(main, number, scratch) for number in sets}
         for thread in threads:
             thread.call(Call.UNSHARE, _CLONE_SYSVSEM)
@@ -80,16 +80,6 @@ def _take(threads: Sequence[Tracee], sets: Collection[int]) -> Undo:
             if changed:
                 undo[number] = changed
     return undo
-
-
-@contextmanager
-def _scratch(main: Tracee) -> Iterator[int]:
-    """Memory of the process for what it asks and is told."""
-    address = main.call(Call.MMAP, 0, _SCRATCH_BYTES, 3, 0x22, WORD, 0)
-    try:
-        yield address
-    finally:
-        main.call(Call.MUNMAP, address, _SCRATCH_BYTES)
 
 
 def _values(main: Tracee, number: int, scratch: int) -> tuple[int, ...]:

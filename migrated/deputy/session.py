@@ -6,16 +6,12 @@ import struct
 import termios
 
 from migrated.deputy.ptrace import Tracee
-from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
-
-_PROT_RW, _MAP_PRIVATE_ANONYMOUS = 3, 0x22
+from migrated.deputy.scratch import scratch_in
+from migrated.deputy.x86 import Call
 
 
 def set_foreground(leader: Tracee, number: int, group: int) -> None:
     """Have the prepared leader of a session put `group` into the foreground of its terminal.  Raises OSError."""
-    scratch = leader.call(Call.MMAP, 0, PAGE_BYTES, _PROT_RW, _MAP_PRIVATE_ANONYMOUS, WORD, 0)
-    try:
+    with scratch_in(leader) as scratch:
         leader.write(scratch, struct.pack("i", group))
         leader.call(Call.IOCTL, number, termios.TIOCSPGRP, scratch)
-    finally:
-        leader.call(Call.MUNMAP, scratch, PAGE_BYTES)

@@ -38,7 +38,8 @@ from migrated.deputy.program import read_program
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rights import read_rights
 from migrated.deputy.rseq import leave_critical_section
-from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
+from migrated.deputy.scratch import scratch_in
+from migrated.deputy.x86 import Call
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.survey.waits import Wait
 from omprotocol.errors import MosixError
@@ -51,8 +52,6 @@ _SIGCHLD = 17
 _SIGEV_NAMES = {"signal": 0, "none": 1, "thread": 2}
 _SIGEV_THREAD_ID = 4
 _WALL = 0x40000000
-_READ_WRITE, _SHARED_ANONYMOUS = 3, 0x21
-"""Private memory would count against RLIMIT_DATA."""
 
 
 class BodySnapshot:
@@ -141,8 +140,7 @@ class BodySnapshot:
     def _read(self) -> BodyState:
         main = self._tracees[0]
         status = read_status(self.pid)
-        scratch = main.call(Call.MMAP, 0, PAGE_BYTES, _READ_WRITE, _SHARED_ANONYMOUS, WORD, 0)
-        try:
+        with scratch_in(main) as scratch:
             inside = int(status.get("NSpid", str(self.pid)).split()[-1])
             caught = int(status["SigCgt"], 16) | int(status["SigIgn"], 16) | 1 << (_SIGCHLD - 1)
             actions = {}
@@ -155,8 +153,6 @@ class BodySnapshot:
             brk = main.call(Call.BRK, 0)
             dumpable = main.call(Call.PRCTL, _PR_GET_DUMPABLE)
             is_subreaper = _answer(main, _PR_GET_CHILD_SUBREAPER, scratch)
-        finally:
-            main.call(Call.MUNMAP, scratch, PAGE_BYTES)
         mappings = read_mappings(self.pid)
         filters = max(int(read_status(tracee.tid).get("Seccomp_filters", "0")) for tracee in self._tracees)
         cwd, executable = read_own_links(self.pid, ["cwd", "exe"])
