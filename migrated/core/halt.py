@@ -11,15 +11,15 @@ class Halt:
     def __init__(self) -> None:
         self.body_stopped = False
         self._is_known = False
-        self._follows_body = False
+        self.follows_body = False
 
     def body(self, *, stopped: bool) -> bool:
         """The body was stopped, or goes on.  Whether its deputy must be stopped now."""
         self.body_stopped = stopped
-        if not stopped or self._is_known:
-            return False
-        self._is_known = self._follows_body = True
-        return True
+        must_stop = stopped and not self._is_known
+        if stopped:  # whoever has stopped it, its family may let it go on
+            self._is_known = self.follows_body = True
+        return must_stop
 
     def seen(self, *, stopped: bool) -> int:
         """What the deputy's present state calls for: SIGSTOP to its body, SIGCONT to the deputy itself, SIGTSTP: it has
@@ -28,11 +28,11 @@ class Halt:
         if stopped and not self._is_known:
             self._is_known = True
             return _SIGSTOP
-        if stopped and self._follows_body and not self.body_stopped:
+        if stopped and self.follows_body and not self.body_stopped:
             self.goes_on()
             return _SIGCONT
-        return _SIGTSTP if self._follows_body and self.body_stopped and not stopped else 0
+        return _SIGTSTP if self.follows_body and self.body_stopped and not stopped else 0
 
     def goes_on(self) -> None:
         """A SIGCONT has reached the deputy."""
-        self.body_stopped = self._is_known = self._follows_body = False
+        self.body_stopped = self._is_known = self.follows_body = False

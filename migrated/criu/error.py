@@ -17,6 +17,7 @@ LOG_TAIL_LINES = 12
 _LOG_TAIL_BYTES = 256 * 1024
 
 
+WANTS_TERMINAL = "a job was stopped because it wants its terminal in the background"
 NAME_CHANGED = "was renamed or replaced just then"
 PASSING_FAILURES = (
     "Dangling connection",
@@ -59,7 +60,7 @@ def failure(what: str, function: str, ret: int, number: int, log_tail: list[str]
 def plain_reason(log_tail: list[str]) -> str:
     """The first error line without its time and place in CRIU's source; "" when there is none."""
     if any("unsupported stop signal" in line for line in log_tail):
-        return "a job was stopped because it wants its terminal in the background"
+        return WANTS_TERMINAL
     for line in log_tail:
         if ghost := re.search(r"Can't dump ghost file (.*) of (\d+) size", line):
             return f"it uses {ghost[1]}, which is deleted and with {int(ghost[2]) >> 20} MB too large to be copied"

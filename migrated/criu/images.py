@@ -22,6 +22,7 @@ _ONE_BYTE = 0x80
 """Below this a number is its own varint."""
 
 _CORE_TASK, _CORE_THREAD = 3, 5
+_TASK_STATE, _STOPPED = 1, 3
 _TASK_SHARED_SIGNALS, _THREAD_SIGNALS = 10, 9
 _TTY_TYPE, _TTY_SID, _TTY_PGRP = 2, 6, 7
 _TTY_LOCKED, _TTY_MODES, _TTY_SIZE = 9, 10, 11
@@ -82,6 +83,13 @@ def pending_signals(images_dir: str, pid: int) -> list[bytes]:
             elif number == _CORE_THREAD and isinstance(value, bytes):
                 private += _signals(value, _THREAD_SIGNALS)
     return shared + private
+
+
+def is_stopped(images_dir: str, pid: int) -> bool:
+    """Whether process `pid` was stopped by a signal, or about to be: its copy is sent that signal."""
+    parts = fields(first_entry(Path(images_dir, f"core-{pid}.img")))
+    task = next((value for number, _, value in parts if number == _CORE_TASK and isinstance(value, bytes)), b"")
+    return next(fields(task), None) == (_TASK_STATE, _VARINT, _STOPPED)
 
 
 def signal_number(siginfo: bytes) -> int:

@@ -90,20 +90,22 @@ class Program(msgspec.Struct, array_like=True):
 
 
 class Kin(msgspec.Struct, array_like=True):
-    """Where a process stands among others.  `exit_signal`: what its parent gets when it ends."""
+    """Where a process stands among others.  `exit_signal`: what its parent gets when it ends; `is_stop_told`:
+    it is stopped, and its parent has waited for that.
+    """
 
     parent: int
     group: int
     session: int
     has_terminal: bool
-    is_stopped: bool
+    is_stop_told: bool
     exit_signal: int
 
 
 class BodyState(msgspec.Struct):
     """A stopped process without its memory.  `filters`: how many seccomp filters its threads have at most;
     `confined`: what it has shut itself off from; `ceilings`: hard limits of its node, by RLIMIT_ number; `kin`: for
-    the head of a family, of all of that by PID, also of those that have ended.
+    the head of a family, of all of that by PID, also of those that have ended; `stop_signal`: what has stopped it.
     """
 
     pid: int
@@ -126,6 +128,7 @@ class BodyState(msgspec.Struct):
     locked: list[tuple[int, int]] = []
     guards: list[tuple[int, int]] = []
     filters: int = 0
+    stop_signal: int = 0
     confined: list[str] = []
     ceilings: dict[int, int] = {}
     kin: dict[int, Kin] = {}

@@ -186,6 +186,14 @@ class DeputyChannel:
         self._socket.send(struct.pack("=ii", operation, argument) + more, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 
+def late_signals(pid: int, hollow: Hollow) -> list[bytes]:
+    """The siginfo of what a deputy has forwarded and nobody has read, but for a SIGCONT by which we let it follow its
+    body.  Raises as DeputyChannel.open does.
+    """
+    with contextlib.closing(DeputyChannel.open(pid, hollow)) as channel:
+        return [one.raw for one in channel.receive() if (one.signo, one.sender_pid) != (signal.SIGCONT, os.getpid())]
+
+
 def take_from_all(channels: list[DeputyChannel], signo: int) -> bool:
     """Whether all of these deputies have a signal that waits to be received: it is taken from each then.
 

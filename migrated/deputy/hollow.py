@@ -60,7 +60,7 @@ class Hollow(msgspec.Struct, frozen=True):
 
     Descriptors are numbers in the deputy, addresses are in the deputy. `threads`: parked thread ids.
     `pending`: signal numbers queued when it was hollowed (their siginfo codes in `pending_codes`).
-    `arguments`: start and end of the process's own command line.
+    `arguments`: start and end of the process's own command line.  `was_stopped`: by a signal, when it was hollowed.
     """
 
     pid: int
@@ -75,6 +75,7 @@ class Hollow(msgspec.Struct, frozen=True):
     pending_codes: list[int]
     start_ticks: int = 0
     arguments: tuple[int, int] = (0, 0)
+    was_stopped: bool = False
 
     @property
     def own_fds(self) -> frozenset[int]:
@@ -237,6 +238,7 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
     return Hollow(
         start_ticks=int(stat[START_TICKS]),
         arguments=(int(stat[_ARGUMENTS_START]), int(stat[_ARGUMENTS_END])),
+        was_stopped=bool(main.stop_signal or main.swallowed),
         pid=pid,
         deputy_fd=fds[0],
         shim_fd=fds[1],

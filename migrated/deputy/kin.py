@@ -15,8 +15,9 @@ from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import own_id, read_stat, read_status
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import Call
+from migrated.survey.facts import is_stop_told
 
-_STATE, _PARENT, _TERMINAL, _EXIT_SIGNAL = 0, 1, 4, 35
+_PARENT, _TERMINAL, _EXIT_SIGNAL = 1, 4, 35
 
 
 def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
@@ -30,7 +31,7 @@ def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
                 group=own_id(status, "NSpgid"),
                 session=own_id(status, "NSsid"),
                 has_terminal=stat[_TERMINAL] != "0",
-                is_stopped=stat[_STATE] == "T",
+                is_stop_told=is_stop_told(stat),
                 exit_signal=int(stat[_EXIT_SIGNAL]),
             )
     return found

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
+STOPS = frozenset({19, 20, 21, 22})
+"""SIGSTOP, SIGTSTP, SIGTTIN and SIGTTOU on x86-64: a SIGCONT takes back those that wait."""
 _SI_TIMER, _SI_KERNEL = -2, 0x80
 _ITIMER_SIGNALS = frozenset({14, 26, 27})  # SIGALRM, SIGVTALRM, SIGPROF on x86-64
 
@@ -23,6 +25,11 @@ class PendingFilter:
         """
         self._drop = Counter(in_image)
         self._timers = Counter(signo for signo, code in at_hollowing if is_timer(signo, code))
+
+    def forget_stops(self) -> None:
+        """The process is stopped: such signals of the image will never be forwarded."""
+        for signo in STOPS:
+            del self._drop[signo]
 
     def passes(self, signo: int, code: int) -> bool:
         """Whether the signal is new and must be forwarded."""

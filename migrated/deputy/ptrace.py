@@ -16,6 +16,7 @@ import struct
 import time
 from collections.abc import Iterator
 
+from migrated.criu.images import signal_number
 from migrated.criu.interrupted import ENDED_BY_STOPS
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_layout, vdso_of
@@ -65,6 +66,10 @@ def own_call(number: int, *arguments: int) -> int:
     return result
 
 
+def _stop_signal(event_stop: int) -> int:
+    return 0 if os.WSTOPSIG(event_stop) == signal.SIGTRAP else os.WSTOPSIG(event_stop)
+
+
 class InjectedCallFailed(OSError):
     """A system call made by the tracee for us returned an error."""
 
@@ -87,6 +92,8 @@ class Tracee:
     def _begin(self, tid: int) -> None:
         self.tid = tid
         self.stopped = False
+        self.stop_signal = 0
+        """By which its process is stopped, apart from us; 0 for none.  As of its last stop or call."""
         self.swallowed: list[int] = []
         self.saved: Registers | None = None
         self.saved_mask = 0
@@ -140,7 +147,7 @@ class Tracee:
         while True:
             status = self._wait(deadline)
             if status >> 16 == _EVENT_STOP:
-                self.stopped = True
+                self.stopped, self.stop_signal = True, _stop_signal(status)
                 return
             received = 0 if status >> 16 else os.WSTOPSIG(status)
             _ptrace(_CONT, self.tid, 0, received)
@@ -273,6 +280,14 @@ class Tracee:
             raise InjectedCallFailed(code, f"{number.name} by {self.tid}: {os.strerror(code)}")
         return result
 
+    def obey(self, signo: int) -> None:
+        """Send the prepared main thread a signal that stops its process, and have it take that; it stays held."""
+        os.kill(self.tid, signo)
+        self.set_mask(ALL_SIGNALS & ~(1 << (signo - 1)))
+        self._enter(Call.GETPID, (), signo)
+        self._step()
+        self.set_mask(ALL_SIGNALS)
+
     def step_out_of(self, start: int, end: int) -> None:
         """Have the prepared thread go on until it is not between these addresses.  Raises ProcessGone, TimeoutError."""
         deadline = time.monotonic() + CALL_TIMEOUT_S
@@ -295,16 +310,16 @@ class Tracee:
         # The number the tracee sees may differ from ours; the kernel told ours in the clone event.
         return Tracee.adopt(self._newborn or tid)
 
-    def _enter(self, number: Call, arguments: tuple[int, ...]) -> None:
+    def _enter(self, number: Call, arguments: tuple[int, ...], delivered: int = 0) -> None:
         assert self.saved is not None
         registers = self.saved.copy()
         registers.rip, registers.rax, registers.orig_rax = self._site, int(number), WORD
         values = [value & WORD for value in (*arguments, *([0] * (6 - len(arguments))))]
         registers.rdi, registers.rsi, registers.rdx, registers.r10, registers.r8, registers.r9 = values
         self.set_registers(registers)
-        self._step()
+        self._step(delivered)
 
-    def _step(self) -> None:
+    def _step(self, delivered: int = 0) -> None:
         _ptrace(_SYSCALL, self.tid)
         deadline = time.monotonic() + CALL_TIMEOUT_S
         while True:
@@ -316,10 +331,12 @@ class Tracee:
                 message = ctypes.c_ulong()
                 _ptrace(_GETEVENTMSG, self.tid, 0, ctypes.addressof(message))
                 self._newborn = message.value
-            elif event == 0 and received == signal.SIGSTOP:
+            elif event == _EVENT_STOP:
+                self.stop_signal = _stop_signal(status)
+            elif event == 0 and received == signal.SIGSTOP != delivered and not self.stop_signal:
                 # SIGSTOP cannot be blocked: keep it for the caller, who sends it again after the detach.
                 self.swallowed.append(received)
-            _ptrace(_SYSCALL, self.tid)
+            _ptrace(_SYSCALL, self.tid, 0, delivered if event == 0 and received == delivered else 0)
 
     def unregister_rseq(self, rseq: Rseq) -> None:
         """Tell the kernel to forget the registration; without it the kernel would write to dropped memory."""
@@ -343,10 +360,14 @@ class Tracee:
             self.set_mask(self.saved_mask)
 
     def detach(self, stop: bool = False) -> None:
-        """Let the thread go; `stop`: with a SIGSTOP. Closes what we hold of it. Never raises for a dead thread."""
+        """Let the thread go; `stop`: with a SIGSTOP that was met on the way, unless a SIGCONT has come since.  Closes
+        what we hold of it. Never raises for a dead thread.
+        """
         self.close()
         signo = int(signal.SIGSTOP) if stop else 0
         try:
+            if stop and signal.SIGCONT in map(signal_number, self.pending(shared=True)):
+                signo = 0
             _ptrace(_DETACH, self.tid, 0, signo)
         except ProcessGone:
             self._detach_late(signo)

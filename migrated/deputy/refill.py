@@ -20,7 +20,7 @@ from migrated.core.deleted import DELETED
 from migrated.core.file_locks import FLOCK
 from migrated.deputy.blob import CODE
 from migrated.deputy.body_state import BodyState, OpenFile
-from migrated.deputy.channel import DeputyChannel
+from migrated.deputy.channel import late_signals
 from migrated.deputy.descriptor_plan import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
 from migrated.deputy.error import RefillFailed
 from migrated.deputy.event_descriptors import join_sets, leave_sets, made, set_like
@@ -169,6 +169,11 @@ class Refill:
         """Its main thread, from `begin` on."""
         return self._tracees[0]
 
+    @property
+    def threads(self) -> Sequence[Tracee]:
+        """All of them, that one first."""
+        return self._tracees
+
     def write_pages(self, address: int, data: bytes) -> None:
         """Put memory of the body in place. Raises RefillFailed for addresses that are not the process's."""
         end = address + len(data)
@@ -221,7 +226,7 @@ class Refill:
         """Second part: what ticks or waits."""
         main = self._tracees[0]
         with self._explained():
-            late = self._late_signals()
+            late = late_signals(self.pid, self._hollow)
             assert self._descriptors is not None
             for entry in self._descriptors.events:
                 set_like(self.pid, entry)
@@ -368,14 +373,6 @@ class Refill:
             self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC})
         finally:
             os.close(fd)
-
-    def _late_signals(self) -> list[bytes]:
-        """What the deputy had forwarded and nobody has read: it belongs to the process again."""
-        channel = DeputyChannel.open(self.pid, self._hollow)
-        try:
-            return [forwarded.raw for forwarded in channel.receive()]
-        finally:
-            channel.close()
 
     def _queue_signals(self, main: Tracee, late: list[bytes]) -> None:
         own = int(read_status(self.pid).get("NSpid", str(self.pid)).split()[-1])

@@ -22,6 +22,7 @@ from migrated.deputy.layout import sharing_reasons
 from migrated.deputy.mappings import read_stat
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.refill import Refill
+from migrated.deputy.stops import Stop, follow_stop
 
 _EXIT_TIMEOUT_S = 10.0
 _POLL_S = 0.001
@@ -36,12 +37,15 @@ class FamilyRefill:
         ended: Mapping[int, tuple[Hollow, int]],
         kin: Mapping[int, Kin],
         ancestors: Mapping[int, int],
+        stops: Mapping[int, Stop],
     ) -> None:
         """`ended`: PID -> deputy and wait status of each member that has ended and is still a zombie away; `kin`: of
-        all bodies; `ancestors`: for each who was born away, the original whose descriptors its deputy has.
+        all bodies; `ancestors`: for each who was born away, the original whose descriptors its deputy has; `stops`:
+        of those that live.
         """
         self._ancestors = ancestors
         self._kin = kin
+        self._stops = stops
         self._regrouped: list[int] = []
         self._refills = refills
         self._ended = dict(ended)
@@ -103,11 +107,14 @@ class FamilyRefill:
                 refill.forget_ended_children()
         for refill in self._refills.values():
             refill.complete()
-        for pid in self._regrouped:
-            try:
-                take_place(self._refills[pid].held, self._kin[pid])
-            except OSError as error:
-                raise RefillFailed(pid, str(error)) from error
+        held = self.held
+        try:
+            for pid in self._regrouped:
+                take_place(held[pid], self._kin[pid])
+            for pid, refill in self._refills.items():
+                follow_stop(refill.threads, held.get(self._kin[pid].parent), self._stops[pid])
+        except OSError as error:
+            raise RefillFailed(self._root, str(error)) from error
         for refill in self._refills.values():
             refill.take_locks()
         # Nobody runs while anything can fail: their bodies would go on then.
@@ -125,9 +132,10 @@ class FamilyRefill:
 
 def _end(pid: int, hollow: Hollow, status: int) -> None:
     """Have a deputy end with the wait status of its body, and wait until its parent could see it."""
-    with contextlib.suppress(ProcessGone):
+    with contextlib.suppress(ProcessGone, ProcessLookupError):
         if read_stat(pid)[0] in "ZX":
             return
+        os.kill(pid, signal.SIGCONT)  # its body may have been killed while it was stopped
         channel = DeputyChannel.open(pid, hollow)
         try:
             if os.WIFEXITED(status):

@@ -9,10 +9,12 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import signal
 import struct
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from migrated.criu.images import signal_number
 from migrated.deputy.body_state import BodyState, ThreadState, Timer, decode_state, encode_state
 from migrated.deputy.confinement import read_confinement
 from migrated.deputy.error import CaptureFailed, ProcessGone
@@ -34,6 +36,7 @@ from migrated.deputy.memory_wishes import MemoryWishes, read_wishes
 from migrated.deputy.open_files import read_limits, read_open_files
 from migrated.deputy.own_pages import own_pages
 from migrated.deputy.own_view import read_own_links
+from migrated.deputy.pending import STOPS
 from migrated.deputy.program import read_program
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rights import read_rights
@@ -41,6 +44,7 @@ from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.scratch import scratch_in
 from migrated.deputy.x86 import Call
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
+from migrated.jail.kernel import user_siginfo
 from migrated.survey.waits import Wait
 from omprotocol.errors import MosixError
 
@@ -165,7 +169,8 @@ class BodySnapshot:
             actions=actions,
             interval_timers=interval_timers,
             timers=timers,
-            pending=pending,
+            pending=self._still_pending(pending),
+            stop_signal=main.stop_signal,
             files=read_open_files(self.pid),
             cwd=cwd,
             umask=int(status["Umask"], 8),
@@ -182,6 +187,13 @@ class BodySnapshot:
             # A filter of its own may end it for being asked, and keeps it behind its deputy anyway.
             wishes=read_wishes(main) if filters <= FILTERS_OF_A_JAIL else MemoryWishes(),
         )
+
+    def _still_pending(self, pending: list[bytes]) -> list[bytes]:
+        """With a SIGSTOP that was met on the way; in a stopped process, without stops, which it will never take."""
+        if self._tracees[0].stop_signal:
+            return [info for info in pending if signal_number(info) not in STOPS]
+        is_stopping = any(tracee.swallowed for tracee in self._tracees)
+        return [*pending, user_siginfo(signal.SIGSTOP, 0, 0, 0)] if is_stopping else pending
 
     def _ticking(self, main: Tracee, scratch: int) -> tuple[list[bytes], list[Timer], list[list[bytes]]]:
         """Interval timers, timers, and signals (see `_signals`) at one moment.

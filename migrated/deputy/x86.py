@@ -91,6 +91,7 @@ class Call(IntEnum):
     DUP3 = 292
     GETITIMER = 36
     SETITIMER = 38
+    GETPID = 39
     SOCKETPAIR = 53
     CLONE = 56
     RT_SIGTIMEDWAIT = 128
@@ -133,6 +134,7 @@ class Call(IntEnum):
     SET_ROBUST_LIST = 273
     GET_ROBUST_LIST = 274
     EPOLL_CTL = 233
+    WAITID = 247
     TIMERFD_SETTIME = 286
     SIGNALFD4 = 289
     RT_TGSIGQUEUEINFO = 297

@@ -1,5 +1,5 @@
-"""How the kernel runs a thread, which no image holds: processors, policy, I/O priority, timer slack, personality;
-and with the first thread what it does with the process when memory is short or it dumps core.
+"""How the kernel runs a thread, which no image holds: processors, policy, I/O priority, timer slack, personality.
+With the first thread: how the process fares when memory is short or it dumps core, and whether it is stopped.
 
 Plain values by thread id, only where they are not what every process begins with.  Nothing here fails: a node that
 cannot grant one of them gives what it has.
@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from migrated.survey.facts import ProcessVanished, personality_of
+from migrated.survey.facts import ProcessVanished, is_stop_told, personality_of, stat_fields
 
 from . import kernel
 
@@ -34,6 +34,8 @@ class Attributes(msgspec.Struct, omit_defaults=True):
     personality: int = 0  # nobody can give it to another thread: see shim/guest_frozen.py
     oom_score_adj: int = 0
     coredump_filter: int = _USUAL_CORE
+    is_stopped: bool = False  # of a main thread, as the next
+    is_stop_told: bool = False
 
 
 class Settings(msgspec.Struct, omit_defaults=True):
@@ -50,6 +52,7 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
     found = {}
     for pid in pids:
         with contextlib.suppress(ProcessVanished, OSError, ValueError, StopIteration):
+            stat = stat_fields(pid)
             for tid in map(int, os.listdir(f"/proc/{pid}/task")):
                 allowed = os.sched_getaffinity(tid)
                 slack_ns = int(Path(f"/proc/{tid}/timerslack_ns").read_text())
@@ -59,6 +62,8 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
                     io_priority=kernel.io_priority(tid),
                     timer_slack_ns=0 if slack_ns == _USUAL_SLACK_NS else slack_ns,
                     personality=personality_of(tid),
+                    is_stopped=tid == pid and stat[0] == "T",
+                    is_stop_told=tid == pid and is_stop_told(stat),
                 )
                 if tid == pid:
                     one.oom_score_adj = int(Path(f"/proc/{pid}/oom_score_adj").read_text())

@@ -52,6 +52,7 @@ class Jail:
       foreground(value)                        whether its group is the terminal's foreground group
       dump(name, external, leave_running, timeout_s) [+ page stream]   into work_dir/name; freeze first
       leave()                                  the guest's parent has died: it gets PID 1 for one
+      mark()                                   nothing: when it has been read, all before it is done
       offsets() · kill() SIGKILL to the guest · quit() end of the jail
     Events, by `receive`:
       ready(pid, tty_key) · failed(message)   the building of the jail

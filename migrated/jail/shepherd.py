@@ -137,6 +137,8 @@ class Shepherd:
                     self._held_signals.append(message)
                 if message.get("group"):
                     self._tell("told")
+            case "mark":
+                pass
             case "dump":
                 self._start_dump(message, fds)
             case "offsets":

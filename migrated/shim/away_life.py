@@ -15,7 +15,6 @@ import signal
 import termios
 from pathlib import Path
 
-from migrated.core.halt import Halt
 from migrated.core.ledger import State
 from migrated.deputy.closing import close_descriptors, give_foreground
 from migrated.journal import Ending
@@ -64,7 +63,6 @@ class AwayLife:
         self._killed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._pidfd = -1
-        self._halt = Halt()
         self._stopped_by_group = False
         self._is_job_stopped = False
         """By its terminal: that has stopped children, too, of which home may not have heard yet."""
@@ -187,7 +185,7 @@ class AwayLife:
         """A SIGCONT is about to be passed on to the process `itself`, or a member of its family; returns its turn."""
         if itself:
             self._turn += 1
-            self._halt.goes_on()
+            self._shim.halt.goes_on()
             self._stopped_by_group = self._is_job_stopped = False
         self._check_foreground()
         return self._turn
@@ -201,7 +199,7 @@ class AwayLife:
                 await self._shim.relays.written(_LAST_OUTPUT_S)
                 self._body_stopped(signo, turn)
             case BodyContinued():
-                self._halt.body(stopped=False)
+                self._shim.halt.body(stopped=False)
             case MemberStopped(pid=pid, stopped=stopped):
                 self._shim.family.body_stopped(pid, self._keep_foreground, stopped=stopped)
             case MemberGone(pid=pid):
@@ -230,7 +228,7 @@ class AwayLife:
             turn = self._going_on(True)
             self._shim.residence.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
             return
-        if self._halt.body(stopped=True):
+        if self._shim.halt.body(stopped=True):
             channel.stop(signo)
         if is_in_background:
             self._is_job_stopped = True
@@ -360,7 +358,7 @@ class AwayLife:
         residence = self._shim.residence
         if residence is not None and self._shim.has_new_parent():
             residence.link.post(Orphaned())
-        match self._halt.seen(stopped=state_of(self._shim.pid) == "T"):
+        match self._shim.halt.seen(stopped=state_of(self._shim.pid) == "T"):
             case signal.SIGSTOP if residence is not None:
                 residence.link.post(Signal(signo=signal.SIGSTOP, info=b""))
             case signal.SIGCONT:

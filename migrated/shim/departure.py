@@ -44,6 +44,7 @@ from migrated.shim.home_locks import Phase
 from migrated.shim.home_memory import carried, certain
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence, now
+from migrated.shim.home_stops import after_hollowing, stop_reasons, stopped_of
 from migrated.shim.image_parts import send_images
 from migrated.shim.link import LinkLost
 from migrated.shim.messages import AtGate, Go, Prepare, Running
@@ -114,6 +115,8 @@ async def _depart_now(
     """`has_forked`: it had a child that was not expected; whoever forks once does so again."""
     began = time.monotonic()
     shim.survey = _movable(shim.pid, await survey_patiently(shim.pid))
+    if reasons := stop_reasons(stopped_of(shim)):
+        raise CannotMove(shim.pid, reasons)
     await progress({"phase": "offer"})
     shim.addresses = home_addresses()
     elsewhere = await asyncio.to_thread(flags_elsewhere, shim.survey)
@@ -307,6 +310,7 @@ def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
     shim.objects.give_up()
     at_hollowing = zip(shim.hollow.pending, shim.hollow.pending_codes, strict=True)
     shim.pending = PendingFilter(shim.signals_in_image, at_hollowing)
+    after_hollowing(shim)
     shim.record.freezer, shim.record.waits = None, []
     shim.record.hollow = shim.hollow.to_json()
     shim.record.moves += 1

@@ -22,13 +22,14 @@ from migrated.network.guest_network import GuestNetwork
 from migrated.network.options import Option, read_options
 from migrated.shim.guest_departing import freeze_settled, offsets_of
 from migrated.shim.guest_relays import GuestRelays
+from migrated.shim.guest_signals import until_passed
 from migrated.shim.inner_pipes import filled_pipes
 from migrated.shim.link import Link
 from migrated.shim.messages import Captured, Failed, OwnTerminal, Pages, PagesEnd
 from migrated.shim.own_channels import bytes_in, read_pipes, read_sockets
 from migrated.shim.own_memory import read_memories
 from migrated.shim.own_terminals import MASTERS, fill_own_terminals, take_own_terminals
-from migrated.survey.facts import companions
+from migrated.survey.facts import EXIT_CODE, companions
 from migrated.survey.open_sockets import OpenSocket, copy_socket, quiet_sockets
 from migrated.survey.passing import has_callers
 from migrated.survey.patience import until_settled
@@ -40,7 +41,6 @@ _OWN_BYTES_MAX = 8 << 20
 """Of what they have for themselves: it must go into one message.  With more they come home behind their deputies."""
 _CALL_TRIES = 5
 """To find a moment at which nobody waits for them to accept a call, which home could not make again."""
-_EXIT_CODE = 49  # field 52 of proc_pid_stat(5), counted as read_stat does
 
 
 class GuestCapture:
@@ -61,6 +61,7 @@ class GuestCapture:
 
         Raises MosixError, OSError, TimeoutError with all of them running on.
         """
+        await until_passed(jail)  # or a signal would end with the body, also one that lets it go on
         waits = await freeze_settled(jail, body)
         for _ in range(_CALL_TRIES):
             if not network.is_unsettled(jail.family()):
@@ -174,7 +175,7 @@ def _zombies(living: list[int]) -> dict[int, int]:
         with contextlib.suppress(ProcessGone):
             fields = read_stat(child)
             if fields[0] == "Z":
-                found[_own_number(child, "NSpid")] = int(fields[_EXIT_CODE])
+                found[_own_number(child, "NSpid")] = int(fields[EXIT_CODE])
     return found
 
 

@@ -104,6 +104,7 @@ class Departing:
         undo = self._undo(body, host_pids)
         keys = self._relays.keys(lambda: host_pids)
         packet_pipes, refused = packet_pipes_of(host_pids), refused_calls(host_pids)
+        attributes = read_attributes(self._jail.family())  # who is stopped is not seen so just after the dump
         local, remote_end = socket.socketpair()
         hello = Hello(migration_id=order.migration_id, token=order.token)
 
@@ -140,7 +141,7 @@ class Departing:
             unread=unread,
             offsets=offsets_of(body),
             personality=personality_of(body),
-            attributes=read_attributes(self._jail.family()),
+            attributes=attributes,
             undo=undo,
             datagrams=datagrams,
             inside=self._network.inside,

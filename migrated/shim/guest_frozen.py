@@ -1,14 +1,16 @@
-"""What a restored family is given before it runs: network, terminal, semaphores to undo, personalities, CPU time."""
+"""What a restored family is given before it runs: network, terminal, stops, semaphores, personalities, CPU time."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Mapping
 from typing import Any
 
 from migrated.criu.seccomp_images import NAME as GUESTS_FILTERS
 from migrated.deputy.held import release_all, seize_family
+from migrated.deputy.ptrace import Tracee
 from migrated.deputy.semaphores import give_undo
+from migrated.deputy.stops import stop_copy
 from migrated.deputy.x86 import Call
 from migrated.jail.attributes import differ_from
 from migrated.jail.jail import Jail
@@ -16,12 +18,14 @@ from migrated.network.guest_network import GuestNetwork
 from migrated.shim.guest_cpu_time import GuestCpuTime
 from migrated.shim.guest_terminal import take_terminal
 from migrated.shim.messages import Prepare
+from migrated.survey.facts import parent_of
 from migrated.survey.waits import own_number
 
 
 def facts_of(prepare: Prepare) -> dict[str, Any]:
     """What the jail is to be like, as home says, and whether the family is to stand still for `furnish_frozen`."""
-    lacks_state = bool(prepare.undo or prepare.used) or differ_from(
+    has_stopped = any(one.is_stopped for one in prepare.attributes.values())
+    lacks_state = bool(prepare.undo or prepare.used or has_stopped) or differ_from(
         prepare.jail.get("personality", 0), prepare.attributes
     )
     # Who walks through directories would find others in this machine's own.
@@ -46,7 +50,13 @@ def furnish_frozen(jail: Jail, body: int, slave: int, prepare: Prepare, cpu_time
     try:
         if jail.spec.leads_terminal:
             take_terminal(held[body][0], slave, jail.spec.foreground_pgid)
-        present = jail.host_pids() if prepare.undo else {}
+        # A filter of its own may end a process for the calls that hooking and stopping take.
+        is_restricted = os.path.exists(os.path.join(jail.spec.images_dir, GUESTS_FILTERS))
+        stopped = {} if is_restricted else {pid: one for pid, one in prepare.attributes.items() if one.is_stopped}
+        present = jail.host_pids() if prepare.undo or stopped else {}
+        for pid, one in stopped.items():
+            if present.get(pid) in held:
+                _stop_again(held, present[pid], pid, is_told=one.is_stop_told)
         for pid, changes in prepare.undo.items():
             if present.get(pid) in held:
                 give_undo(held[present[pid]][0], changes)
@@ -56,8 +66,17 @@ def furnish_frozen(jail: Jail, body: int, slave: int, prepare: Prepare, cpu_time
                 attributes = prepare.attributes.get(own_number(f"/proc/{tracee.tid}"))
                 tracee.call(Call.PERSONALITY, attributes.personality if attributes is not None else 0)
                 tracee.put_back()
-        # A filter of its own may end a process for the calls that hooking takes.
-        is_restricted = os.path.exists(os.path.join(jail.spec.images_dir, GUESTS_FILTERS))
         cpu_time.arrives(body, prepare.used, held, may_hook=not is_restricted)
     finally:
         release_all(everyone)
+
+
+def _stop_again(held: Mapping[int, list[Tracee]], host_pid: int, pid: int, *, is_told: bool) -> None:
+    if (parent := parent_of(host_pid)) not in held:
+        return  # the head: its stop is reported to home like any other
+    both = [held[parent][0], *held[host_pid]]
+    for tracee in both:
+        tracee.prepare()
+    stop_copy(held[host_pid], pid, both[0], is_told=is_told)
+    for tracee in both:
+        tracee.put_back()

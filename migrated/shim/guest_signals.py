@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import contextlib
+import fcntl
 import os
 import signal
 import struct
+import termios
 
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_status
@@ -15,6 +18,7 @@ from migrated.shim.messages import Signal
 
 _SIGINFO_BYTES = 128
 _SI_TKILL = -6
+_PASSING_S, _LOOK_S = 10.0, 0.001
 
 
 def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
@@ -38,6 +42,14 @@ def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
         jail.send("signal", signo=message.signo, pid=pid, turn=message.turn)
     else:
         jail.send("queue", siginfo=base64.b64encode(info).decode(), pid=pid, turn=message.turn)
+
+
+async def until_passed(jail: Jail) -> None:
+    """Wait until the jail has sent all that it was told to.  Raises MosixError, TimeoutError."""
+    jail.send("mark")
+    async with asyncio.timeout(_PASSING_S):
+        while any(fcntl.ioctl(jail.fileno(), termios.TIOCOUTQ, bytes(4))):
+            await asyncio.sleep(_LOOK_S)
 
 
 def _group_of_job(jail: Jail, body: int) -> int:

@@ -8,12 +8,13 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from migrated.criu.dump import DumpRequest
-from migrated.criu.images import pending_signals, signal_number
+from migrated.criu.images import is_stopped, pending_signals, signal_number
 from migrated.criu.pagemap import Run
 from migrated.criu.standby import Standby
 from migrated.deputy.freezer import Freezer
 from migrated.shim.home_memory import dump_leaving_memory, dump_with_memory
 from migrated.shim.home_state import HomeState, Residence
+from migrated.shim.home_stops import after_dump, stopped_of
 from migrated.shim.packet_pipes import PacketPipe, plain
 from migrated.shim.residence import clear_directory, read_images
 from migrated.shim.while_frozen import bring_up_to_date
@@ -63,6 +64,8 @@ async def _dump(
         bring_up_to_date(images, [one.facts.pid for one in shim.survey.everyone], shim.record.waits)
         shim.family.read_images(images)
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
+        shim.stopped_in_image = {pid for pid in (shim.pid, *shim.family.members) if is_stopped(str(images), pid)}
         return read_images(images), memory
     finally:
+        after_dump(stopped_of(shim))
         clear_directory(images)

@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.addresses import Addresses
+from migrated.core.halt import Halt
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.ledger import State, advance, recovery
 from migrated.deputy.channel import DeputyChannel
@@ -142,6 +143,8 @@ class HomeState:
     fifos: PrivateFifos = field(init=False)
     signals: HomeSignals = field(init=False)
     cpu_time: HomeCpuTime = field(init=False)
+    halt: Halt = field(default_factory=Halt)
+    stopped_in_image: set[int] = field(default_factory=set)
     signals_in_image: list[int] = field(default_factory=list)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
     objects: OwnObjects = field(default_factory=OwnObjects)
@@ -188,6 +191,11 @@ class HomeState:
     def work_dir(self) -> Path:
         """Our directory for this process, on a tmpfs."""
         return Path(self.spec.run_dir) / "away" / str(self.pid)
+
+    @property
+    def halts(self) -> dict[int, Halt]:
+        """Of the process itself and of each member of its family, by PID."""
+        return {self.pid: self.halt} | {pid: one.halt for pid, one in self.family.members.items()}
 
     @property
     def hollows(self) -> dict[int, Hollow]:

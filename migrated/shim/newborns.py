@@ -66,8 +66,6 @@ class Newborns:
 
     def _bear(self, pid: int, kin: Mapping[int, Kin], parent: Hollow) -> None:
         body = kin[pid]
-        if body.is_stopped:
-            raise RefillFailed(pid, f"its child process {pid} is stopped")
         self.hollows[pid] = bear(parent, pid, body)
         self._parents[pid], self._pidfds[pid] = parent, os.pidfd_open(pid)
         self.ancestors[pid] = self.ancestors.get(parent.pid, parent.pid)

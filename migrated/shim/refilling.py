@@ -13,6 +13,7 @@ from migrated.deputy.refill_family import FamilyRefill
 from migrated.deputy.shared_files import first_holders, mark_parted, with_first_holder
 from migrated.deputy.snapshot import BodyState
 from migrated.deputy.status_flags import rightful_flags
+from migrated.deputy.stops import Stop
 from migrated.deputy.taken_locks import TakenLock
 from migrated.network.options import Option, set_options
 from migrated.network.refused_calls import call_in_vain
@@ -118,7 +119,9 @@ def family_refill(
         own_locks = [one for one in locks if one.lock.pid == pid]
         refills[pid] = Refill(pid, hollows[pid], state, relays, gifts, file_server_of(shim), own_locks, mapped, shared)
     ended = {pid: (hollows[pid], status) for pid, status in captured.zombies.items() if pid in hollows}
-    return FamilyRefill(refills, ended, kin, newborns.ancestors)
+    followed = {pid for pid, halt in shim.halts.items() if halt.follows_body}
+    stops = {one.pid: Stop(one.stop_signal, kin[one.pid].is_stop_told, one.pid in followed) for one in states}
+    return FamilyRefill(refills, ended, kin, newborns.ancestors, stops)
 
 
 def _keep_home_offsets(shim: HomeState, found: Survey, present: list[Descriptor], state: BodyState) -> None:

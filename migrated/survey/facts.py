@@ -18,6 +18,8 @@ from omprotocol.errors import MosixError
 
 _STAT_BYTES = 4096
 _NAMESPACES = ("pid", "mnt", "net", "ipc", "uts", "user")
+EXIT_CODE = 49
+"""Field 52 of proc_pid_stat(5), counted from the state."""
 
 
 class ProcessVanished(MosixError):
@@ -218,3 +220,10 @@ def _four(text: str) -> tuple[int, int, int, int]:
 
 def _kilobytes(text: str) -> int:
     return int(text.split()[0]) * 1024
+
+
+def is_stop_told(stat: list[str]) -> bool:
+    """Whether a process with these `stat_fields` is stopped, and its parent has waited for that: until then its exit
+    code is the signal.
+    """
+    return stat[0] == "T" and stat[EXIT_CODE] == "0"

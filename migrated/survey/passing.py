@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable
 from migrated.core.reasons import listed
 from migrated.survey.anonymous import acquired_kinds
 from migrated.survey.descriptors import socket_links, spare_reason
-from migrated.survey.facts import ProcessVanished, read_facts, read_of_threads, stat_fields
+from migrated.survey.facts import EXIT_CODE, ProcessVanished, read_facts, read_of_threads, stat_fields
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
@@ -25,7 +25,6 @@ _CALLS_AT = frozenset(map(str, (257, 262, 332)))
 _INT = 0xFFFF_FFFF
 _AT_FDCWD = -100 & _INT
 _STATUS_MAX = 127
-_EXIT_CODE = 49  # field 52 of proc_pid_stat(5), counted from the state
 _FAULTS = sum(
     1 << (signo - 1) for signo in (signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP)
 )
@@ -52,7 +51,7 @@ def unasked_status_reason(pids: Iterable[int]) -> str:
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
             fields = stat_fields(pid)
-            if fields[0] == "Z" and (status := int(fields[_EXIT_CODE]) >> 8) > _STATUS_MAX:
+            if fields[0] == "Z" and (status := int(fields[EXIT_CODE]) >> 8) > _STATUS_MAX:
                 return f"nobody has asked yet with which status ({status}) its child process {pid} has ended"
     return ""
 

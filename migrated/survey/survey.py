@@ -206,8 +206,6 @@ def _class_reasons(facts: ProcessFacts) -> list[str]:
         reasons.append("rt_sched")
     if facts.seccomp:
         reasons.append("seccomp filter")
-    if facts.state == "T":
-        reasons.append("stopped")
     return reasons
 
 

@@ -48,6 +48,7 @@ ORDER = (
     "plumbing",
     "rivals",
     "families",
+    "stopped",
     "behind",
     "rejoined",
     "identity",

@@ -20,6 +20,7 @@ ROWS = [
     ("clocks/poll_timeout", "after failed moves"),
     ("signals/alarm_during_move", "after failed moves"),
     ("clocks/sleep_with_child", "away, home"),
+    ("stopped/unasked", "away, on, home"),
     ("usage/own", "away, on, home"),
     ("usage/never_back", "away, home, away, home"),
     ("usage/children", "away, home"),

@@ -32,3 +32,11 @@ def test_one_that_was_stopped_at_home_does_not_go_on_with_its_body() -> None:
     assert halt.seen(stopped=True) == signal.SIGSTOP
     assert not halt.body(stopped=False)
     assert halt.seen(stopped=True) == 0
+
+
+def test_it_goes_on_with_a_body_that_has_followed_it() -> None:
+    halt = Halt()
+    assert halt.seen(stopped=True) == signal.SIGSTOP
+    assert not halt.body(stopped=True)
+    assert not halt.body(stopped=False)
+    assert halt.seen(stopped=True) == signal.SIGCONT

@@ -135,5 +135,23 @@ sys.exit(time.process_time() < used_s)"""
     with_child_away(begin, "3")
 
 
+@row("a child born away that is stopped stays so, and its parent does not hear of that again")
+def stopped_child() -> None:
+    def begin() -> Check:
+        child = subprocess.Popen("cat", stdin=subprocess.PIPE)
+        child.send_signal(signal.SIGSTOP)
+        os.waitpid(child.pid, os.WUNTRACED)
+
+        def check() -> None:
+            equal((state_of(child.pid), os.waitpid(child.pid, os.WUNTRACED | os.WNOHANG)), ("T", (0, 0)))
+            child.send_signal(signal.SIGCONT)
+            child.communicate()
+            equal(child.returncode, 0)
+
+        return check
+
+    with_child_away(begin, "3")
+
+
 if __name__ == "__main__":
     main()

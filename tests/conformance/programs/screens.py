@@ -77,6 +77,27 @@ def job_control() -> None:
     screen.end("\x04", 0)
 
 
+@row("a job of two programs is moved while it is stopped by Ctrl-Z, and goes on by fg", "forks")
+def stopped_job() -> None:
+    screen = Screen()
+    pid = screen.start('echo $$ >pid; sed -u "s/^/heard /"; exit 3\n')
+    screen.type("first\n", "heard first")
+    child = int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
+
+    def suspend() -> None:
+        screen.type("\x1a", "Stopped", _PROMPT)
+        eventually(lambda: Path(f"/proc/{child}/stat").read_text().split()[2] == "T", "its child reads no more")
+
+    suspend()
+    for turn in turns():
+        screen.type("jobs\n", "Stopped", _PROMPT)
+        screen.type("fg\n", "sh job")
+        screen.type(f"{turn}\n", f"heard {turn}")
+        suspend()
+    screen.type("fg\n", "sh job")
+    screen.end("\x04", 3)
+
+
 @row("vi, moved in the middle of a line; it writes its file, and is stopped and continued", "forks")
 def vi() -> None:
     screen = Screen()
