@@ -18,6 +18,7 @@ import traceback
 from typing import Any
 
 from migrated.criu import images
+from migrated.criu.continuing import take_continues
 from migrated.criu.dump import DumpRequest, RunningDump, start_dump
 from migrated.criu.error import CriuError, log_tail, plain_reason
 from migrated.criu.event_semaphores import make_semaphores
@@ -184,6 +185,8 @@ class Shepherd:
         self._attributes = {int(tid): Attributes(**one) for tid, one in message.get("attributes", {}).items()}
         images.forget_terminal_session(self.images_dir)
         shelter_ghosts(self.images_dir, self.spec.uid)
+        for pid, info in take_continues(self.images_dir).items():
+            self._held_signals.append({"op": "queue", "pid": pid, "siginfo": base64.b64encode(info)})
         spec = self.spec
         self._taken = images.taken_ids(self.images_dir) | {spec.pid, spec.ppid, spec.pgid, spec.sid}
         self._taken.add(os.getpid())

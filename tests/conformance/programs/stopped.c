@@ -116,6 +116,16 @@ ROW(killed, "", "a child that is killed while it is stopped, and waited for afte
     CHECK(waitid(P_PID, child, &info, WEXITED) == 0 && info.si_code == CLD_KILLED);
 }
 
+ROW(pending_continue, "", "a SIGCONT that is blocked stays pending, and comes once") {
+    sigset_t set;
+    struct timespec moment = {0, 100000000};
+    sigemptyset(&set);
+    sigaddset(&set, SIGCONT);
+    sigprocmask(SIG_BLOCK, &set, NULL);
+    for (raise(SIGCONT); step(""); kill(getpid(), SIGCONT))
+        CHECK(sigtimedwait(&set, NULL, &moment) == SIGCONT && sigtimedwait(&set, NULL, &moment) < 0);
+}
+
 ROW(itself, "", "a process is moved while it is stopped: its parent hears nothing, and lets it go on") {
     int status;
     signal(SIGCHLD, on_child);
