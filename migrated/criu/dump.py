@@ -206,13 +206,13 @@ def _run_worker(request: DumpRequest, place: CriuPlace, images_fd: int) -> int:
 @contextlib.contextmanager
 def _told_all(request: DumpRequest) -> Iterator[None]:
     """See that CRIU is told what it must know, and nothing of what is not to travel."""
-    if request.system_v_shown is None and kernel.has_capability(kernel.CAP_SYS_RESOURCE):
-        yield
-        return
     ids = restricted_ids((request.pid, *descendants(request.pid)))
     if ids is None:
         with answered_questions(request.system_v_shown):
             yield
+        return
+    if request.system_v_shown is None and kernel.has_capability(kernel.CAP_SYS_RESOURCE):
+        yield
         return
     if request.freeze_cgroup:
         os.chmod(request.freeze_cgroup, 0o755)  # CRIU asks for it with access(2), by the real uid

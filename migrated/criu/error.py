@@ -24,10 +24,11 @@ PASSING_FAILURES = (
     "in-flight socket",
     "task interruption",
     "with specified index",
+    "si_code=",
     NAME_CHANGED,
 )
-"""Parts of messages, also of other nodes: CRIU cannot copy the state a process is in, or somebody was quicker to take
-the number of a terminal, or a name.  At another moment it works.
+"""Parts of messages, also of other nodes: CRIU cannot copy the state a process is in, somebody was quicker to take
+the number of a terminal or a name, or has sent SIGCONT just then.  At another moment it works.
 """
 
 

@@ -9,6 +9,8 @@
   jail it need not: that holds up nothing but signals, and no image may hold it (`seccomp_images`).  So it is told that
   this was done, and that there is none.  A process with filters of its own is dumped with its ids, without any of this.
 
+* When it exits with an error, that waits a moment: see `giving_up`.
+
 All other calls go on.  Source: seccomp_unotify(2), linux/seccomp.h, ptrace(2), CRIU's compel/src/lib/infect.c,
 criu/seccomp.c and criu/ipc_ns.c, shmctl(2), semctl(2), msgctl(2).
 """
@@ -31,7 +33,9 @@ from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.readiness import readable
 from migrated.survey.facts import read_of_threads
 
-_SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE = 317, 302, 101
+from .giving_up import heard_out
+
+_SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP = 317, 302, 101, 231
 _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 0x4200, 0x420C, 1 << 21
 _FIRST_AT, _OPTIONS_AT = 16, 40
 _LISTS = {31: ("shm", 1, 13, 0), 66: ("sem", 2, 18, 28), 71: ("msg", 1, 11, 0)}
@@ -96,10 +100,13 @@ def restricted_ids(pids: Iterable[int]) -> tuple[int, int] | None:
 def _filter(*, lists: bool) -> list[tuple[int, int, int, int]]:
     """Instructions of the filter: operation, jump if it holds, jump if not, value.  `lists`: with System V objects."""
     calls = list(_LISTS) if lists else []
-    to_end = len(calls) + 9
+    to_end = len(calls) + 12
     return [
         (_LOAD, 0, 0, 0),  # the number of the call
         *((_JUMP_IF_EQUAL, to_end - at, 0, call) for at, call in enumerate(calls)),
+        (_JUMP_IF_EQUAL, 0, 2, _SYS_EXIT_GROUP),
+        (_LOAD, 0, 0, _FIRST_AT),
+        (_JUMP_IF_EQUAL, 9, 10, 0),
         (_JUMP_IF_EQUAL, 0, 2, _SYS_PRLIMIT64),
         (_LOAD, 0, 0, _FIRST_AT),
         (_JUMP_IF_EQUAL, 6, 7, 0),  # its own limits: posix_spawn asks for them while it holds the interpreter's lock
@@ -128,11 +135,14 @@ def _answer_all(listener: int, orders: int, shown: Mapping[str, Collection[int]]
     limits_of = functools.cache(read_limits)  # they are asked for one by one
     while orders not in readable([orders, listener]):
         notice = bytearray(_NOTICE.size)
-        with contextlib.suppress(FileNotFoundError):  # who asked has ended
+        with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as after:  # who asked may have ended
             fcntl.ioctl(listener, _RECEIVE, notice)
             identifier, asker, _, call, _, _, *arguments = _NOTICE.unpack(notice)
             if call == _SYS_PTRACE:
                 answer = (0, -errno.ENOENT if arguments[0] == _GET_FILTER else 0, 0)
+            elif call == _SYS_EXIT_GROUP:
+                after.enter_context(heard_out(asker))
+                answer = _GO_ON
             elif call == _SYS_PRLIMIT64:
                 answer = _tell_limit(asker, arguments, limits_of)
             else:

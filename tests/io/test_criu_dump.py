@@ -2,10 +2,11 @@
 
 import os
 import shutil
+import signal
 import socket
 import tempfile
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,18 @@ def test_what_cannot_travel_is_named(guest: Guest, tmp_path: Path) -> None:
     assert caught.value.function == "criu_local_dump"
     assert f"process {guest.pid}" in caught.value.message
     still_frozen_then_sane(guest)
+
+
+def test_a_process_outlives_dumps_that_sigcont_disturbs(guest: Guest, tmp_path: Path) -> None:
+    for number in range(8):
+        guest.freeze()
+        with ThreadPoolExecutor(1) as pool:
+            dump = pool.submit(run_dump, request(guest, tmp_path / f"images-{number}"))
+            while not wait([dump], timeout=0.005 * (number + 1)).done:
+                os.kill(guest.pid, signal.SIGCONT)
+        assert dump.exception() is None or isinstance(dump.exception(), CriuError)
+        guest.cgroup.thaw()
+        assert guest.ask("1 + 1") == 2
 
 
 def test_a_live_connection_is_not_touched(guest: Guest, tmp_path: Path) -> None:
