@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.criu.images import signal_number
 from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
 from migrated.deputy.error import HollowFailed, ProcessGone
 from migrated.deputy.freezer import Freezer
@@ -312,6 +313,8 @@ def become_deputy(pid: int, tracees: list[Tracee], record: Hollow) -> None:
         _quietly(main.call, Call.SETITIMER, which, record.stack + PAGE_BYTES // 2, 0)
     for timer in read_timers(pid):
         _quietly(main.call, Call.TIMER_DELETE, int(timer["ID"]))
+    for tracee in tracees[1:]:
+        _quietly(_forget_own_signals, tracee, record.stack)
     # Children that are deputies as well end here without being waited for: their bodies' parent waits for those.
     _quietly(main.write, record.stack, struct.pack("4Q", _SIG_IGN, 0, 0, 0))
     _quietly(main.call, Call.RT_SIGACTION, signal.SIGCHLD, record.stack, 0, 8)
@@ -322,6 +325,13 @@ def become_deputy(pid: int, tracees: list[Tracee], record: Hollow) -> None:
     for start, end in _droppable(pid, record.own_ranges):
         _drop(main, start, end)
     run_as_deputy(tracees, record)
+
+
+def _forget_own_signals(thread: Tracee, scratch: int) -> None:
+    """The body has what waits for this thread alone.  A parked one reads nothing, and would have it again at home."""
+    for info in thread.pending(shared=False):
+        thread.write(scratch, struct.pack("3Q", 1 << (signal_number(info) - 1), 0, 0))  # the set, and no time to wait
+        thread.call(Call.RT_SIGTIMEDWAIT, scratch, 0, scratch + 8, 8)
 
 
 def run_as_deputy(tracees: list[Tracee], record: Hollow) -> None:

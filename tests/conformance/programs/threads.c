@@ -293,3 +293,19 @@ ROW(futex, "", "a raw futex with a long timeout is woken, not timed out") {
         CHECK(pthread_join(thread, NULL) == 0);
     }
 }
+
+static void *keep_signal(void *unused) {
+    sigset_t set;
+    struct timespec none = {0, 0};
+    sigemptyset(&set);
+    sigaddset(&set, SIGRTMIN);
+    pthread_sigmask(SIG_BLOCK, &set, NULL);
+    for (raise(SIGRTMIN); step(""); raise(SIGRTMIN))
+        CHECK(sigtimedwait(&set, NULL, &none) == SIGRTMIN && sigtimedwait(&set, NULL, &none) < 0);
+    return unused;
+}
+ROW(taken_signal, "", "a signal that waited for one thread, and was taken away, is not there again at home") {
+    pthread_t thread;
+    pthread_create(&thread, NULL, keep_signal, NULL);
+    pthread_join(thread, NULL);
+}
