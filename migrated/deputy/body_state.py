@@ -31,6 +31,7 @@ class ThreadState(msgspec.Struct, array_like=True):
     rights: Rights
     death_signal: int
     personality: int
+    nice: int
 
 
 class TimerDescriptor(msgspec.Struct, array_like=True):
@@ -122,7 +123,6 @@ class BodyState(msgspec.Struct):
     umask: int
     limits: dict[int, tuple[int, int]]
     dumpable: int
-    nice: int
     is_subreaper: int
     program: Program
     locked: list[tuple[int, int]] = []

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from migrated.deputy.body_state import BodyState, OpenFile, ThreadState, Timer
 from migrated.deputy.descriptor_plan import SEEKABLE_KINDS, DescriptorPlan
-from migrated.deputy.mappings import read_stat, read_status
+from migrated.deputy.mappings import read_status
 from migrated.deputy.memory_wishes import ask_again
 from migrated.deputy.open_files import read_limits
 from migrated.deputy.ptrace import InjectedCallFailed, Rseq, Tracee
@@ -48,6 +48,10 @@ def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
     if Path(f"/proc/{tracee.tid}/comm").read_bytes().rstrip(b"\n") != thread.name:
         tracee.write(scratch, thread.name[:15] + b"\0")
         tracee.call(Call.PRCTL, _PR_SET_NAME, scratch)
+    # What the guest's node could not keep the same is not worth failing for.
+    with contextlib.suppress(InjectedCallFailed):
+        if os.getpriority(os.PRIO_PROCESS, tracee.tid) != thread.nice:
+            tracee.call(Call.SETPRIORITY, 0, 0, thread.nice)
     tracee.register_rseq(Rseq(*thread.rseq))
     tracee.set_xstate(thread.xstate)
 
@@ -55,7 +59,7 @@ def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
 def revive_process(
     main: Tracee, state: BodyState, plan: DescriptorPlan, scratch: int, reopen: Callable[[OpenFile], bool]
 ) -> None:
-    """Descriptors, directory, umask, limits, signal actions, priority.  `reopen` puts in place what the process itself
+    """Descriptors, directory, umask, limits, signal actions.  `reopen` puts in place what the process itself
     cannot open: descriptors for events, and a file that it may not open any more, if it may have it.
     """
     flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in state.files}
@@ -83,10 +87,6 @@ def revive_process(
         main.call(Call.CHDIR, scratch)
     main.call(Call.UMASK, state.umask)
     _actions(main, state, scratch)
-    # What the guest's node could not keep the same is not worth failing for.
-    with contextlib.suppress(InjectedCallFailed):
-        if int(read_stat(main.tid)[16]) != state.nice:
-            main.call(Call.SETPRIORITY, 0, 0, state.nice)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
     ask_again(main, state.wishes)
 

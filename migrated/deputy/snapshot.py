@@ -27,7 +27,6 @@ from migrated.deputy.mappings import (
     read_layout,
     read_locked,
     read_mappings,
-    read_stat,
     read_status,
     read_timers,
     vdso_of,
@@ -176,7 +175,6 @@ class BodySnapshot:
             umask=int(status["Umask"], 8),
             limits=read_limits(self.pid),
             dumpable=dumpable,
-            nice=int(read_stat(self.pid)[16]),
             is_subreaper=is_subreaper,
             program=read_program(self.pid, executable, mappings),
             locked=read_locked(self.pid),
@@ -240,6 +238,7 @@ class BodySnapshot:
             rights=read_rights(tracee),
             death_signal=_answer(tracee, _PR_GET_PDEATHSIG, scratch),
             personality=tracee.call(Call.PERSONALITY, _PERSONALITY_ASKED),
+            nice=os.getpriority(os.PRIO_PROCESS, tracee.tid),
         )
 
     def _inside(self, tid: int) -> int:

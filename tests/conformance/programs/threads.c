@@ -309,3 +309,15 @@ ROW(taken_signal, "", "a signal that waited for one thread, and was taken away, 
     pthread_create(&thread, NULL, keep_signal, NULL);
     pthread_join(thread, NULL);
 }
+
+static void *get_nicer(void *unused) {
+    int first = getpriority(PRIO_PROCESS, 0);
+    for (int own = first; step(""); setpriority(PRIO_PROCESS, 0, ++own))
+        CHECK(getpriority(PRIO_PROCESS, 0) == own && getpriority(PRIO_PROCESS, getpid()) == first);
+    return unused;
+}
+ROW(own_nice, "", "the nice value of one thread, raised at every place") {
+    pthread_t thread;
+    pthread_create(&thread, NULL, get_nicer, NULL);
+    pthread_join(thread, NULL);
+}
