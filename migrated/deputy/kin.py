@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 from migrated.deputy.body_state import Kin
 from migrated.deputy.error import ProcessGone
@@ -38,13 +38,14 @@ def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
 
 
 def changed_places(kin: Mapping[int, Kin], pids: Iterable[int]) -> list[int]:
-    """Those of the deputies `pids` whose bodies are in a group or session that the family has founded, and they are
-    not; the founders first.  Raises ProcessLookupError.
+    """Those of the deputies `pids` whose bodies are in another group or session; the founders first.  The head counts
+    only with one that the family has founded: its parent may have put it elsewhere.  Raises ProcessLookupError.
     """
     changed = [
         pid
         for pid in pids
-        if (kin[pid].group in kin and kin[pid].group != os.getpgid(pid)) or kin[pid].session == pid != os.getsid(pid)
+        if (kin[pid].group != os.getpgid(pid) and (kin[pid].group in kin or kin[pid].parent in kin))
+        or kin[pid].session == pid != os.getsid(pid)
     ]
     return sorted(changed, key=lambda pid: kin[pid].group != pid)
 
@@ -54,6 +55,18 @@ def place_reasons(pid: int, body: Kin) -> list[str]:
     if body.session == os.getsid(pid) or (body.session == pid and not body.has_terminal):
         return []
     return [f"process {pid} is in a session that was begun while away"]
+
+
+def parent_reasons(kin: Mapping[int, Kin], pids: Iterable[int], ending: Container[int]) -> list[str]:
+    """Who of the deputies `pids` has another parent than its body, and would keep that when those `ending` have ended.
+    Raises ProcessGone.
+    """
+    parents = {pid: int(read_stat(pid)[_PARENT]) for pid in pids if kin[pid].parent in kin}
+    return [
+        f"process {pid} was adopted while away"
+        for pid, parent in parents.items()
+        if parent != kin[pid].parent and parent not in ending
+    ]
 
 
 def take_place(deputy: Tracee, body: Kin) -> None:

@@ -12,17 +12,20 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Mapping
+from functools import partial
 
 from migrated.deputy.body_state import Kin
 from migrated.deputy.channel import DeputyChannel
+from migrated.deputy.closing import order
 from migrated.deputy.error import ProcessGone, RefillFailed
 from migrated.deputy.hollow import Hollow
-from migrated.deputy.kin import changed_places, place_reasons, take_place
+from migrated.deputy.kin import changed_places, parent_reasons, place_reasons, take_place
 from migrated.deputy.layout import sharing_reasons
 from migrated.deputy.mappings import read_stat
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.refill import Refill
 from migrated.deputy.stops import Stop, follow_stop
+from migrated.survey.facts import state_of
 
 _EXIT_TIMEOUT_S = 10.0
 _POLL_S = 0.001
@@ -57,12 +60,17 @@ class FamilyRefill:
         for pid, refill in self._refills.items():
             of_whom = "" if pid == self._root else f"child process {pid}: "
             reasons += [of_whom + reason for reason in refill.plan()]
-        self._regrouped = changed_places(self._kin, self._refills)
+        self._regrouped = changed_places(self._kin, [*self._refills, *self._ending()])
+        reasons += parent_reasons(self._kin, self._refills, self._ended)
         reasons += [reason for pid in self._regrouped for reason in place_reasons(pid, self._kin[pid])]
         makes = Counter(entry for refill in self._refills.values() for entry in refill.makes())
         if any(count > 1 for count in makes.values()):
             reasons.append("some of them may share a descriptor for events that was made while away")
         return reasons + sharing_reasons([refill.layouts() for refill in self._refills.values()])
+
+    def _ending(self) -> list[int]:
+        """Deputies that are still to follow their bodies."""
+        return [pid for pid in self._ended if pid in self._kin and state_of(pid) not in "ZX"]
 
     @property
     def other_programs(self) -> set[int]:
@@ -100,6 +108,7 @@ class FamilyRefill:
         """As Refill.finish, for all."""
         for refill in self._refills.values():
             refill.restore()
+        self._take_places()
         if self._ended:
             for pid, (hollow, status) in self._ended.items():
                 _end(pid, hollow, status)
@@ -109,8 +118,6 @@ class FamilyRefill:
             refill.complete()
         held = self.held
         try:
-            for pid in self._regrouped:
-                take_place(held[pid], self._kin[pid])
             for pid, refill in self._refills.items():
                 follow_stop(refill.threads, held.get(self._kin[pid].parent), self._stops[pid])
         except OSError as error:
@@ -123,6 +130,17 @@ class FamilyRefill:
                 refill.end_deputy()
         for refill in self._refills.values():
             refill.let_go()
+
+    def _take_places(self) -> None:
+        """Also those who are about to end: they are waited for by their group, and others may be in it."""
+        for pid in self._regrouped:
+            try:
+                if pid in self._refills:
+                    take_place(self._refills[pid].held, self._kin[pid])
+                else:
+                    order(pid, self._ended[pid][0], partial(take_place, body=self._kin[pid]))
+            except OSError as error:
+                raise RefillFailed(pid, str(error)) from error
 
     def abort(self) -> None:
         """As Refill.abort, for all."""

@@ -48,6 +48,7 @@ ORDER = (
     "plumbing",
     "rivals",
     "families",
+    "kinship",
     "stopped",
     "behind",
     "rejoined",

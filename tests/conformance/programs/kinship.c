@@ -1,0 +1,57 @@
+/* Whose child each of a family is, and in which group, when that changes away or the founder is gone. */
+#include "conformance.h"
+#include <sys/prctl.h>
+
+static pid_t idler(void) {
+    pid_t child = fork();
+    if (child == 0) alarm(300), pause();
+    return child;
+}
+
+static void end(pid_t child) { CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, 0) == child); }
+
+ROW(back_to_group, "", "a child that has left its group before the move joins it again away") {
+    pid_t child = idler();
+    CHECK(setpgid(child, child) == 0);
+    step("");
+    CHECK(setpgid(child, getpgrp()) == 0);
+    while (step("")) CHECK(getpgid(child) == getpgrp());
+    end(child);
+}
+
+ROW(founder_ends, "", "a child joins a group away, whose founder ends there") {
+    pid_t founder = idler(), member = idler();
+    step("");
+    CHECK(setpgid(founder, founder) == 0 && setpgid(member, founder) == 0);
+    end(founder);
+    while (step("")) CHECK(getpgid(member) == founder);
+    end(member);
+}
+
+ROW(ended_in_group, "", "a child that founds a group away and ends is waited for by that group later") {
+    pid_t child = idler();
+    siginfo_t info;
+    step("");
+    CHECK(setpgid(child, child) == 0 && kill(child, SIGKILL) == 0);
+    CHECK(waitid(P_PID, child, &info, WEXITED | WNOWAIT) == 0);
+    while (step("")) continue;
+    CHECK(waitpid(-child, NULL, WNOHANG) == child);
+}
+
+ROW(adopts, "", "it becomes a subreaper away, and keeps the grandchild that it adopts there") {
+    int ends[2];
+    pid_t grandchild;
+    CHECK(pipe(ends) == 0);
+    pid_t child = fork();
+    if (child == 0) {
+        grandchild = idler();
+        CHECK(write(ends[1], &grandchild, sizeof grandchild) > 0);
+        pause();
+    }
+    CHECK(read(ends[0], &grandchild, sizeof grandchild) > 0);
+    step("");
+    prctl(PR_SET_CHILD_SUBREAPER, 1);
+    end(child);
+    while (step("")) CHECK(waitpid(grandchild, NULL, WNOHANG) == 0);
+    end(grandchild);
+}
