@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import os
 from collections.abc import Container
 from pathlib import Path
 
-from migrated.survey.facts import ProcessFacts, ProcessVanished, children
+from migrated.survey.facts import ProcessFacts, ProcessVanished, children, stat_fields
 
 IN_VFORK = "clone_vm"
 """openMosix's word: here, that a child has not yet begun its own program."""
@@ -25,14 +26,27 @@ def family_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]
     reasons = []
     family = {root.pid, *(one.pid for one in members)}
     parents = {root.pid: root} | {one.pid: one for one in members}
+    staying = _with_others({one.pgid for one in members} - family - {root.pgid, root.sid}, family)
     for one in members:
         if (one.uids, one.gids, one.groups) != (root.uids, root.gids, root.groups):
             reasons.append(f"its child process {one.pid} belongs to another user")
-        if one.sid not in (family | {root.sid}) or one.pgid not in (family | {root.pgid, root.sid}):
+        if one.sid not in (family | {root.sid}) or one.pgid in staying:
             reasons.append(f"its child process {one.pid} is in a group that stays")
         if one.ppid in parents and in_vfork(one.ppid, one.pid):
             reasons.append(IN_VFORK)
     return reasons
+
+
+def _with_others(groups: set[int], family: set[int]) -> set[int]:
+    """Those of the process groups in which somebody is who is not of the family."""
+    found = set()
+    for name in os.listdir("/proc") if groups else ():
+        if name.isdigit() and int(name) not in family:
+            with contextlib.suppress(ProcessVanished):
+                state, parent, group = stat_fields(int(name))[:3]
+                if state != "Z" or int(parent) not in family:
+                    found.add(int(group))
+    return groups & found
 
 
 def waits_for_end(pid: int, family: Container[int]) -> bool:

@@ -28,6 +28,18 @@ ROW(founder_ends, "", "a child joins a group away, whose founder ends there") {
     end(member);
 }
 
+ROW(founders_gone, "", "children in groups whose founders have ended before the move, as in a shell's pipelines") {
+    pid_t gone = idler(), unasked = idler(), first = idler(), second = idler();
+    siginfo_t info;
+    CHECK(setpgid(gone, gone) == 0 && setpgid(first, gone) == 0);
+    CHECK(setpgid(unasked, unasked) == 0 && setpgid(second, unasked) == 0);
+    end(gone);
+    CHECK(kill(unasked, SIGKILL) == 0 && waitid(P_PID, unasked, &info, WEXITED | WNOWAIT) == 0);
+    while (step("")) CHECK(getpgid(first) == gone && getpgid(second) == unasked && waitpid(gone, NULL, WNOHANG) < 0);
+    CHECK(kill(-gone, SIGTERM) == 0 && waitpid(-gone, NULL, 0) == first);
+    end(second);
+}
+
 ROW(ended_in_group, "", "a child that founds a group away and ends is waited for by that group later") {
     pid_t child = idler();
     siginfo_t info;
