@@ -15,9 +15,9 @@ from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import own_id, read_stat, read_status
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import Call
-from migrated.survey.facts import is_stop_told
+from migrated.survey.facts import EXIT_SIGNAL, is_stop_told
 
-_PARENT, _TERMINAL, _EXIT_SIGNAL = 1, 4, 35
+_PARENT, _TERMINAL = 1, 4
 
 
 def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
@@ -32,7 +32,7 @@ def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
                 session=own_id(status, "NSsid"),
                 has_terminal=stat[_TERMINAL] != "0",
                 is_stop_told=is_stop_told(stat),
-                exit_signal=int(stat[_EXIT_SIGNAL]),
+                exit_signal=int(stat[EXIT_SIGNAL]),
             )
     return found
 

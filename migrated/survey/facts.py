@@ -18,8 +18,8 @@ from omprotocol.errors import MosixError
 
 _STAT_BYTES = 4096
 _NAMESPACES = ("pid", "mnt", "net", "ipc", "uts", "user")
-EXIT_CODE = 49
-"""Field 52 of proc_pid_stat(5), counted from the state."""
+EXIT_SIGNAL, EXIT_CODE = 35, 49
+"""Fields 38 and 52 of proc_pid_stat(5), counted from the state."""
 
 
 class ProcessVanished(MosixError):

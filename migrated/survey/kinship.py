@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import signal
 from collections.abc import Container
 from pathlib import Path
 
-from migrated.survey.facts import ProcessFacts, ProcessVanished, children, stat_fields
+from migrated.survey.facts import EXIT_SIGNAL, ProcessFacts, ProcessVanished, children, stat_fields
 
 IN_VFORK = "clone_vm"
 """openMosix's word: here, that a child has not yet begun its own program."""
@@ -34,7 +35,17 @@ def family_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]
             reasons.append(f"its child process {one.pid} is in a group that stays")
         if one.ppid in parents and in_vfork(one.ppid, one.pid):
             reasons.append(IN_VFORK)
+        elif reason := exit_signal_reason(one.pid):
+            reasons.append(reason)
     return reasons
+
+
+def exit_signal_reason(child: int) -> str:
+    """Its copy would be a child like any other, with SIGCHLD; "" when it is one, or is gone."""
+    with contextlib.suppress(ProcessVanished):
+        if int(stat_fields(child)[EXIT_SIGNAL]) != signal.SIGCHLD:
+            return "a child of it was cloned to end without SIGCHLD"
+    return ""
 
 
 def _with_others(groups: set[int], family: set[int]) -> set[int]:

@@ -12,6 +12,7 @@ from migrated.core.reasons import listed
 from migrated.survey.anonymous import acquired_kinds
 from migrated.survey.descriptors import socket_links, spare_reason
 from migrated.survey.facts import EXIT_CODE, ProcessVanished, read_facts, read_of_threads, stat_fields
+from migrated.survey.kinship import exit_signal_reason
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
@@ -56,10 +57,11 @@ def unasked_status_reason(pids: Iterable[int]) -> str:
     return ""
 
 
-def acquired_reason(pids: Iterable[int], own_session: int | None) -> str:
+def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
     """What a family has come to away that would have kept it at home; "" for nothing.
 
-    `own_session`: that of its head; None when it must go although those of other sessions lose their terminals.
+    `own_session`: that of its head; None when it must go although those of other sessions lose their terminals,
+    or a child its exit signal.
     """
     for pid in pids:
         with contextlib.suppress(ProcessVanished):
@@ -71,6 +73,8 @@ def acquired_reason(pids: Iterable[int], own_session: int | None) -> str:
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
                 return "holds the terminal of a session"
             if reason := spare_reason(pid) or listed(acquired_kinds(pid)):
+                return reason
+            if own_session is not None and facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason
     return ""
 

@@ -67,3 +67,10 @@ ROW(adopts, "", "it becomes a subreaper away, and keeps the grandchild that it a
     while (step("")) CHECK(waitpid(grandchild, NULL, WNOHANG) == 0);
     end(grandchild);
 }
+
+ROW(exit_signal, "", "a child that was cloned to end with another signal than SIGCHLD is refused") {
+    pid_t child = syscall(SYS_clone, SIGURG, 0, 0, 0, 0);
+    if (child == 0) alarm(300), pause();
+    while (step("")) CHECK(waitpid(child, NULL, WNOHANG) < 0);
+    CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, __WCLONE) == child);
+}
