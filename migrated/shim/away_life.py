@@ -273,7 +273,7 @@ class AwayLife:
                 channel.exit(event.status & 0xFF)
             else:
                 channel.die(event.status if 0 < event.status < 65 else signal.SIGKILL, room)
-            await self._wait_for_original()
+            await self._wait_for_original(is_killed=event.how != "exit" and event.status == signal.SIGKILL)
         if event.orphans:
             await self._serve_orphans(conversation)
         self.ended.set()
@@ -308,9 +308,8 @@ class AwayLife:
         self.ended.set()
 
     async def _guest_lost(self, why: str) -> None:
-        residence, channel = self._shim.residence, self._shim.channel
+        residence = self._shim.residence
         assert residence is not None
-        assert channel is not None
         _log.error(
             "process.lost",
             extra={
@@ -325,11 +324,13 @@ class AwayLife:
             residence.file_server.kill()
         self._shim.close_ends()
         self._shim.family.kill()
-        channel.die(signal.SIGKILL)
-        await self._wait_for_original()
+        await self._wait_for_original(is_killed=True)
         self.ended.set()
 
-    async def _wait_for_original(self) -> None:
+    async def _wait_for_original(self, *, is_killed: bool) -> None:
+        if is_killed or self._shim.halt.follows_body:  # a deputy that is stopped takes no order to end
+            with contextlib.suppress(ProcessLookupError):
+                signal.pidfd_send_signal(self._pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DEPUTY_EXIT_S):
                 await self._killed.wait()

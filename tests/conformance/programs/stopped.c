@@ -140,3 +140,10 @@ ROW(itself, "", "a process is moved while it is stopped: its parent hears nothin
     kill(child, SIGCONT);
     CHECK(waitpid(child, &status, 0) == child && WIFEXITED(status) && WEXITSTATUS(status) == 7);
 }
+
+ROW(killed_by_child, "ends=-9", "a process that its child stops and then kills ends") {
+    while (step("")) continue;
+    say("pass");
+    if (fork() == 0) kill(getppid(), SIGSTOP), usleep(HOME_FOLLOWS_US), kill(getppid(), SIGKILL), _exit(0);
+    pause();
+}
