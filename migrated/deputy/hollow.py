@@ -52,6 +52,7 @@ _ARGUMENTS_START, _ARGUMENTS_END = 45, 46
 _STACK_ROOM = 64
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
+_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 # Where the two pages are asked for; the kernel takes another place when it is taken.
 _CODE_HINT = 0x7FFE_0000_0000
 
@@ -62,6 +63,7 @@ class Hollow(msgspec.Struct, frozen=True):
     Descriptors are numbers in the deputy, addresses are in the deputy. `threads`: parked thread ids.
     `pending`: signal numbers queued when it was hollowed (their siginfo codes in `pending_codes`).
     `arguments`: start and end of the process's own command line.  `was_stopped`: by a signal, when it was hollowed.
+    `death_signal`: what it is sent when its parent ends.
     """
 
     pid: int
@@ -77,6 +79,7 @@ class Hollow(msgspec.Struct, frozen=True):
     start_ticks: int = 0
     arguments: tuple[int, int] = (0, 0)
     was_stopped: bool = False
+    death_signal: int = 0
 
     @property
     def own_fds(self) -> frozenset[int]:
@@ -172,6 +175,8 @@ def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Ho
         for pid, tracees in family.items():
             try:
                 if pid in records:
+                    if pid != root and records[pid].death_signal:  # its body has that from the body of its parent
+                        _quietly(tracees[0].call, Call.PRCTL, _PR_SET_PDEATHSIG, 0)
                     become_deputy(pid, tracees, records[pid])
                     continue
             except ProcessGone:
@@ -234,12 +239,15 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
             leave_critical_section(tracee, tracee.saved, registration)
             tracee.unregister_rseq(registration)
             undo.callback(_quietly, tracee.register_rseq, registration)
+    main.call(Call.PRCTL, _PR_GET_PDEATHSIG, stack)
+    (death_signal,) = struct.unpack("i", main.read(stack, 4))
     fault("ready")
     stat = read_stat(pid)
     return Hollow(
         start_ticks=int(stat[START_TICKS]),
         arguments=(int(stat[_ARGUMENTS_START]), int(stat[_ARGUMENTS_END])),
         was_stopped=bool(main.stop_signal or main.swallowed),
+        death_signal=death_signal,
         pid=pid,
         deputy_fd=fds[0],
         shim_fd=fds[1],

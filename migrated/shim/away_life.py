@@ -161,6 +161,9 @@ class AwayLife:
             is_resize = forwarded.signo == signal.SIGWINCH and forwarded.code == _SI_KERNEL
             turn = 0
             with contextlib.suppress(LinkLost):
+                if self._shim.tells_of_orphaning(forwarded):
+                    residence.link.post(Orphaned())
+                    continue
                 if is_resize and self._shim.relays.terminal is not None:
                     residence.link.post(TerminalSet(size=read_size(self._shim.relays.terminal.fd)))
                     continue

@@ -21,7 +21,7 @@ from migrated.core.addresses import Addresses
 from migrated.core.halt import Halt
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.ledger import State, advance, recovery
-from migrated.deputy.channel import DeputyChannel
+from migrated.deputy.channel import DeputyChannel, ForwardedSignal
 from migrated.deputy.hollow import Hollow
 from migrated.deputy.pending import PendingFilter
 from migrated.jail.pids import unused_here
@@ -261,6 +261,15 @@ class HomeState:
                 self.survey = msgspec.structs.replace(self.survey, facts=facts)
                 return True
         return False
+
+    def tells_of_orphaning(self, forwarded: ForwardedSignal) -> bool:
+        """Whether the signal is that of its parent's death, of which the body is to be told instead: it gets its own.
+        As `has_new_parent` then.
+        """
+        assert self.survey is not None
+        assert self.hollow is not None
+        is_parents = (forwarded.signo, forwarded.sender_pid) == (self.hollow.death_signal, self.survey.facts.ppid)
+        return is_parents and self.has_new_parent()
 
     def jail_facts(self) -> dict[str, Any]:
         """What the jail at its next place must know of home."""

@@ -74,3 +74,36 @@ ROW(exit_signal, "", "a child that was cloned to end with another signal than SI
     while (step("")) CHECK(waitpid(child, NULL, WNOHANG) < 0);
     CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, __WCLONE) == child);
 }
+
+static volatile sig_atomic_t deaths;
+static void on_death(int number) { (void)number, deaths++; }
+
+/* A grandchild that counts the signals for its parent's death; they are told to `ends`, as its PID before. */
+static pid_t with_mourner(int ends[2], pid_t *mourner) {
+    CHECK(pipe(ends) == 0);
+    pid_t child = fork();
+    if (child == 0 && fork() == 0) {
+        int told = getpid();
+        signal(SIGRTMIN, on_death);
+        prctl(PR_SET_PDEATHSIG, SIGRTMIN);
+        CHECK(write(ends[1], &told, sizeof told) > 0);
+        alarm(300), pause();
+        while (usleep(1000000)) continue;
+        told = deaths;
+        _exit(write(ends[1], &told, sizeof told) < 0);
+    }
+    if (child == 0) alarm(300), pause();
+    CHECK(read(ends[0], mourner, sizeof *mourner) > 0);
+    return child;
+}
+
+static void mourned_once(int is_alone) {
+    int ends[2], count;
+    pid_t mourner, child = with_mourner(ends, &mourner);
+    if (is_alone) say("ready %d", mourner);
+    while (step("")) continue;
+    end(child);
+    CHECK(read(ends[0], &count, sizeof count) > 0 && count == 1);
+}
+ROW(death_signal, "", "the signal for the death of its parent at home comes once") { mourned_once(1); }
+ROW(death_signal_within, "", "the same for a parent that has moved with it") { mourned_once(0); }
