@@ -9,6 +9,7 @@ import os
 
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_stat
+from migrated.survey.kinship import thread_reason
 
 _NAMESPACES = {"user": "user", "mnt": "mount", "net": "network", "uts": "UTS", "pid_for_children": "PID"}
 
@@ -27,4 +28,4 @@ def read_confinement(pid: int) -> list[str]:
         raise ProcessGone(pid) from error
     if not found and (own.st_dev, own.st_ino) != (others.st_dev, others.st_ino):
         found.append("it has changed its root directory")
-    return found
+    return [*found, reason] if (reason := thread_reason(pid)) else found

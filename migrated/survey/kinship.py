@@ -17,6 +17,8 @@ STAND_IN = "om-children"
 """Name of the process that a deputy gets for its children born away."""
 _SYS_KCMP = 312
 _KCMP_VM = 1
+_KCMP_FILES, _KCMP_FS = 2, 3
+_TABLES = {_KCMP_FILES: "table of descriptors", _KCMP_FS: "working directory"}
 _WAITING = (["61"], ["130"], ["247"])
 """wait4, rt_sigsuspend or waitid, of an only thread."""
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -46,6 +48,32 @@ def exit_signal_reason(child: int) -> str:
         if int(stat_fields(child)[EXIT_SIGNAL]) != signal.SIGCHLD:
             return "a child of it was cloned to end without SIGCHLD"
     return ""
+
+
+def thread_reason(pid: int) -> str:
+    """What a thread has for itself by unshare(2), though copies have all in common; "" for nothing."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        for tid in set(map(int, os.listdir(f"/proc/{pid}/task"))) - {pid}:
+            for kind, what in _TABLES.items():
+                if _libc.syscall(_SYS_KCMP, pid, tid, kind, 0, 0) > 0 and _lives(tid) and _lives(pid):
+                    return f"one of its threads has a {what} of its own"
+    return ""
+
+
+def sharing_reasons(facts: ProcessFacts) -> list[str]:
+    """Why a process at home cannot have a deputy of its own: see clone(2)."""
+    shared = [
+        what for kind, what in _TABLES.items() if _libc.syscall(_SYS_KCMP, facts.pid, facts.ppid, kind, 0, 0) == 0
+    ]
+    reasons = [f"it has one {what} with its parent" for what in shared]
+    return [*reasons, reason] if facts.threads > 1 and (reason := thread_reason(facts.pid)) else reasons
+
+
+def _lives(tid: int) -> bool:
+    """A thread that ends gives up its memory before its tables."""
+    with contextlib.suppress(OSError):
+        return bool(os.readlink(f"/proc/{tid}/exe"))
+    return False
 
 
 def _with_others(groups: set[int], family: set[int]) -> set[int]:

@@ -12,7 +12,7 @@ from migrated.core.reasons import listed
 from migrated.survey.anonymous import acquired_kinds
 from migrated.survey.descriptors import socket_links, spare_reason
 from migrated.survey.facts import EXIT_CODE, ProcessVanished, read_facts, read_of_threads, stat_fields
-from migrated.survey.kinship import exit_signal_reason
+from migrated.survey.kinship import exit_signal_reason, thread_reason
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
@@ -70,6 +70,8 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
                 return f"{facts.comm} is traced"
             if facts.state == "Z" and facts.threads > 1:
                 return f"the main thread of {facts.comm} has ended"
+            if reason := thread_reason(pid):
+                return reason
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
                 return "holds the terminal of a session"
             if reason := spare_reason(pid) or listed(acquired_kinds(pid)):

@@ -30,7 +30,7 @@ from migrated.survey.facts import (
 )
 from migrated.survey.family_sockets import inner_sockets, known_sockets, name_reasons, with_outer_sockets
 from migrated.survey.inet_sockets import listening_sockets
-from migrated.survey.kinship import STAND_IN, family_reasons
+from migrated.survey.kinship import STAND_IN, family_reasons, sharing_reasons
 from migrated.survey.mapped import mapping_reasons
 from migrated.survey.open_sockets import socket_reasons, unix_reasons
 from migrated.survey.quiet_stat import quiet_stat
@@ -169,6 +169,7 @@ def _own_reasons(facts: ProcessFacts, tables: dict[int, list[Descriptor]], pairs
     descriptors = tables[facts.pid]
     return [
         *_class_reasons(facts),
+        *sharing_reasons(facts),
         *_namespace_reasons(facts.pid),
         *_execution_reasons(facts.pid),
         *mapping_reasons(facts.pid, set(tables)),

@@ -321,3 +321,16 @@ ROW(own_nice, "", "the nice value of one thread, raised at every place") {
     pthread_create(&thread, NULL, get_nicer, NULL);
     pthread_join(thread, NULL);
 }
+
+static void *stand_apart(void *unused) {
+    char path[16];
+    step("");
+    CHECK(unshare(CLONE_FS) == 0 && chdir("/usr") == 0);
+    while (step("")) CHECK(getcwd(path, sizeof path) && strcmp(path, "/usr") == 0);
+    return unused;
+}
+ROW(own_directory, "", "a thread that takes a working directory of its own keeps it, or is refused") {
+    pthread_t thread;
+    pthread_create(&thread, NULL, stand_apart, NULL);
+    pthread_join(thread, NULL);
+}
