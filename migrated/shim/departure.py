@@ -58,7 +58,7 @@ from migrated.survey.facts import descendants
 from migrated.survey.kinship import IN_VFORK
 from migrated.survey.other_ends import OtherEnds, flags_elsewhere
 from migrated.survey.passing import COMPARING_LOOKS, is_unsettled, may_compare_files, passing_reason
-from migrated.survey.patience import SETTLING_S, survey_patiently, until_settled
+from migrated.survey.patience import SETTLING_S, survey_patiently, until_asleep, until_settled
 from migrated.survey.survey import Survey, survey
 from migrated.survey.waits import Wait, put_down, read_waits
 from omprotocol.errors import MosixError
@@ -214,6 +214,7 @@ async def _take_frozen(
     shim.record.freezer = freezer.to_json()
     shim.step(State.FROZEN)
     await shim.at("home-frozen")
+    until_asleep(freezer.family)
     found = survey(shim.pid)
     if found.reasons == [IN_VFORK] or (found.members and streamed):
         raise _NotNow
@@ -229,6 +230,7 @@ async def _take_frozen(
     undo = family_undo([shim.pid, *shim.family.pids], freezer, shim.objects.semaphores.all)
     if shim.objects.semaphores.all:
         freezer.freeze(FREEZE_TIMEOUT_S)
+        until_asleep(freezer.family)
     return preparation(shim, packet_pipes_at_home(shim.survey), undo)
 
 

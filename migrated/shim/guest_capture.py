@@ -32,7 +32,7 @@ from migrated.shim.own_terminals import MASTERS, fill_own_terminals, take_own_te
 from migrated.survey.facts import EXIT_CODE, companions
 from migrated.survey.open_sockets import OpenSocket, copy_socket, quiet_sockets
 from migrated.survey.passing import has_callers
-from migrated.survey.patience import until_settled
+from migrated.survey.patience import until_asleep, until_settled
 from migrated.survey.system_v import would_lose_objects
 from migrated.survey.waits import Wait
 from omprotocol.errors import MosixError
@@ -73,6 +73,7 @@ class GuestCapture:
         everyone = [body, *(pid for pid in jail.family() if pid != body)]
         living = [pid for pid in everyone if read_stat(pid)[0] not in "ZX"]
         zombies = _zombies(living)
+        until_asleep(living)
         kin = read_kin({*living, *(child for pid in living for child in companions(pid))})
         snapshots = BodySnapshot.of_family(living, jail)
         snapshots[body].state.kin = kin

@@ -44,7 +44,7 @@ from migrated.survey.passing import (
     passing_reason,
     unasked_status_reason,
 )
-from migrated.survey.patience import SETTLING_S, until_settled
+from migrated.survey.patience import SETTLING_S, until_asleep, until_settled
 from migrated.survey.system_v import objects
 from migrated.survey.waits import Wait, put_down, read_waits
 from omprotocol.certificates import Identity
@@ -104,6 +104,7 @@ class Departing:
         undo = self._undo(body, host_pids)
         keys = self._relays.keys(lambda: host_pids)
         packet_pipes, refused = packet_pipes_of(host_pids), refused_calls(host_pids)
+        until_asleep(self._jail.family())
         attributes = read_attributes(self._jail.family())  # who is stopped is not seen so just after the dump
         local, remote_end = socket.socketpair()
         hello = Hello(migration_id=order.migration_id, token=order.token)

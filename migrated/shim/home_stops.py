@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import signal
-import time
 from collections.abc import Iterable
 
 from migrated.criu.error import WANTS_TERMINAL
@@ -17,9 +16,9 @@ from migrated.deputy.held import release_all, seize_all
 from migrated.jail.kernel import queue_signal, user_siginfo
 from migrated.shim.home_state import HomeState
 from migrated.survey.facts import state_of
+from migrated.survey.patience import until_asleep
 
 _SI_QUEUE = -1
-_SETTLING_S, _LOOK_S = 1.0, 0.001
 
 
 def stopped_of(shim: HomeState) -> list[int]:
@@ -41,11 +40,9 @@ def stop_reasons(stopped: Iterable[int]) -> list[str]:
 
 def after_dump(stopped: Iterable[int]) -> None:
     """Who of these is stopped no more stays so.  Blocks until they are back from CRIU's hands; they stay frozen."""
-    deadline = time.monotonic() + _SETTLING_S
     for pid in stopped:
-        while (state := state_of(pid)) in ("R", "t") and time.monotonic() < deadline:
-            time.sleep(_LOOK_S)
-        if state == "S":
+        until_asleep([pid])
+        if state_of(pid) == "S":
             _let_go_on(pid)
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
-from migrated.survey.facts import ProcessVanished, stat_fields
+from migrated.survey.facts import ProcessVanished, stat_fields, state_of
 from migrated.survey.open_sockets import BEGINS, CALLS
 from migrated.survey.survey import Survey, survey
 from omprotocol.errors import MosixError
@@ -18,6 +18,7 @@ _PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
 SETTLING_S = 1.0
 """How long a move waits for what may settle, or never does."""
 _CALL_LOOKS, _CALL_PAUSE_S = 20, 0.001
+_ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
 
 
 async def survey_patiently(pid: int) -> Survey:
@@ -60,3 +61,13 @@ def _has_ended(pid: int) -> bool:
         return fields[0] in "ZX" and int(fields[17]) <= 1  # else only its main thread has
     except (ProcessVanished, OSError):
         return True
+
+
+def until_asleep(pids: Iterable[int]) -> None:
+    """Block until these frozen processes show whether they are stopped, for a second at most.  One that a tracer has
+    just let go counts as frozen all along, but is shown as running until it has had the processor.
+    """
+    deadline = time.monotonic() + _ASLEEP_S
+    for pid in pids:
+        while state_of(pid) == "R" and time.monotonic() < deadline:
+            time.sleep(_ASLEEP_LOOK_S)
