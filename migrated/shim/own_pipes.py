@@ -20,6 +20,17 @@ def own_description(fd: int, flags: int) -> int:
     return own
 
 
+def read_at_once(fd: int, count: int) -> bytes:
+    """As os.read of a pipe, but raises BlockingIOError rather than wait, whatever the flags of `fd` are."""
+    if not os.get_blocking(fd):
+        return os.read(fd, count)
+    own = own_description(fd, os.O_RDONLY)
+    try:
+        return os.read(own, count)
+    finally:
+        os.close(own)
+
+
 def in_packet_mode(fd: int) -> bool:
     """Whether each write to the pipe `fd` makes a packet."""
     return bool(fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_DIRECT)

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
-from migrated.shim.own_pipes import own_description
+from migrated.shim.own_pipes import own_description, read_at_once
 
 WINDOW_BYTES = 128 << 10
 _READ_BYTES = 64 << 10
@@ -105,7 +105,7 @@ class Source:
     def _read(self) -> bytes:
         """What is there now, nothing at the end.  Raises BlockingIOError."""
         try:
-            return os.read(self.fd, _READ_BYTES)
+            return (os.read if self._terminal else read_at_once)(self.fd, _READ_BYTES)
         except OSError as error:
             if error.errno == errno.EIO and self._terminal:
                 return b""  # a hung-up terminal reads as its end
@@ -293,7 +293,7 @@ def reading_end(fd: int) -> int:
     """A description of our own for the Source of the pipe or FIFO `fd`.  Raises OSError.
 
     Who opens a FIFO after its last writer has gone is never told so by poll(2).  Then it is a copy of `fd`, which
-    may block, but only for a new writer who comes between the poll and the read.
+    may block when a new writer comes between the poll and the read: it is for `read_at_once`.
     """
     own = own_description(fd, os.O_RDONLY)
     if hung_up(fd) and not hung_up(own):

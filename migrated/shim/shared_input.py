@@ -19,6 +19,7 @@ from typing import NamedTuple
 from migrated.network.stream import unread_bytes
 from migrated.shim.input_messages import InputAnswer, InputWaits, InputWanted
 from migrated.shim.messages import AnyMessage
+from migrated.shim.own_pipes import read_at_once
 from migrated.shim.reading import wanted_bytes
 from migrated.shim.relay_ends import Post, Source, hung_up
 from migrated.shim.socket_ends import SocketSource, read_socket
@@ -90,7 +91,7 @@ class SharedSource(OnDemand):
     """For a pipe; `fd` as for Source."""
 
     def _read(self) -> bytes:
-        return os.read(self.fd, self._take_wanted())
+        return read_at_once(self.fd, self._take_wanted())
 
 
 class TokenSource(SharedSource):

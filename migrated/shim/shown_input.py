@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from migrated.network.stream import unread_bytes
 from migrated.shim.input_messages import InputAnswer, InputShown, ShownRead
-from migrated.shim.own_pipes import read_back
+from migrated.shim.own_pipes import read_at_once, read_back
 from migrated.shim.packet_pipes import packets_in
 from migrated.shim.relay_ends import Post, Sink
 from migrated.shim.shared_input import SharedSource
@@ -35,7 +35,7 @@ class ShowingSource(SharedSource):
             count = max(0, min(answer.count, self._shown_bytes))
             self._shown_bytes -= count
             with contextlib.suppress(BlockingIOError):  # a stranger has opened the FIFO and was faster
-                os.read(self.fd, count)
+                read_at_once(self.fd, count)
             if answer.is_over:
                 self._shown_bytes = 0
                 self._tell_anew()
