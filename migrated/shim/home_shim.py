@@ -24,9 +24,10 @@ from migrated.criu.error import PASSING_FAILURES
 from migrated.shim.away_life import AwayLife
 from migrated.shim.conversation import Conversation
 from migrated.shim.departure import depart
+from migrated.shim.feeding import Feed
 from migrated.shim.home_locks import HoldsLock
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence
-from migrated.shim.homecoming import Fed, NotInPlace, come_home, feed
+from migrated.shim.homecoming import NotInPlace, come_home
 from migrated.shim.onward import move_on
 from migrated.shim.residence import clear_directory, close_residence, until_unlocked
 from omprotocol import control
@@ -55,7 +56,7 @@ class HomeShim:
         self._busy = asyncio.Lock()
         self._life = AwayLife(shim)
         self._conversation: Conversation | None = None
-        self._fed: list[Fed] = []
+        self._feeds: list[Feed] = []
         self._requests = 0
         self._over = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
@@ -102,8 +103,7 @@ class HomeShim:
         self._shim.family.close()
         if self._shim.channel is not None:
             self._shim.channel.close()
-        for fed in self._fed:
-            await feed(fed)
+        await asyncio.gather(*(feed.run() for feed in self._feeds))
 
     async def _end_when_idle(self) -> None:
         """A shim that nobody gives a move must not stay."""
@@ -241,7 +241,7 @@ class HomeShim:
         conversation = self._away_conversation()
         await self._leave_alone()
         try:
-            report, self._fed = await come_home(self._shim, conversation, progress, with_newborns=with_newborns)
+            report, self._feeds = await come_home(self._shim, conversation, progress, with_newborns=with_newborns)
         except BaseException:
             self._look_after()
             raise

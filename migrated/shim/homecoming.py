@@ -8,7 +8,6 @@ same node.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import time
@@ -28,7 +27,7 @@ from migrated.jail.attributes import follow_attributes
 from migrated.network.user import bring_again
 from migrated.shim.changed_names import follow_names
 from migrated.shim.conversation import Conversation
-from migrated.shim.frames import unframed
+from migrated.shim.feeding import Feed
 from migrated.shim.home_locks import HoldsLock, Phase
 from migrated.shim.home_state import HomeState, MoveReport, Residence
 from migrated.shim.link import LinkLost
@@ -63,19 +62,10 @@ class NotInPlace(MosixError):
         self.reasons = reasons
 
 
-class Fed:
-    """Input that the original reads from a pipe of ours now, because its first bytes were read at home already."""
-
-    def __init__(self, source: int, sink: int, front: list[bytes]) -> None:
-        self.source = source
-        self.sink = sink
-        self.front = front
-
-
 async def come_home(
     shim: HomeState, conversation: Conversation, progress: Progress, *, with_newborns: bool
-) -> tuple[MoveReport, list[Fed]]:
-    """Bring the body home.  On success the original runs and the state is HOME; what is returned must be fed.
+) -> tuple[MoveReport, list[Feed]]:
+    """Bring the body home.  On success the original runs and the state is HOME; the feeds must be run.
 
     `with_newborns`: also when children that were born away are still there.
 
@@ -95,6 +85,7 @@ async def come_home(
     locks: list[TakenLock] = []
     own: OwnThings | None = None
     newborns = Newborns()
+    feeds: list[Feed] = []
     try:
         await progress({"phase": "freeze"})
         await shim.at("home-returning")
@@ -123,7 +114,7 @@ async def come_home(
             if isinstance(part, Pages):
                 refill.write_pages(part.pid or shim.pid, part.address, part.data)
         shim.cpu_time.returns(captured.used, refill.held, refill.other_programs)
-        fed = _put_back(shim, refill, captured)
+        _put_back(shim, refill, captured, feeds)
         _set_terminals(shim, refill, captured, newborns)
         await shim.at("home-refilled")
         shim.step(State.HOME)
@@ -142,6 +133,8 @@ async def come_home(
         follow_attributes([shim.pid, *shim.family.pids, *newborns.hollows], captured.attributes, captured.processors)
         await shim.at("home-finished")
     except BaseException as failure:
+        for feed in feeds:
+            feed.close()
         await _stay_away(shim, refill, newborns, conversation)
         if isinstance(failure, TimeoutError):
             raise MosixError(
@@ -156,11 +149,11 @@ async def come_home(
             own.close()
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
     report.bytes = residence.link.bytes_received - received
-    report.fed = bool(fed)
+    report.fed = bool(feeds)
     report.terminal = next((relay.descriptor.target for relay in shim.relays.relays if relay.is_terminal), "")
     with contextlib.suppress(LinkLost):
         await residence.link.send(Finish())
-    return report, fed
+    return report, feeds
 
 
 def _give_all_deputies(shim: HomeState, captured: Captured, states: list[BodyState], newborns: Newborns | None) -> None:
@@ -201,29 +194,8 @@ def _locks_taken_away(shim: HomeState, residence: Residence, states: list[BodySt
     return taken
 
 
-async def feed(fed: Fed) -> None:
-    """Be the pipe's writer until the source ends or the process reads no more.  Owns both descriptors."""
-    loop = asyncio.get_running_loop()
-    try:
-        for part in fed.front:
-            await loop.run_in_executor(None, _write_all, fed.sink, part)
-        while data := await loop.run_in_executor(None, os.read, fed.source, 65536):
-            await loop.run_in_executor(None, _write_all, fed.sink, data)
-    except OSError:
-        return  # the process closed its end: nobody wants the rest
-    finally:
-        os.close(fed.sink)
-        os.close(fed.source)
-
-
-def _write_all(fd: int, data: bytes) -> None:
-    while data:
-        data = data[os.write(fd, data) :]
-
-
-def _put_back(shim: HomeState, refill: FamilyRefill, captured: Captured) -> list[Fed]:
-    """Unread input goes back into a terminal, or into a pipe put before the original's own."""
-    fed: list[Fed] = []
+def _put_back(shim: HomeState, refill: FamilyRefill, captured: Captured, feeds: list[Feed]) -> None:
+    """Unread input goes back into a terminal, or into a pipe put before the original's own, of `feeds`."""
     for relay in shim.relays.relays:
         unread = captured.unread.get(relay.number, b"") + relay.front
         if not unread or relay.is_socket:
@@ -232,14 +204,11 @@ def _put_back(shim: HomeState, refill: FamilyRefill, captured: Captured) -> list
             if not hung_up(relay.fd):
                 type_in_front(relay.fd, unread)
             continue
-        reader, writer = os.pipe2(os.O_CLOEXEC | (os.O_DIRECT if relay.packets else 0))
-        os.set_blocking(reader, not relay.descriptor.flags & os.O_NONBLOCK)
-        fed.append(Fed(os.dup(relay.fd), writer, unframed(unread) if relay.packets else [unread]))
+        feeds.append(feed := Feed(relay, unread))
         try:
-            refill.put(reader, relay.numbers)
+            refill.put(feed.reader, relay.numbers)
         finally:
-            os.close(reader)
-    return fed
+            os.close(feed.reader)
 
 
 def _set_terminals(shim: HomeState, refill: FamilyRefill, captured: Captured, newborns: Newborns) -> None:

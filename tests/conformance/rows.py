@@ -31,6 +31,7 @@ ORDER = (
     "namesakes",
     "devices",
     "pipes",
+    "lying",
     "order",
     "queues",
     "transfers",

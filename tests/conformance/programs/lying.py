@@ -1,0 +1,56 @@
+"""What lies in pipes to home at the moment of a move, and what has been set for them."""
+
+import fcntl
+import os
+import select
+import struct
+import termios
+from collections.abc import Callable
+
+from steps import calm, equal, eventually, main, row, step, with_peer
+
+
+def lying_bytes(fd: int) -> int:
+    return int(struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, b"1234"))[0])
+
+
+def with_echo(mover: Callable[[list[int], int], None]) -> None:
+    """`mover` gets the reading ends of two pipes, in each of which comes back what it writes to the third."""
+    downs, up = [os.pipe(), os.pipe()], os.pipe()
+
+    def child() -> None:
+        os.close(up[0])
+        for _, writer in downs:
+            os.close(writer)
+        mover([reader for reader, _ in downs], up[1])
+
+    def peer() -> None:
+        os.close(up[1])
+        for reader, _ in downs:
+            os.close(reader)
+        while data := os.read(up[0], 100):
+            for _, writer in downs:
+                os.write(writer, data)
+
+    with_peer(child, peer)
+
+
+@row("several pipes with unread data go on after a move, also one that does not block", "forks")
+def several_unread() -> None:
+    def mover(readers: list[int], writer: int) -> None:
+        os.set_blocking(readers[0], False)
+        while calm():
+            os.write(writer, b"hello")
+            eventually(lambda: all(lying_bytes(reader) == 5 for reader in readers), "the echo")
+            step()
+            for reader in readers:
+                select.select([reader], [], [])
+                equal(os.read(reader, 10), b"hello")
+                equal(os.fstat(reader).st_uid, os.getuid(), "the owner")
+            equal([os.get_blocking(reader) for reader in readers], [False, True], "blocking")
+
+    with_echo(mover)
+
+
+if __name__ == "__main__":
+    main()
