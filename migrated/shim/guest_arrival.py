@@ -79,6 +79,8 @@ def finish_channels(prepare: Prepare, relays: GuestRelays, host_pids: HostPids) 
     if prepare.refused_calls:
         refuse_again(prepare.refused_calls, host_pids())
     relays.adopt_fifos(host_pids)
+    for relay in relays:
+        relay.begin()
 
 
 @contextlib.asynccontextmanager

@@ -62,6 +62,16 @@ class GuestRelay:
         self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True)
         self.sink = SocketSink(self.spec.relay, ours, post, is_gone, sender=(os.getpid(), *self.spec.peer))
 
+    def begin(self) -> None:
+        """Have a pipe or FIFO be as the body has left it, before that runs."""
+        if self.sink is not None:
+            if self.spec.ahead:
+                self.sink.give(self.spec.ahead)
+            if self.spec.is_over:
+                self.sink.end()
+        elif self.source is not None and self.spec.is_over:
+            self.source.hang_up()
+
     def awaited(self, sink: Sink | None) -> Awaited:
         """How to see that the body waits for input from `sink`, which is this relay's, or for a call (None)."""
 

@@ -247,6 +247,8 @@ class GuestRelays:
                 relay.body_fd = -1
             if relay.spec.kind == "unix" and relay.source is not None:
                 relay.source.resume()  # not before: a word of the body means that it runs
+            if relay.sink is not None:
+                relay.sink.count_given()
             if relay.spec.kind == "pipe" and relay.sink is not None:
                 relay.sink.heed_readers()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import socket
@@ -9,17 +10,23 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from migrated.network.stream import unread_bytes
 from migrated.shim.addressed_datagrams import name_if_addressed
-from migrated.shim.own_pipes import put_in_front
+from migrated.shim.own_pipes import put_in_front, read_at_once
 from migrated.shim.packet_ends import PacketSource
-from migrated.shim.relay_ends import Post, Sink, Source, reading_end
+from migrated.shim.packet_pipes import packets_in
+from migrated.shim.relay_ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
+from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import PartedSource, TokenSource
 from migrated.shim.shown_input import ShowingSource
 from migrated.survey.descriptors import Descriptor
 from migrated.survey.kinship import waits_for_end
 from migrated.survey.other_ends import OtherEnds
+from migrated.survey.survey import PIPES
 
 _log = logging.getLogger(__name__)
+_AHEAD_BYTES = 1 << 20
+"""What a pipe holds at most, as /proc/sys/fs/pipe-max-size usually is."""
 NEW_SOCKET = Descriptor(-1, "unix", "", 0, 0, 0, os.O_RDWR, 0, 0)
 """What a socket that began while the body was away is called."""
 
@@ -49,6 +56,7 @@ class HomeRelay:
     listener: int = -1
     place: tuple[str, bytes] = ("", b"")
     address: int | bytes = b""
+    _copied: bytes = b""
     _readers: set[int] = field(default_factory=set)
     _writers: set[int] = field(default_factory=set)
 
@@ -71,6 +79,36 @@ class HomeRelay:
         self._writers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_RDONLY}
         # What is left in a FIFO is for whoever opens it next.
         self.is_shared = waits and (bool(self._readers) or descriptor.kind == "fifo")
+        if self.inward and not (self.is_shared or self._readers or self.packets):
+            self._copied = b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1])[:_AHEAD_BYTES]
+
+    def drop_copied(self) -> None:
+        """The body runs: take out of the pipe what it has got a copy of.  Until then the original might go on."""
+        copied, self._copied = self._copied, b""
+        if copied:
+            with contextlib.suppress(BlockingIOError):  # a stranger has opened the FIFO and was faster
+                read_at_once(self.fd, len(copied))
+
+    def goes_ahead(self, unread: bytes) -> bool:
+        """Whether the next guest's node gets this, which the last has given back, before the body runs there."""
+        return self.descriptor.kind in PIPES and len(unread) <= _AHEAD_BYTES
+
+    def spec(self, key: str, unread: bytes) -> RelaySpec:
+        """What the next guest's node must build; `unread`: as for `goes_ahead`."""
+        spec = RelaySpec(self.number, key, self.descriptor.kind, self.inward, self.outward, self.packets, self.is_lent)
+        if self.is_socket:
+            spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
+            spec.directory, spec.name = self.place[0], self.name
+        elif self.goes_ahead(unread):
+            spec.ahead, spec.is_over = unread + self._copied, self._is_over()
+        return spec
+
+    def _is_over(self) -> bool:
+        if self.fd < 0 or self.descriptor.kind != "pipe":  # a FIFO may get another peer meanwhile
+            return False
+        if self.inward:
+            return hung_up(self.fd) and unread_bytes(self.fd) == len(self._copied)
+        return has_no_reader(self.fd)
 
     def pipe_source(self, post: Post, call_home: Callable[[], None] | None) -> Source:
         """What reads the pipe or FIFO for the body, paused.  Raises OSError."""

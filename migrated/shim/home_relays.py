@@ -79,26 +79,13 @@ class HomeRelays:
         """The relay of the terminal, if there is one."""
         return next((relay for relay in self.relays if relay.is_terminal), None)
 
-    def specs(self, keys: dict[int, str] | None = None) -> list[RelaySpec]:
-        """What a guest shim must build; `keys` are those of the last guest when the images come from there.
+    def specs(self, keys: dict[int, str] | None = None, unread: dict[int, bytes] | None = None) -> list[RelaySpec]:
+        """What a guest shim must build; `keys` and `unread` are the last guest's when the images come from there.
 
         A FIFO or socket that the body has closed since is not among them.
         """
         return [
-            RelaySpec(
-                relay=relay.number,
-                key=(keys or {}).get(relay.number, relay.key),
-                kind=relay.descriptor.kind,
-                inward=relay.inward,
-                outward=relay.outward,
-                packets=relay.packets,
-                is_lent=relay.is_lent,
-                socket_type=type_of(relay.fd) if relay.is_socket else 0,
-                peer=peer_of(relay.fd) if relay.is_socket else (0, 0),
-                listens=relay.is_socket and listens(relay.fd),
-                directory=relay.place[0],
-                name=relay.name,
-            )
+            relay.spec((keys or {}).get(relay.number, relay.key), (unread or {}).get(relay.number, b""))
             for relay in self.relays
             if (keys is None or relay.number in keys or relay.descriptor.kind not in ("fifo", "unix"))
             and (relay.fd >= 0 or not relay.is_socket)
@@ -297,6 +284,7 @@ class HomeRelays:
                 if relay.is_terminal and self._post is not None:
                     self._post(EndOfInput(relay=relay.number))
                 continue
+            relay.drop_copied()
             if relay.front:
                 front, relay.front = relay.front, b""
                 relay.source.put_in_front(front)
@@ -313,7 +301,7 @@ class HomeRelays:
                     relay.source.resume()
 
     def detach(self, unread: dict[int, bytes]) -> None:
-        """Stop carrying; `unread` came back from the guest and goes in front."""
+        """Stop carrying; `unread` came back from the guest and goes in front, unless the next one has it."""
         for relay in self.relays:
             if relay.sink is not None:
                 relay.rest = relay.sink.unwritten()
@@ -321,7 +309,8 @@ class HomeRelays:
                 if end is not None:
                     end.close()
             relay.source = relay.sink = None
-            relay.front = unread.get(relay.number, b"")
+            front = unread.get(relay.number, b"")
+            relay.front = b"" if relay.goes_ahead(front) else front
 
     def set_sockets(self, numbers: Mapping[str, int], files: list[OpenFile], timeouts: Mapping[int, bytes]) -> None:
         """Have the original's sockets wait as the body's do; `numbers`: relays by the body's links."""

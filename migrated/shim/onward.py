@@ -159,7 +159,7 @@ def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
     shim.addresses.inside = dumped.inside
     return Prepare(
         jail=shim.jail_facts() | {"personality": dumped.personality},
-        relays=shim.relays.specs(dumped.keys),
+        relays=shim.relays.specs(dumped.keys, dumped.unread),
         tracked={key: number for key, number in shim.files.tracked.items() if key in dumped.offsets},
         followed=shim.files.offsets.followed,
         has_tmpfiles=shim.files.has_tmpfiles,

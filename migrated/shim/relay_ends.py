@@ -283,10 +283,19 @@ class Sink:
 
 
 def hung_up(fd: int) -> bool:
-    """Whether nobody is left at the other end of a pipe or terminal."""
+    """Whether nobody is left at the other end of a pipe that is read, or of a terminal."""
+    return _tells(fd, select.POLLHUP)
+
+
+def has_no_reader(fd: int) -> bool:
+    """The same for a pipe that is written to."""
+    return _tells(fd, select.POLLERR)
+
+
+def _tells(fd: int, wanted: int) -> bool:
     poll = select.poll()
     poll.register(fd, select.POLLIN)
-    return any(event & select.POLLHUP for _, event in poll.poll(0))
+    return any(event & wanted for _, event in poll.poll(0))
 
 
 def reading_end(fd: int) -> int:

@@ -20,6 +20,9 @@ class RelaySpec(msgspec.Struct):
     has none, but is called, by `name` as the body has bound it in `directory`; b"" for a name that it has lost.  A
     datagram socket to which anybody may send has a `name`, too, but no `directory`.  `is_lent`: what the body has not
     read of this pipe when it ends goes back, for others.
+
+    Of a pipe or FIFO: `ahead` lies in it when the body begins to run, and is not sent again; `is_over`: nothing comes
+    after that, or nobody reads what is written.
     """
 
     relay: int
@@ -34,6 +37,8 @@ class RelaySpec(msgspec.Struct):
     listens: bool = False
     directory: str = ""
     name: bytes = b""
+    ahead: bytes = b""
+    is_over: bool = False
 
     @property
     def is_addressed(self) -> bool:

@@ -5,13 +5,21 @@ import os
 import select
 import struct
 import termios
+import time
 from collections.abc import Callable
 
-from steps import calm, equal, eventually, main, row, step, with_peer
+from steps import calm, during, equal, eventually, main, row, step, with_peer
 
 
 def lying_bytes(fd: int) -> int:
     return int(struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, b"1234"))[0])
+
+
+def watch(check: Callable[[], None]) -> None:
+    """Without a pause, for as long as a move takes."""
+    end = time.monotonic() + 2
+    while time.monotonic() < end:
+        check()
 
 
 def with_echo(mover: Callable[[list[int], int], None]) -> None:
@@ -50,6 +58,34 @@ def several_unread() -> None:
             equal([os.get_blocking(reader) for reader in readers], [False, True], "blocking")
 
     with_echo(mover)
+
+
+@row("what it has seen lying in a pipe is there at once after a move", "forks")
+def there_at_once() -> None:
+    def mover(readers: list[int], writer: int) -> None:
+        os.set_blocking(readers[0], False)
+        while calm():
+            os.write(writer, b"hello")
+            eventually(lambda: all(lying_bytes(reader) == 5 for reader in readers), "the echo")
+            during()
+            watch(lambda: equal([lying_bytes(reader) for reader in readers], [5, 5], "FIONREAD"))
+            equal([os.read(reader, 10) for reader in readers], [b"hello"] * 2)
+
+    with_echo(mover)
+
+
+@row("and so is the end of one whose writer has gone, and that nobody reads another")
+def over_at_once() -> None:
+    (reader, writer), (gone, unread) = os.pipe2(os.O_NONBLOCK), os.pipe()
+    os.write(writer, b"last")
+    os.close(writer), os.close(gone)
+    poll = select.poll()
+    poll.register(reader, select.POLLIN)
+    poll.register(unread, 0)
+    while calm():
+        during()
+        watch(lambda: equal(poll.poll(0), [(reader, select.POLLIN | select.POLLHUP), (unread, select.POLLERR)]))
+    equal([os.read(reader, 10), os.read(reader, 10)], [b"last", b""])
 
 
 if __name__ == "__main__":
