@@ -46,6 +46,7 @@ from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence, now
 from migrated.shim.home_stops import after_hollowing, stop_reasons, stopped_of
 from migrated.shim.image_parts import send_images
+from migrated.shim.inner_pipes import copied_fifos, throw_away
 from migrated.shim.link import LinkLost
 from migrated.shim.messages import AtGate, Go, Prepare, Running
 from migrated.shim.old_events import OldEvents
@@ -242,6 +243,8 @@ async def _copy(
         images, memory = await dump
         left_in_process(memory)
         images = shim.files.departs(images)
+        assert shim.survey is not None
+        shim.copied_fifos = copied_fifos(shim.survey, images)
         residence.ghosts = ghost_directories(images)
         await shim.at("home-dumped")
         await send_images(residence.link, images)
@@ -310,6 +313,9 @@ def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
     shim.hollow = hollows[shim.pid]
     shim.family.hollowed(hollows)
     shim.objects.give_up()
+    for copied in shim.copied_fifos:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed just now
+            throw_away(*copied)
     at_hollowing = zip(shim.hollow.pending, shim.hollow.pending_codes, strict=True)
     shim.pending = PendingFilter(shim.signals_in_image, at_hollowing)
     after_hollowing(shim)

@@ -1,4 +1,4 @@
-"""What the two shims say about FIFOs that the body opens while it is away."""
+"""What the two shims say about FIFOs whose other end has still to come."""
 
 from __future__ import annotations
 
@@ -6,12 +6,22 @@ import msgspec
 
 
 class FifoWanted(msgspec.Struct, tag=True, tag_field="t"):
-    """The guest: the body waits at this FIFO for somebody at the other end.  Said again as long as it does."""
+    """The guest: the body waits at this FIFO for somebody at the other end, or has it open for reading and might.  Said
+    again as long as that is so.
+
+    `flags`: os.O_RDONLY or os.O_WRONLY, or os.O_RDWR when the family has both ends; and os.O_NONBLOCK.
+    """
 
     relay: int
     path: str
     inode: int
-    access: int
+    flags: int
+
+
+class FifoFound(msgspec.Struct, tag=True, tag_field="t"):
+    """The guest: the body, which is stopped for a move, has this end of a FIFO, and no relay.  Void if it goes on."""
+
+    end: FifoWanted
 
 
 class FifoReady(msgspec.Struct, tag=True, tag_field="t"):
@@ -32,5 +42,5 @@ class FifoLeft(msgspec.Struct, tag=True, tag_field="t"):
     relay: int
 
 
-FifoMessage = FifoWanted | FifoReady | FifoTaken | FifoLeft
-"""`relay`: a number that the guest has made up."""
+FifoMessage = FifoWanted | FifoFound | FifoReady | FifoTaken | FifoLeft
+"""`relay`: a number that the guest has made up, or that of a relay whose last writer at home has gone."""

@@ -1,30 +1,36 @@
-"""FIFOs that the body opens while it is away: the guest's side.
+"""FIFOs whose other end has still to come: the guest's side.
 
-The kernel knows nobody at the other end and lets the body wait.  Home is asked, and when somebody is there, we take the
-other end of what the body waits for.
+The body waits in open(2), or has one open for reading to which nobody at home writes just now.  Home is asked, and when
+somebody is there, we take the other end of what the body has.  A relay that is read lasts over all its writers.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
 import random
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from migrated.jail.jail import Jail
-from migrated.shim.fifo_messages import FifoLeft, FifoTaken, FifoWanted
+from migrated.jail.kernel import copy_descriptor
+from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.guest_relay import GuestRelay
-from migrated.shim.opening import FifoOpening, fifo_openings, fifos_read_alone
+from migrated.shim.opening import FifoOpening, HeldFifo, fifo_openings, held_fifos, opening_of
 from migrated.shim.packet_ends import PacketSource
-from migrated.shim.relay_ends import Post, Sink
-from migrated.shim.relay_spec import RelaySpec
+from migrated.shim.relay_ends import Post, Sink, hung_up
+from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.survey.activity import Activity
-from omprotocol.rhythm import next_beat
+from omprotocol.rhythm import next_beat_s
 
 _WHOLE_LOOK_BEATS = 10
 """Who has not run since the last look is looked at now and then all the same: that look may have failed."""
-_FIRST, _LAST = 1 << 32, 1 << 62
+_DESCRIPTORS_MAX = 256
+"""So many of each process are looked at, several times a second."""
+_Wait = tuple[int, str]
+"""A thread and its call of open(2); or the inode of a FIFO that is open, and nothing."""
 
 
 @dataclass
@@ -32,28 +38,22 @@ class _Waiting:
     relay: int
     opening: FifoOpening
 
+    @property
+    def is_read(self) -> bool:
+        return self.opening.flags & os.O_ACCMODE != os.O_WRONLY
 
-def _look(pids: list[int], carried: set[int], known: set[tuple[int, str]]) -> dict[tuple[int, str], FifoOpening | None]:
-    return fifo_openings(pids, known) | fifos_read_alone(pids, carried, known)
 
-
-class _FifoSink(Sink):
-    """Notices at once that the body has closed its end, not when there is something to write."""
+class FifoSink(Sink):
+    """Notices at once that the body has closed its end, and lets go: who opens the FIFO anew must wait for a writer."""
 
     def __init__(self, relay: int, fd: int, post: Post) -> None:
         super().__init__(relay, fd, post)
-        self._loop.add_reader(fd, self.break_off)
+        self.heed_readers()
 
     def break_off(self) -> None:
         """Nobody reads any more."""
-        self._loop.remove_reader(self.fd)
         super().break_off()
-
-    def close(self) -> None:
-        """Forget what is queued and close the description."""
-        if self.fd >= 0:
-            self._loop.remove_reader(self.fd)
-        super().close()
+        self.close()
 
 
 class GuestFifos:
@@ -61,34 +61,28 @@ class GuestFifos:
 
     def __init__(self, relays: dict[int, GuestRelay]) -> None:
         self._relays = relays
-        self._waiting: dict[tuple[int, str], _Waiting] = {}
+        self._waiting: dict[_Wait, _Waiting] = {}
         self._ready: set[int] = set()
-        self._taken: set[int] = set()
+        self._is_ready = asyncio.Event()
+        self._found: list[int] | None = None
+        """The relays that were made up for a move; None while there is none."""
+        self._post: Post | None = None
+        self._is_at_home = False
 
     async def run(self, jail: Jail, post: Post) -> None:
-        """Look who waits, and ask, until cancelled.  Behind its deputy the body opens home's own: nothing is to do."""
-        if jail.spec.root == "local":
-            return
-        activity, beats = Activity(), itertools.count()
+        """Look who waits, and ask, until cancelled."""
+        self._post, self._is_at_home = post, jail.spec.root == "local"
+        activity, loop = Activity(), asyncio.get_running_loop()
         try:
-            while True:
-                pids, found = jail.family(), {}
-                is_whole_look = next(beats) % _WHOLE_LOOK_BEATS == 0
-                if activity.has_come_to_rest(pids) or self._waiting or is_whole_look:
-                    found = await asyncio.to_thread(_look, pids, self._carried(), set(self._waiting))
-                for call in set(self._waiting) - set(found):
-                    self._forget(call, post)
-                for call, opening in found.items():
-                    if opening is not None:
-                        self._waiting[call] = _Waiting(random.randrange(_FIRST, _LAST), opening)
-                for call, waiting in list(self._waiting.items()):
-                    if waiting.relay in self._ready:
-                        await self._take(call, waiting, post)
-                    else:
-                        opening = waiting.opening
-                        post(FifoWanted(waiting.relay, opening.path, opening.inode, opening.access))
-                self._drop_finished()
-                await next_beat()
+            for beat in itertools.count():
+                pids, is_whole_look = jail.family(), beat % _WHOLE_LOOK_BEATS == 0
+                is_urgent = self._is_ready.is_set() or any(call for _, call in self._waiting)
+                self._is_ready.clear()
+                if self._found is None and (activity.has_come_to_rest(pids) or is_urgent or is_whole_look):
+                    await self._look(pids, post, asks_again=is_whole_look)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout_at(next_beat_s(loop.time())):
+                        await self._is_ready.wait()
         finally:
             for waiting in self._waiting.values():
                 os.close(waiting.opening.fd)
@@ -96,46 +90,127 @@ class GuestFifos:
 
     def ready(self, relay: int) -> None:
         """Somebody is there at home."""
-        self._ready.add(relay)
+        if any(waiting.relay == relay for waiting in self._waiting.values()):
+            self._ready.add(relay)
+            self._is_ready.set()
 
-    def _carried(self) -> set[int]:
-        """Inodes of the FIFOs that we write to."""
-        return {one.inode for one in self._relays.values() if one.sink is not None and one.sink.fd >= 0}
+    def stop(self, family: Iterable[int]) -> None:
+        """The body is stopped for a move: change nothing before `go_on`, and have a relay, without ends here, for each
+        FIFO whose other end is home's or may be.  Raises OSError.
+        """
+        self._found, held = [], held_fifos(family)
+        self._drop_finished(held, set())
+        for inode, fifo in held.items():
+            is_homes = (fifo.is_below_root or self._is_at_home) and self._relay_of(inode) is None
+            if self._post is None or not is_homes or (fifo.is_read and (fifo.is_written or _is_at_end(fifo))):
+                continue
+            if (inode, "") in self._waiting:
+                self._forget((inode, ""), self._post)
+            number = random.randrange(FIRST_NEW, LAST_NEW)
+            self._add(number, inode, is_read=fifo.is_read)
+            self._found.append(number)
+            self._post(FifoFound(FifoWanted(number, os.readlink(fifo.link), inode, fifo.wanted_flags)))
 
-    def _drop_finished(self) -> None:
-        """A program may open and close one very often."""
-        for number in list(self._taken):
-            relay = self._relays[number]
-            if (relay.sink is not None and relay.sink.broken) or (relay.source is not None and relay.source.ended):
-                for end in (relay.sink, relay.source):
-                    if end is not None:
-                        end.close()
+    def go_on(self) -> None:
+        """The body goes on here.  Idempotent."""
+        for number in self._found or ():
+            del self._relays[number]
+        self._found = None
+
+    async def _look(self, pids: list[int], post: Post, *, asks_again: bool) -> None:
+        carried = {one.inode for one in self._relays.values() if _is_carried(one)}
+        relayed = {one.inode for one in self._relays.values()}
+        held, found = await asyncio.to_thread(self._waits, pids, carried, relayed, set(self._waiting))
+        for wait in set(self._waiting) - set(found):
+            self._forget(wait, post)
+        for wait, opening in found.items():
+            if opening is not None:
+                ended = self._relay_of(opening.inode)
+                self._waiting[wait] = waiting = _Waiting(random.randrange(FIRST_NEW, LAST_NEW), opening)
+                if ended is not None and ended.sink is not None and not ended.sink.broken and waiting.is_read:
+                    waiting.relay = ended.spec.relay
+        if self._found is None:
+            self._drop_finished(held, {one.relay for one in self._waiting.values()})
+        for wait, waiting in list(self._waiting.items()):
+            if waiting.relay in self._ready:
+                await self._take(wait, waiting, post)
+            elif wait in self._waiting and (asks_again or found.get(wait) or wait[1]):
+                post(FifoWanted(waiting.relay, waiting.opening.path, waiting.opening.inode, waiting.opening.flags))
+
+    def _waits(
+        self, pids: list[int], carried: set[int], relayed: set[int], known: set[_Wait]
+    ) -> tuple[dict[int, HeldFifo], dict[_Wait, FifoOpening | None]]:
+        """What is open, and what waits; None for what is `known`.  Blocks.  Behind its deputy it opens home's own."""
+        held = held_fifos(pids, _DESCRIPTORS_MAX)
+        found = {} if self._is_at_home else fifo_openings(pids, known)
+        for inode, fifo in held.items():
+            is_homes = inode in relayed or fifo.is_below_root or self._is_at_home
+            if is_homes and fifo.is_read and inode not in carried and not fifo.flags & os.O_DIRECT:
+                with contextlib.suppress(OSError):  # closed just now
+                    found[inode, ""] = None if (inode, "") in known else opening_of(fifo, inode)
+        return held, found
+
+    def _relay_of(self, inode: int) -> GuestRelay | None:
+        return next((one for one in self._relays.values() if one.spec.kind == "fifo" and one.inode == inode), None)
+
+    def _drop_finished(self, held: dict[int, HeldFifo], awaited: set[int]) -> None:
+        """A program may open and close one very often.  `awaited`: relays for whose next writer somebody waits."""
+        for number, relay in list(self._relays.items()):
+            if relay.spec.kind != "fifo":
+                continue
+            is_read = relay.inode in held and held[relay.inode].is_read
+            if relay.sink is not None and relay.sink.fd < 0 and not is_read and number not in awaited:
+                relay.sink.break_off()
+            end = relay.sink or relay.source
+            if end is not None and (end.broken if isinstance(end, Sink) else end.ended):
+                end.close()
                 del self._relays[number]
-                self._taken.remove(number)
 
-    def _forget(self, call: tuple[int, str], post: Post) -> None:
-        waiting = self._waiting.pop(call)
+    def _forget(self, wait: _Wait, post: Post) -> None:
+        post(FifoLeft(self._end_wait(wait)))
+
+    def _end_wait(self, wait: _Wait) -> int:
+        waiting = self._waiting.pop(wait)
         self._ready.discard(waiting.relay)
         os.close(waiting.opening.fd)
-        post(FifoLeft(waiting.relay))
+        return waiting.relay
 
-    async def _take(self, call: tuple[int, str], waiting: _Waiting, post: Post) -> None:
-        path, is_read = f"/proc/self/fd/{waiting.opening.fd}", waiting.opening.access == os.O_RDONLY
-        await asyncio.to_thread(os.stat, path)  # or the kernel would ask home below, and we could not be held up
-        try:
-            ours = os.open(path, (os.O_WRONLY if is_read else os.O_RDONLY) | os.O_NONBLOCK | os.O_CLOEXEC)
-        except OSError:
-            self._forget(call, post)  # it has just given up
-            return
-        number = waiting.relay
+    def _add(self, number: int, inode: int, *, is_read: bool) -> GuestRelay:
         spec = RelaySpec(number, "", "fifo", inward=is_read, outward=not is_read)
-        self._relays[number] = relay = GuestRelay(spec, -1, "", waiting.opening.inode)
-        post(FifoTaken(number))
-        if is_read:
-            relay.sink = _FifoSink(number, ours, post)
+        return self._relays.setdefault(number, GuestRelay(spec, -1, "", inode))
+
+    async def _take(self, wait: _Wait, waiting: _Waiting, post: Post) -> None:
+        path, number, inode = f"/proc/self/fd/{waiting.opening.fd}", waiting.relay, waiting.opening.inode
+        with contextlib.suppress(OSError):  # home has removed it, which is nothing to who has it open
+            await asyncio.to_thread(os.stat, path)  # or the kernel would ask home below, and we could not be held up
+        if self._found is not None or wait not in self._waiting:
+            return
+        other = self._relay_of(inode)
+        if other is not None and _is_carried(other):  # for another who has waited there
+            self._forget(wait, post)
+            return
+        try:
+            ours = os.open(path, (os.O_WRONLY if waiting.is_read else os.O_RDONLY) | os.O_NONBLOCK | os.O_CLOEXEC)
+        except OSError:
+            self._forget(wait, post)  # it has just given up
+            return
+        relay = self._add(number, inode, is_read=waiting.is_read)
+        post(FifoTaken(self._end_wait(wait)))
+        if waiting.is_read:
+            relay.sink = FifoSink(number, ours, post)
         else:
             relay.source = PacketSource(number, ours, post)
-        self._taken.add(number)
-        del self._waiting[call]
-        self._ready.discard(number)
-        os.close(waiting.opening.fd)
+
+
+def _is_carried(relay: GuestRelay) -> bool:
+    """Whether we are at the other end of the body's FIFO."""
+    return (relay.sink is not None and relay.sink.fd >= 0) or (relay.source is not None and not relay.source.ended)
+
+
+def _is_at_end(fifo: HeldFifo) -> bool:
+    """Whether it has had a writer, and has none now: so it is when CRIU has opened it again."""
+    fd = copy_descriptor(fifo.pid, fifo.number)
+    try:
+        return hung_up(fd)
+    finally:
+        os.close(fd)

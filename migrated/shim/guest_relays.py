@@ -20,7 +20,7 @@ from migrated.mfs.session import Credentials
 from migrated.shim.fifo_messages import FifoReady
 from migrated.shim.guest_datagrams import GuestDatagrams
 from migrated.shim.guest_doors import GuestDoors
-from migrated.shim.guest_fifos import GuestFifos
+from migrated.shim.guest_fifos import FifoSink, GuestFifos
 from migrated.shim.guest_listeners import GuestListeners
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.guest_sockets import JailSockets
@@ -183,7 +183,7 @@ class GuestRelays:
                 read_back(ours)
                 if spec.packets:
                     fcntl.fcntl(ours, fcntl.F_SETFL, os.O_NONBLOCK | os.O_DIRECT)
-                relay.sink = _sink_of(spec)(spec.relay, ours, post)
+                relay.sink = (PacketSink if spec.packets else FifoSink)(spec.relay, ours, post)
             else:
                 relay.source = PacketSource(spec.relay, ours, post)
             self._relays[spec.relay] = relay
@@ -266,7 +266,7 @@ class GuestRelays:
                     relay.source.taken(count)
             case InputWaits(relay=number):
                 relay = self._relays.get(number)
-                if relay is not None and (relay.sink is not None or relay.spec.listens):
+                if relay is not None and ((relay.sink is not None and relay.sink.fd >= 0) or relay.spec.listens):
                     self.shared_input.told(number, relay.awaited(relay.sink))
             case InputShown(relay=number, data=data) if number in self._relays:
                 if data:
@@ -333,6 +333,7 @@ class GuestRelays:
     def take_unread(self, family: Iterable[int]) -> dict[int, bytes]:
         """Take back all input that the (stopped) body has not read, by relay; `family`: its processes."""
         family = list(family)
+        self.new_fifos.stop(family)
         if self._doors is not None and self.datagrams is not None:
             self._doors.adopt_senders(self.datagrams.connected())
             self._doors.adopt_outer(family)
@@ -345,6 +346,7 @@ class GuestRelays:
             if relay.sink is not None and relay.withheld:
                 relay.sink.give(relay.withheld)
             relay.withheld = b""
+        self.new_fifos.go_on()
         if self._doors is not None:
             self._doors.forget_outer()
 
@@ -373,13 +375,9 @@ class GuestRelays:
         if spec.inward:
             os.set_blocking(writer, False)
             relay = GuestRelay(spec, reader, f"pipe:[{os.fstat(reader).st_ino}]")
-            relay.sink = _sink_of(spec)(spec.relay, writer, post)
+            relay.sink = (PacketSink if spec.packets else Sink)(spec.relay, writer, post)
         else:
             os.set_blocking(reader, False)
             relay = GuestRelay(spec, writer, f"pipe:[{os.fstat(writer).st_ino}]")
             relay.source = PacketSource(spec.relay, reader, post)
         self._relays[spec.relay] = relay
-
-
-def _sink_of(spec: RelaySpec) -> type[Sink]:
-    return PacketSink if spec.packets else Sink

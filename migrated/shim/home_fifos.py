@@ -1,24 +1,36 @@
-"""FIFOs that the body opens while it is away: the home side.
+"""FIFOs whose other end has still to come: the home side.
 
 Each is opened here, with the rights of the process's user, while the body waits; when somebody has come to the other
-end, the guest is told, and a relay begins.  That the body has closed a FIFO is known here a moment later: whoever has
-written to it in that moment has written for the next reader, so our end stays for a while.
+end, the guest is told, and a relay begins, or goes on.  That the body has closed a FIFO is known here a moment later:
+whoever has written to it in that moment has written for the next reader, so our end stays for a while.
 """
 
 from __future__ import annotations
 
 import asyncio
-import errno
+import contextlib
 import os
 import stat
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from migrated.deputy.closing import close_descriptors
+from migrated.deputy.hollow import Hollow
 from migrated.mfs.session import Credentials
 from migrated.network.stream import unread_bytes
 from migrated.network.user import acting_as
-from migrated.shim.fifo_messages import FifoLeft, FifoMessage, FifoReady, FifoTaken, FifoWanted
+from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoMessage, FifoReady, FifoTaken, FifoWanted
+from migrated.shim.home_relay import HomeRelay
 from migrated.shim.home_relays import HomeRelays
-from migrated.shim.relay_ends import Post, hung_up
+from migrated.shim.messages import Broken
+from migrated.shim.opening import held_fifos
+from migrated.shim.own_pipes import own_description
+from migrated.shim.packet_pipes import is_written_to
+from migrated.shim.private_fifos import PrivateFifos
+from migrated.shim.relay_ends import Post
+from migrated.survey.descriptors import Descriptor, read_descriptors
+from migrated.survey.facts import ProcessVanished
+from migrated.survey.survey import is_read_elsewhere
 
 WAITING_MAX = 1000
 _LOOK_S = 0.1
@@ -27,99 +39,223 @@ _LINGER_S = 5.0
 
 
 @dataclass
-class _Reader:
-    """Our own descriptor of a FIFO that the body reads, or has read until `left_s`."""
+class _End:
+    """Our own descriptor of a FIFO, for what the body has or had with these `flags` (see FifoWanted); `relay`:
+    the one that has carried it, and is over.
+    """
 
     fd: int
     inode: int
-    left_s: float | None = None
+    flags: int
+    relay: HomeRelay | None = None
+
+    @property
+    def is_still_relayed(self) -> bool:
+        """A relay that is over is closed only between moves, and lets writers in until then."""
+        return self.relay is not None and self.relay.fd >= 0
+
+    @property
+    def is_read(self) -> bool:
+        return self.flags & os.O_ACCMODE != os.O_WRONLY
 
 
 class HomeFifos:
-    """Those of one residence: what the body waits for, by relay."""
+    """Those of one process, from its departure on.  `twins`: what it has instead behind its deputy."""
 
-    def __init__(self, relays: HomeRelays, user: Credentials, post: Post) -> None:
+    def __init__(
+        self, relays: HomeRelays, user: Credentials, twins: PrivateFifos, deputies: Callable[[], Mapping[int, Hollow]]
+    ) -> None:
         self._relays = relays
         self._user = user
-        self._post = post
-        self._waiting: dict[int, tuple[FifoWanted, int]] = {}
-        self._readers: dict[int, _Reader] = {}
+        self._twins = twins
+        self._deputies = deputies
+        self._post: Post | None = None
+        self._is_at_home = False
+        self._family: list[int] = []
+        self._waiting: dict[int, _End] = {}
+        self._lingering: list[tuple[_End, float]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
 
-    def handle(self, message: FifoMessage) -> None:
-        """Take a word of the guest."""
+    def attach(self, post: Post, *, is_at_home: bool) -> None:
+        """The body lives at another place now, whose node will ask anew."""
+        self._post = post
+        self._give_up_waits(is_at_home=is_at_home)
+
+    def _give_up_waits(self, *, is_at_home: bool) -> None:
+        self._is_at_home = is_at_home
+        for number in list(self._waiting):
+            self._give_up(number)
+
+    def _give_up(self, number: int) -> None:
+        """Where there is a relay, it is its description that knows which writers have gone."""
+        if number in self._waiting:
+            end = self._end_wait(number)
+            if self._read_relay(number) is None:
+                self._linger(end)
+            else:
+                os.close(end.fd)
+
+    def handle(self, message: FifoMessage | Broken) -> None:
+        """Take a word of the guest; Broken before the relays do."""
         match message:
-            case FifoWanted(relay=number) if number not in self._waiting and len(self._waiting) < WAITING_MAX:
-                self._open(message)
+            case FifoWanted(relay=number) if number in self._waiting or len(self._waiting) < WAITING_MAX:
+                self._wait(message)
+            case FifoFound(end=wanted):
+                if (end := self._open(wanted, wanted.path)) is not None:
+                    self._relays.relays.append(_relay(wanted.relay, end))
             case FifoTaken(relay=number) if number in self._waiting:
-                wanted, fd = self._waiting.pop(number)
-                self._loop.remove_reader(fd)
-                if wanted.access == os.O_RDONLY:
-                    self._readers[number] = _Reader(os.dup(fd), wanted.inode)
-                    self._timer = self._timer or self._loop.call_later(_LOOK_S, self._look)
-                self._relays.add_fifo(number, fd, wanted.access)
-            case FifoLeft(relay=number) if number in self._waiting:
-                self._drop(number)
+                self._begin(number, self._end_wait(number))
+            case FifoLeft(relay=number):
+                self._give_up(number)
+            case Broken(relay=number) if (relay := self._read_relay(number)) is not None:
+                self._give_up(number)
+                self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY, relay))
+
+    def came_home(self, family: list[int]) -> None:
+        """The originals run, and the relays are about to be closed: keep what was written until they open it."""
+        self._family = family
+        for relay in filter(_is_read_fifo, self._relays.relays):
+            self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY))
+        self._give_up_waits(is_at_home=True)
+        self._relays = HomeRelays()
+        self._look()
+
+    async def lingered(self) -> None:
+        """Wait until we have no FIFO open any more, which takes some seconds at most."""
+        while self._lingering:
+            await asyncio.sleep(_LOOK_S)
 
     def close(self) -> None:
         """Wait for nobody any more."""
-        for number in list(self._waiting):
-            self._drop(number)
-        for reader in self._readers.values():
-            os.close(reader.fd)
-        self._readers.clear()
+        for end in [*map(self._end_wait, list(self._waiting)), *(end for end, _ in self._lingering)]:
+            os.close(end.fd)
+        self._lingering.clear()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
-        """End relays whose writers are gone, and readers that nobody needs any more."""
-        now_s = self._loop.time()
-        for number, reader in list(self._readers.items()):
-            relay = self._relays.find(number)
-            if relay is not None and relay.source is not None and (relay.source.ended or relay.source.fd < 0):
-                relay.source.close()
-                self._relays.release(relay)
-                relay = None
-            if relay is not None:
-                continue
-            reader.left_s = reader.left_s or now_s
-            is_read_again = any(wanted.inode == reader.inode for wanted, _ in self._waiting.values()) or any(
-                other.inode == reader.inode and other.left_s is None for other in self._readers.values()
-            )
-            is_needed = unread_bytes(reader.fd) or not hung_up(reader.fd)
-            if is_read_again or not is_needed or now_s - reader.left_s > _LINGER_S:
-                os.close(self._readers.pop(number).fd)
-        self._timer = self._loop.call_later(_LOOK_S, self._look) if self._readers else None
+    def _read_relay(self, number: int) -> HomeRelay | None:
+        relay = self._relays.find(number)
+        return relay if relay is not None and _is_read_fifo(relay) else None
 
-    def _open(self, wanted: FifoWanted) -> None:
+    def _readers(self, *, lingering: bool) -> set[int]:
+        """Inodes of the FIFOs that we have open for reading."""
+        ends = [*self._waiting.values(), *(end for end, _ in self._lingering if lingering)]
+        relays = [one for one in self._relays.relays if _is_read_fifo(one) and (lingering or not one.is_finished)]
+        return {end.inode for end in ends if end.is_read} | {one.descriptor.inode for one in relays}
+
+    def _wait(self, wanted: FifoWanted) -> None:
         """Said again, it is tried again: so a writer finds its reader."""
+        assert self._post is not None
+        end = self._waiting.get(wanted.relay) or self._end_for(wanted)
+        if end is None:
+            return
+        self._waiting[wanted.relay] = end
+        if end.is_read and not self._has_writer(end):
+            self._loop.add_reader(end.fd, self._somebody_writes, wanted.relay, end)
+        else:
+            self._post(FifoReady(relay=wanted.relay))
+
+    def _has_writer(self, end: _End) -> bool:
+        """He may say nothing before he is asked, and so wake nobody.  We and the deputies do not count."""
+        if end.flags & os.O_ACCMODE == os.O_RDWR or not is_written_to(end.fd):
+            return False
+        is_ours = any(one.outward and one.fd >= 0 and one.descriptor.inode == end.inode for one in self._relays.relays)
+        held = held_fifos(self._deputies()).get(end.inode)
+        return not (is_ours or (held is not None and held.is_written))
+
+    def _end_for(self, wanted: FifoWanted) -> _End | None:
+        if (relay := self._read_relay(wanted.relay)) is not None:
+            # A new description is not told of the writers that have gone before.
+            return _End(own_description(relay.fd, os.O_RDONLY), relay.descriptor.inode, wanted.flags)
+        if not self._is_at_home:
+            return self._open(wanted, wanted.path)
+        path = self._twins.real_name(wanted.path)
+        return self._open(wanted, path) if path is not None else None
+
+    def _open(self, wanted: FifoWanted, path: str) -> _End | None:
+        """None when it is not there, not the user's, or has no reader but ourselves."""
+        is_read = wanted.flags & os.O_ACCMODE != os.O_WRONLY
+        if not is_read and wanted.inode in self._readers(lingering=True):
+            return None
         try:
             with acting_as(self._user):
-                fd = os.open(wanted.path, wanted.access | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
-        except OSError as error:
-            if error.errno not in (errno.ENXIO, errno.EACCES, errno.ENOENT):
-                raise
-            return
+                fd = os.open(path, (os.O_RDONLY if is_read else os.O_WRONLY) | os.O_NONBLOCK | os.O_NOCTTY)
+        except OSError:
+            return None
         status = os.fstat(fd)
-        if not stat.S_ISFIFO(status.st_mode) or status.st_ino != wanted.inode:
+        if not stat.S_ISFIFO(status.st_mode) or (path == wanted.path and status.st_ino != wanted.inode):
             os.close(fd)
-            return
-        self._waiting[wanted.relay] = wanted, fd
-        if wanted.access == os.O_WRONLY:
-            self._post(FifoReady(relay=wanted.relay))
-            return
-        earlier = next((reader for reader in self._readers.values() if reader.inode == wanted.inode), None)
-        if earlier is not None and unread_bytes(fd):  # only that one is told that who has written this is gone
+            return None
+        earlier = next((end for end, _ in self._lingering if end.inode == status.st_ino), None)
+        if is_read and earlier is not None and unread_bytes(fd):  # only that one is told that its writer is gone
             os.dup2(earlier.fd, fd, inheritable=False)
-        self._loop.add_reader(fd, self._somebody_writes, wanted.relay, fd)
+        return _End(fd, status.st_ino, wanted.flags)
 
-    def _somebody_writes(self, number: int, fd: int) -> None:
-        self._loop.remove_reader(fd)
-        self._post(FifoReady(relay=number))
+    def _somebody_writes(self, number: int, end: _End) -> None:
+        """What a family writes to itself stays with it: so it must not take from others, a jobserver's tokens say."""
+        assert self._post is not None
+        self._loop.remove_reader(end.fd)
+        ours = {os.getpid(), *self._deputies()}
+        if end.flags & os.O_ACCMODE != os.O_RDWR or not is_read_elsewhere(ours, f"/proc/self/fd/{end.fd}"):
+            self._post(FifoReady(relay=number))
 
-    def _drop(self, number: int) -> None:
-        _, fd = self._waiting.pop(number)
-        self._loop.remove_reader(fd)
-        os.close(fd)
+    def _begin(self, number: int, end: _End) -> None:
+        if (relay := self._read_relay(number)) is not None:
+            os.close(end.fd)
+        else:
+            self._relays.relays.append(relay := _relay(number, end))
+            if end.is_read:
+                self._close_in_deputies(os.fstat(end.fd))
+        self._relays.carry_fifo(relay)
+
+    def _close_in_deputies(self, fifo: os.stat_result) -> None:
+        """They still have both ends of a FIFO that went along, and it would never be at its end."""
+        for pid, hollow in self._deputies().items():
+            with contextlib.suppress(ProcessVanished):
+                held = [
+                    one.fd for one in read_descriptors(pid) if (one.device, one.inode) == (fifo.st_dev, fifo.st_ino)
+                ]
+                if held:
+                    close_descriptors(pid, hollow, held)
+
+    def _end_wait(self, number: int) -> _End:
+        end = self._waiting.pop(number)
+        self._loop.remove_reader(end.fd)
+        return end
+
+    def _linger(self, end: _End) -> None:
+        if end.is_read and (end.is_still_relayed or is_written_to(end.fd)):
+            self._lingering.append((end, self._loop.time() + _LINGER_S))
+            self._timer = self._timer or self._loop.call_later(_LOOK_S, self._look)
+        else:
+            os.close(end.fd)
+
+    def _look(self) -> None:
+        """Close readers that nobody needs any more."""
+        if self._timer is not None:
+            self._timer.cancel()
+        read_again = self._readers(lingering=False) | held_fifos(self._family).keys()
+        before, self._lingering, now_s = self._lingering, [], self._loop.time()
+        for end, until_s in before:
+            is_needed = end.inode not in read_again and now_s < until_s and is_written_to(end.fd)
+            if not (is_needed or end.is_still_relayed):
+                os.close(end.fd)
+                continue
+            self._lingering.append((end, now_s + _LINGER_S if end.is_still_relayed else until_s))
+            if self._is_at_home and unread_bytes(end.fd):
+                # Its writer has not waited, since we were there, and may be gone: end the wait of who opens it now.
+                os.close(own_description(end.fd, os.O_WRONLY))
+        self._timer = self._loop.call_later(_LOOK_S, self._look) if self._lingering else None
+
+
+def _is_read_fifo(relay: HomeRelay) -> bool:
+    return relay.descriptor.kind == "fifo" and relay.inward and relay.fd >= 0
+
+
+def _relay(number: int, end: _End) -> HomeRelay:
+    """It owns the descriptor.  Who does not wait for its input cannot be seen wanting it."""
+    access = os.O_RDONLY if end.is_read else os.O_WRONLY
+    descriptor = Descriptor(-1, "fifo", "", end.inode, 0, 0, access, 0, 0)
+    return HomeRelay(number, descriptor, end.fd, is_shared=end.flags == os.O_RDONLY)

@@ -17,7 +17,7 @@ from migrated.shim.packet_ends import PacketSource
 from migrated.shim.packet_pipes import packets_in
 from migrated.shim.relay_ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
 from migrated.shim.relay_spec import RelaySpec
-from migrated.shim.shared_input import PartedSource, TokenSource
+from migrated.shim.shared_input import PartedSource, SharedSource, TokenSource
 from migrated.shim.shown_input import ShowingSource
 from migrated.survey.descriptors import Descriptor
 from migrated.survey.kinship import waits_for_end
@@ -115,6 +115,8 @@ class HomeRelay:
         fd = reading_end(self.fd)
         if not self.is_shared:
             return (PacketSource if self.packets else Source)(self.number, fd, post, paused=True)
+        if self.descriptor.fd < 0:  # opened while away: who else reads it is not known
+            return SharedSource(self.number, fd, post, paused=True)
         if self.descriptor.has_tokens:
             return TokenSource(self.number, fd, post, paused=True)
         has_both_ends = self.descriptor.is_parted or (self.is_lent and self._readers <= self._writers)

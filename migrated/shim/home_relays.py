@@ -26,14 +26,13 @@ from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, Sho
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
 from migrated.shim.own_pipes import own_description
 from migrated.shim.packet_ends import PacketSink
-from migrated.shim.relay_ends import Post, Sink, hung_up, reading_end
+from migrated.shim.relay_ends import Post, Sink, hung_up
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
-from migrated.shim.shared_input import OnDemand, SharedSocketSource, SharedSource
+from migrated.shim.shared_input import OnDemand, SharedSocketSource
 from migrated.shim.socket_ends import SocketSink, SocketSource, set_timeouts
 from migrated.shim.socket_messages import Answered, CalledByName, Closed, Incoming
 from migrated.shim.typed_input import HomeTerminalSource
 from migrated.shim.waiting_datagrams import fits
-from migrated.survey.descriptors import Descriptor
 from migrated.survey.other_ends import OtherEnds
 from migrated.survey.survey import PIPES, Survey
 from migrated.survey.unix_sockets import place_of, unix_sockets
@@ -270,7 +269,7 @@ class HomeRelays:
     def resume_input(self, *, terminal_input: bool) -> None:
         """Read at home; `terminal_input` false leaves what is typed to the shell.  What is in front goes first."""
         self._is_paused = False
-        for relay in [one for one in self.relays if one.descriptor is NEW_SOCKET and one.source is None]:
+        for relay in [one for one in self.relays if one.descriptor.fd < 0 and not (one.source or one.sink)]:
             if relay.is_waiting:
                 self._announce(relay)
             else:
@@ -321,15 +320,17 @@ class HomeRelays:
                 with socket_of(relay.fd) as sock:
                     set_timeouts(sock, timeouts.get(relay.number, b""))
 
-    def add_fifo(self, number: int, fd: int, access: int) -> None:
-        """Carry a FIFO that the body has opened while away.  Owns `fd`."""
+    def carry_fifo(self, relay: HomeRelay) -> None:
+        """Begin to carry a FIFO at whose other end somebody has come, or go on with it."""
         assert self._post is not None
-        relay = HomeRelay(number, Descriptor(-1, "fifo", "", 0, 0, 0, access, 0, 0), fd)
-        self.relays.append(relay)
-        if relay.inward:
-            relay.source = SharedSource(number, reading_end(fd), self._post)
-        else:
-            relay.sink = PacketSink(number, own_description(fd, access), self._post)
+        if relay.outward:
+            relay.sink = PacketSink(relay.number, own_description(relay.fd, os.O_WRONLY), self._post)
+            return
+        if relay.source is not None:
+            relay.source.close()
+        relay.source = relay.pipe_source(self._post, self._call_home)
+        if not self._is_paused:
+            relay.source.resume()
 
     def gifts(self, links: Mapping[int, str], pid: int) -> dict[str, int]:
         """Our descriptors of the sockets that the body of `pid` has and the original has not, by its links of them."""
@@ -349,13 +350,14 @@ class HomeRelays:
         return [*reasons, f"{calls} calls wait for it to accept them"] if calls else reasons
 
     def left_behind(self, taken: Container[int]) -> None:
-        """The body lives elsewhere now: drop what it has got while it was away and has not `taken` along."""
-        new = [one for one in self.relays if one.descriptor.fd < 0 and not one.is_waiting]
-        for relay in [one for one in new if one.number not in taken]:
+        """The body lives elsewhere now: drop FIFOs, and what it has got while away, that it has not `taken` along."""
+        for relay in [one for one in self.relays if one.number not in taken]:
+            is_new = relay.descriptor.fd < 0 and not relay.is_waiting
             for end in (relay.source, relay.sink):
-                if end is not None:
+                if end is not None and (is_new or relay.descriptor.kind == "fifo"):
                     end.close()
-            self.release(relay)
+            if is_new:
+                self.release(relay)
 
     def close(self) -> None:
         """Drop everything."""

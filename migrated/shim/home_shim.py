@@ -99,11 +99,17 @@ class HomeShim:
         if residence is not None:
             await residence.link.finish(_FAREWELL_S)
             close_residence(residence)
+        fifos = self._shim.new_fifos if self._shim.state is State.HOME else None
+        if fifos is not None:
+            self._shim.new_fifos = None
+            fifos.came_home([self._shim.pid, *self._shim.family.pids])
         self._shim.close_ends()
         self._shim.family.close()
         if self._shim.channel is not None:
             self._shim.channel.close()
         await asyncio.gather(*(feed.run() for feed in self._feeds))
+        if fifos is not None:
+            await fifos.lingered()
 
     async def _end_when_idle(self) -> None:
         """A shim that nobody gives a move must not stay."""

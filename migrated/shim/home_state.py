@@ -145,6 +145,7 @@ class HomeState:
     cpu_time: HomeCpuTime = field(init=False)
     halt: Halt = field(default_factory=Halt)
     stopped_in_image: set[int] = field(default_factory=set)
+    copied_fifos: list[tuple[int, int, int]] = field(default_factory=list)
     signals_in_image: list[int] = field(default_factory=list)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
     objects: OwnObjects = field(default_factory=OwnObjects)
@@ -213,9 +214,8 @@ class HomeState:
         self.network.attach(self.user, residence.link)
         self.doors = residence.doors
         self.doors.expect()
-        if self.new_fifos is not None:
-            self.new_fifos.close()
-        self.new_fifos = HomeFifos(self.relays, self.user, residence.link.post)
+        self.new_fifos = self.new_fifos or HomeFifos(self.relays, self.user, self.fifos, lambda: self.hollows)
+        self.new_fifos.attach(residence.link.post, is_at_home=residence.file_server is None)
 
     @property
     def user(self) -> Credentials:
@@ -243,6 +243,7 @@ class HomeState:
         self.old_events.close()
         if self.new_fifos is not None:
             self.new_fifos.close()
+            self.new_fifos = None
 
     def member_gone(self, pid: int) -> None:
         """The body of a descendant has ended and was waited for."""

@@ -3,17 +3,22 @@
 The original still has the pipe it left with.  When the body's copy is empty it is the same pipe again once what
 the original's still holds, which the body has read long since, is thrown away.  Others are made anew, by
 `own_channels`, but for a FIFO that holds bytes: with that one it comes home behind its deputy.
+
+Others may open a FIFO at any time and write there.  So what has gone along is taken out of it at the departure.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import sys
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 
+from migrated.criu.fifo_contents import copied_bytes
 from migrated.deputy.body_state import OpenFile
 from migrated.network.stream import unread_bytes
+from migrated.survey.survey import Survey
 
 End = tuple[str, int]
 """Key of a pipe, and the access mode of a descriptor for it."""
@@ -50,13 +55,25 @@ def kept_pipes(
     return {link for link, key in known.items() if uses[key] == 1}
 
 
-def throw_away(pid: int, number: int) -> None:
-    """Empty the pipe behind a descriptor of `pid`.  Raises OSError."""
+def copied_fifos(found: Survey, images: Mapping[str, bytes]) -> list[tuple[int, int, int]]:
+    """A PID and descriptor for each FIFO that goes along with bytes in it, and how many the images have."""
+    inner = found.inner_pipes
+    fifos = {
+        entry.inode: (one.facts.pid, entry.fd)
+        for one in found.everyone
+        for entry in one.descriptors
+        if entry.kind == "fifo" and entry.key in inner
+    }
+    return [(*place, count) for inode, place in fifos.items() if (count := copied_bytes(images, inode))]
+
+
+def throw_away(pid: int, number: int, count: int = sys.maxsize) -> None:
+    """Empty the pipe behind a descriptor of `pid`, or take `count` bytes out of it.  Raises OSError."""
     descriptor = os.open(f"/proc/{pid}/fd/{number}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         with contextlib.suppress(BlockingIOError):
-            while os.read(descriptor, _CHUNK_BYTES):
-                pass
+            while count and (part := os.read(descriptor, min(count, _CHUNK_BYTES))):
+                count -= len(part)
     finally:
         os.close(descriptor)
 

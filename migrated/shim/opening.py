@@ -1,4 +1,4 @@
-"""Who waits for the other end of a FIFO: in open(2), as /proc/PID/task/TID/syscall tells, or having opened it at once.
+"""Who waits for the other end of a FIFO: in open(2), as /proc/PID/task/TID/syscall tells, or having it open.
 
 Reads only, but asks the guest's file system, and so may block.  Numbers and arguments are those of x86-64.
 """
@@ -21,20 +21,46 @@ _OPEN, _OPENAT = 2, 257
 _AT_FDCWD = -100
 _PATH_BYTES = 4096
 _CALL_BYTES = 256
-_DESCRIPTORS_MAX = 256
-"""So many of each process are looked at, several times a second."""
 _SYS_OPENAT2 = 437
 _RESOLVE_IN_ROOT = 0x10
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class FifoOpening(NamedTuple):
-    """`path`: at home; `fd`: names the FIFO, and is the caller's to close; `access`: os.O_RDONLY or os.O_WRONLY."""
+    """`path`: at home; `fd`: names the FIFO, and is the caller's to close; `flags`: as in FifoWanted."""
 
     path: str
     inode: int
-    access: int
+    flags: int
     fd: int
+
+
+class HeldFifo(NamedTuple):
+    """A FIFO that a family has open: one of its descriptors, for reading if there is one, with the flags of that;
+    whether there is one for writing; and whether the FIFO lies in the file system of the family's root.
+    """
+
+    pid: int
+    number: int
+    flags: int
+    is_written: bool
+    is_below_root: bool
+
+    @property
+    def is_read(self) -> bool:
+        """Whether there is a descriptor for reading."""
+        return self.flags & os.O_ACCMODE != os.O_WRONLY
+
+    @property
+    def link(self) -> str:
+        """The descriptor in /proc."""
+        return f"/proc/{self.pid}/fd/{self.number}"
+
+    @property
+    def wanted_flags(self) -> int:
+        """As in FifoWanted."""
+        access = os.O_RDWR if self.is_read and self.is_written else self.flags & os.O_ACCMODE
+        return access | self.flags & os.O_NONBLOCK
 
 
 def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tuple[int, str], FifoOpening | None]:
@@ -56,39 +82,36 @@ def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tupl
     return found
 
 
-def fifos_read_alone(
-    pids: Iterable[int], carried: set[int], known: set[tuple[int, str]]
-) -> dict[tuple[int, str], FifoOpening | None]:
-    """Those of home that are read without blocking, and that none of `pids` writes to, but for the inodes `carried`.
+def held_fifos(pids: Iterable[int], most: int | None = None) -> dict[int, HeldFifo]:
+    """By inode, among the `most` first descriptors of each process.  Never blocks.
 
-    By inode; None for one that is `known`.
+    `read_descriptors` would tell that, too, but takes five times as long.
     """
-    readers: dict[int, tuple[int, int]] = {}
-    left_out = set(carried)
+    held: dict[int, HeldFifo] = {}
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
             device = quiet_stat(f"/proc/{pid}/root").st_dev
-            for fd in map(int, os.listdir(f"/proc/{pid}/fd")[:_DESCRIPTORS_MAX]):
+            for fd in map(int, os.listdir(f"/proc/{pid}/fd")[:most]):
                 with contextlib.suppress(OSError):  # closed just now
-                    status = quiet_stat(f"/proc/{pid}/fd/{fd}")
-                    if stat.S_ISFIFO(status.st_mode) and status.st_dev == device:
-                        if open_flags(pid, fd) & (os.O_ACCMODE | os.O_NONBLOCK) == os.O_RDONLY | os.O_NONBLOCK:
-                            readers[status.st_ino] = pid, fd
-                        else:
-                            left_out.add(status.st_ino)
-    found: dict[tuple[int, str], FifoOpening | None] = {}
-    for inode in readers.keys() - left_out:
-        with contextlib.suppress(OSError):
-            found[inode, ""] = None if (inode, "") in known else _held(*readers[inode], inode)
-    return found
+                    status = quiet_stat(link := f"/proc/{pid}/fd/{fd}")
+                    if not stat.S_ISFIFO(status.st_mode) or os.readlink(link).startswith("pipe:"):
+                        continue
+                    if (flags := open_flags(pid, fd)) & os.O_PATH:
+                        continue
+                    one = HeldFifo(pid, fd, flags, flags & os.O_ACCMODE != os.O_RDONLY, status.st_dev == device)
+                    before = held.get(status.st_ino, one)
+                    chosen = before if before.is_read else one
+                    held[status.st_ino] = chosen._replace(is_written=one.is_written or before.is_written)
+    return held
 
 
-def _held(pid: int, number: int, inode: int) -> FifoOpening:
-    fd = os.open(f"/proc/{pid}/fd/{number}", os.O_PATH | os.O_CLOEXEC)
+def opening_of(fifo: HeldFifo, inode: int) -> FifoOpening:
+    """Raises OSError."""
+    fd = os.open(fifo.link, os.O_PATH | os.O_CLOEXEC)
     if quiet_stat(f"/proc/self/fd/{fd}").st_ino != inode:
         os.close(fd)
         raise OSError(errno.ESTALE, "the number is another file's by now")
-    return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), inode, os.O_RDONLY, fd)
+    return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), inode, fifo.wanted_flags, fd)
 
 
 def _opening(pid: int, arguments: list[int], call: str) -> FifoOpening | None:

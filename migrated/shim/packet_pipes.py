@@ -115,6 +115,16 @@ def packets_in(path: str) -> tuple[int, list[bytes]]:
         return size, _read_all(reader)
 
 
+def is_written_to(reader: int) -> bool:
+    """Whether the pipe of this reading end holds bytes or has a writer; poll(2) does not tell before the first one."""
+    ends = os.pipe2(os.O_CLOEXEC)
+    try:
+        return bool(_libc.tee(reader, ends[1], ctypes.c_size_t(1), _SPLICE_F_NONBLOCK))  # fails where it would wait
+    finally:
+        for end in ends:
+            os.close(end)
+
+
 def _read_all(reader: int) -> list[bytes]:
     packets = []
     with contextlib.suppress(BlockingIOError):

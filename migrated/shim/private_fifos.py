@@ -41,6 +41,11 @@ class PrivateFifos:
         """The images, with home's FIFOs again.  Raises ValueError."""
         return _renamed(images, lambda name: self._names.get(name, name))
 
+    def real_name(self, path: str) -> str | None:
+        """That of home's FIFO, if `path` is one of ours."""
+        name = self._names.get(os.fsencode(path))
+        return os.fsdecode(name) if name is not None else None
+
     def _twin(self, name: bytes) -> bytes:
         with contextlib.suppress(OSError):  # it has no name any more: CRIU makes a new one
             status = os.lstat(name)

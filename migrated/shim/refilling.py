@@ -17,6 +17,7 @@ from migrated.deputy.stops import Stop
 from migrated.deputy.taken_locks import TakenLock
 from migrated.network.options import Option, set_options
 from migrated.network.refused_calls import call_in_vain
+from migrated.shim.fifo_ends import FifoEnds
 from migrated.shim.home_state import HomeState
 from migrated.shim.inner_pipes import End, kept_pipes, throw_away
 from migrated.shim.messages import Captured
@@ -38,6 +39,7 @@ class OwnThings:
         """Raises OSError."""
         self.channels = OwnChannels(captured.own_pipes, captured.own_sockets, shim.user)
         self.sockets: list[tuple[socket.socket, OpenSocket, list[Option], int]] = []
+        self.fifos = FifoEnds(shim, captured, (file for state in states for file in state.files))
         self.files = NamelessFiles(shim.pid, file_server_of(shim), states, captured.own_memory)
 
     def set_sockets(self) -> None:
@@ -56,6 +58,7 @@ class OwnThings:
     def close(self) -> None:
         """Drop our own descriptors."""
         self.channels.close()
+        self.fifos.close()
         self.files.close()
 
 
@@ -113,7 +116,7 @@ def family_refill(
         _keep_home_offsets(shim, original, present[pid], state)
         relays = _relays_at_home(shim, original, captured, state, kept)
         _keep_home_flags(original, present[pid], state, relays)
-        others = [file for file in files if file.link not in relays]
+        others = [file for file in files if file.link not in relays or own.fifos.is_other_end(file)]
         gifts = _gifts(shim, captured, others, original.facts.pid, present[pid], own) | logs
         state.mappings, mapped = own.files.rename(state)
         own_locks = [one for one in locks if one.lock.pid == pid]
@@ -158,7 +161,8 @@ def _relays_at_home(
     for file in state.files:
         if file.link in kept and file.link not in links:
             links[file.link] = file.fd
-            throw_away(state.pid, file.fd)
+            if file.link.startswith("pipe:"):
+                throw_away(state.pid, file.fd)
         quiet = captured.sockets.get(file.link)
         if quiet is not None and (number := shim.network.original_of(quiet, found.facts.pid, file)) is not None:
             links[file.link] = number
@@ -186,7 +190,7 @@ def _gifts(
     for file in files:
         ours = relayed[file.link] if file.link in relayed else own.channels.end_of(file)
         if ours is None and file.kind == "pipe":
-            ours = _fifo_opened_away(shim, captured, file)
+            ours = own.fifos.end_of(file)
         if ours is None and here.get(file.fd) != file.inode:
             ours = own.files.end_of(file)
         if ours is None and (found := captured.sockets.get(file.link)) is not None:
@@ -197,15 +201,3 @@ def _gifts(
         if ours is not None:
             given[file.fd] = ours
     return given
-
-
-def _fifo_opened_away(shim: HomeState, captured: Captured, file: OpenFile) -> int | None:
-    """Our descriptor of that FIFO of home's; None also when the body has not read all that it was given."""
-    relays = [one for one in shim.relays.relays if captured.links.get(one.number) == file.link]
-    if not relays or any(one.front or one.rest or captured.unread.get(one.number) for one in relays):
-        return None
-    last = relays[-1]
-    if last.descriptor.fd >= 0 or last.fd < 0 or last.descriptor.access != file.flags & os.O_ACCMODE:
-        return None
-    os.set_blocking(last.fd, not file.flags & os.O_NONBLOCK)
-    return last.fd

@@ -19,7 +19,7 @@ from migrated.core.reasons import NOT_MOUNTED
 from migrated.jail import kernel
 from migrated.survey.anonymous import anonymous_reasons
 from migrated.survey.common_pipes import with_parted_pipes
-from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, read_descriptors, spare_reason
+from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, open_flags, read_descriptors, spare_reason
 from migrated.survey.facts import (
     ProcessFacts,
     ProcessVanished,
@@ -333,6 +333,15 @@ def _held_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, in
     device and inode, if names are not enough.
     """
     return any(descriptors_elsewhere(family, wanted, files))
+
+
+def is_read_elsewhere(family: set[int], link: str) -> bool:
+    """Whether a process outside the family has the FIFO open for reading to which this link in /proc leads."""
+    for _, (pid, number) in descriptors_elsewhere(family, {os.readlink(link)}, {identity(link)}):
+        with contextlib.suppress(OSError):  # closed meanwhile
+            if not open_flags(pid, number) & (os.O_WRONLY | os.O_PATH):
+                return True
+    return False
 
 
 def held_elsewhere(family: set[int], wanted: set[str]) -> set[str]:

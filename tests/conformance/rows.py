@@ -34,6 +34,7 @@ ORDER = (
     "lying",
     "order",
     "queues",
+    "fifos",
     "transfers",
     "terminals",
     "screens",
