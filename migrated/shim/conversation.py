@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from migrated.core.ledger import State
 from migrated.network.user import free_port
-from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
+from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted, PipeResized
 from migrated.shim.home_state import HomeState, now
 from migrated.shim.input_messages import InputWanted, KeysFlushed, KeysLeft, ShownRead
 from migrated.shim.link import Link, LinkLost
@@ -159,7 +159,7 @@ class Conversation:
                 self._shim.relays.handle(message)
                 if isinstance(message, EndOfInput | Broken | Closed):
                     self._on_body(message)
-            case FifoWanted() | FifoFound() | FifoTaken() | FifoLeft():
+            case FifoWanted() | FifoFound() | FifoTaken() | FifoLeft() | PipeResized():
                 self._shim.claim.effect()
                 if self._shim.new_fifos is not None:
                     self._shim.new_fifos.handle(message)

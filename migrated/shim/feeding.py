@@ -7,12 +7,12 @@ here, for as long as the process reads and somebody writes.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 
 from migrated.network.stream import unread_bytes
 from migrated.shim.home_relay import HomeRelay
 from migrated.shim.messages import AnyMessage, Broken, Data, EndOfInput, Taken
+from migrated.shim.own_pipes import resize, size_of
 from migrated.shim.packet_ends import PacketSink, PacketSource
 from migrated.shim.relay_ends import Sink, Source, hung_up, reading_end
 
@@ -32,7 +32,7 @@ class Feed:
         status = os.fstat(relay.fd)
         os.fchown(writer, status.st_uid, status.st_gid)  # who may open it again by its name in /proc
         os.set_blocking(self.reader, os.get_blocking(relay.fd))
-        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, fcntl.fcntl(relay.fd, fcntl.F_GETPIPE_SZ))
+        resize(writer, size_of(relay.fd))
         self._sink.give(front)
         if hung_up(relay.fd) and not unread_bytes(relay.fd):
             self._take(EndOfInput(relay=relay.number))

@@ -1,4 +1,4 @@
-"""What the two shims say about FIFOs whose other end has still to come."""
+"""What the two shims say about FIFOs whose other end has still to come, and about sizes."""
 
 from __future__ import annotations
 
@@ -42,5 +42,12 @@ class FifoLeft(msgspec.Struct, tag=True, tag_field="t"):
     relay: int
 
 
-FifoMessage = FifoWanted | FifoFound | FifoReady | FifoTaken | FifoLeft
+class PipeResized(msgspec.Struct, tag=True, tag_field="t"):
+    """The guest, before a move: the body has set the size of this pipe or FIFO."""
+
+    relay: int
+    size_bytes: int
+
+
+FifoMessage = PipeResized | FifoWanted | FifoFound | FifoReady | FifoTaken | FifoLeft
 """`relay`: a number that the guest has made up, or that of a relay whose last writer at home has gone."""

@@ -19,6 +19,7 @@ from migrated.jail.kernel import copy_descriptor
 from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.opening import FifoOpening, HeldFifo, fifo_openings, held_fifos, opening_of
+from migrated.shim.own_pipes import size_of
 from migrated.shim.packet_ends import PacketSource
 from migrated.shim.relay_ends import Post, Sink, hung_up
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
@@ -96,13 +97,17 @@ class GuestFifos:
 
     def stop(self, family: Iterable[int]) -> None:
         """The body is stopped for a move: change nothing before `go_on`, and have a relay, without ends here, for each
-        FIFO whose other end is home's or may be.  Raises OSError.
+        FIFO whose other end is home's or may be.  Home hears of new sizes.  Raises OSError.
         """
         self._found, held = [], held_fifos(family)
         self._drop_finished(held, set())
+        if self._post is None:
+            return
+        for relay in self._relays.values():
+            relay.tell_size(self._post)
         for inode, fifo in held.items():
             is_homes = (fifo.is_below_root or self._is_at_home) and self._relay_of(inode) is None
-            if self._post is None or not is_homes or (fifo.is_read and (fifo.is_written or _is_at_end(fifo))):
+            if not is_homes or (fifo.is_read and (fifo.is_written or _is_at_end(fifo))):
                 continue
             if (inode, "") in self._waiting:
                 self._forget((inode, ""), self._post)
@@ -195,6 +200,7 @@ class GuestFifos:
             self._forget(wait, post)  # it has just given up
             return
         relay = self._add(number, inode, is_read=waiting.is_read)
+        relay.size_bytes = relay.size_bytes or size_of(ours)
         post(FifoTaken(self._end_wait(wait)))
         if waiting.is_read:
             relay.sink = FifoSink(number, ours, post)

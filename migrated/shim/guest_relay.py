@@ -12,10 +12,11 @@ from functools import partial
 
 from migrated.jail.kernel import copy_descriptor
 from migrated.network.stream import unread_bytes, unsent_bytes
+from migrated.shim.fifo_messages import PipeResized
 from migrated.shim.guest_sockets import JailSockets, body_end
 from migrated.shim.input_messages import InputWanted, KeysLeft
 from migrated.shim.messages import Data
-from migrated.shim.own_pipes import own_description, read_back
+from migrated.shim.own_pipes import own_description, read_back, resize, size_of
 from migrated.shim.relay_ends import Post, Sink, Source
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import Awaited, file_of_socket
@@ -24,6 +25,7 @@ from migrated.shim.socket_ends import SocketSink, SocketSource, refuse_descripto
 from migrated.shim.terminal import take_input
 from migrated.survey.descriptors import Descriptor, external_file
 from migrated.survey.quiet_stat import quiet_stat
+from migrated.survey.survey import PIPES
 
 
 @dataclass
@@ -33,6 +35,7 @@ class GuestRelay:
     its name.
 
     `identity`: CRIU's name of what the body has; for a FIFO, which has none, `inode` tells it.
+    `size_bytes`: of a pipe or FIFO, when that was last as at home.
     """
 
     spec: RelaySpec
@@ -45,6 +48,7 @@ class GuestRelay:
     withheld: bytes = b""
     is_filled: Callable[[], bool] | None = None
     shown: ShownCopy | None = None
+    size_bytes: int = 0
 
     @classmethod
     def of_file(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
@@ -64,6 +68,9 @@ class GuestRelay:
 
     def begin(self) -> None:
         """Have a pipe or FIFO be as the body has left it, before that runs."""
+        if self.spec.size_bytes and (end := self.sink or self.source) is not None:
+            resize(end.fd, self.spec.size_bytes)
+            self.size_bytes = size_of(end.fd)
         if self.sink is not None:
             if self.spec.ahead:
                 self.sink.give(self.spec.ahead)
@@ -71,6 +78,13 @@ class GuestRelay:
                 self.sink.end()
         elif self.source is not None and self.spec.is_over:
             self.source.hang_up()
+
+    def tell_size(self, post: Post) -> None:
+        """Post the size that the body has given its pipe or FIFO, if any."""
+        end = self.sink or self.source
+        if self.spec.kind in PIPES and end is not None and end.fd >= 0 and size_of(end.fd) != self.size_bytes:
+            self.size_bytes = size_of(end.fd)
+            post(PipeResized(self.spec.relay, self.size_bytes))
 
     def awaited(self, sink: Sink | None) -> Awaited:
         """How to see that the body waits for input from `sink`, which is this relay's, or for a call (None)."""

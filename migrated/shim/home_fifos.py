@@ -19,18 +19,18 @@ from migrated.deputy.hollow import Hollow
 from migrated.mfs.session import Credentials
 from migrated.network.stream import unread_bytes
 from migrated.network.user import acting_as
-from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoMessage, FifoReady, FifoTaken, FifoWanted
+from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoMessage, FifoReady, FifoTaken, FifoWanted, PipeResized
 from migrated.shim.home_relay import HomeRelay
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.messages import Broken
 from migrated.shim.opening import held_fifos
-from migrated.shim.own_pipes import own_description
+from migrated.shim.own_pipes import own_description, resize
 from migrated.shim.packet_pipes import is_written_to
 from migrated.shim.private_fifos import PrivateFifos
 from migrated.shim.relay_ends import Post
 from migrated.survey.descriptors import Descriptor, read_descriptors
 from migrated.survey.facts import ProcessVanished
-from migrated.survey.survey import is_read_elsewhere
+from migrated.survey.survey import PIPES, is_read_elsewhere
 
 WAITING_MAX = 1000
 _LOOK_S = 0.1
@@ -108,6 +108,10 @@ class HomeFifos:
                 self._begin(number, self._end_wait(number))
             case FifoLeft(relay=number):
                 self._give_up(number)
+            case PipeResized(relay=number, size_bytes=size_bytes):
+                relay = self._relays.find(number)
+                if relay is not None and relay.descriptor.kind in PIPES and relay.fd >= 0:
+                    resize(relay.fd, size_bytes)
             case Broken(relay=number) if (relay := self._read_relay(number)) is not None:
                 self._give_up(number)
                 self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY, relay))

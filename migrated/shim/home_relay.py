@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from migrated.network.stream import unread_bytes
 from migrated.shim.addressed_datagrams import name_if_addressed
-from migrated.shim.own_pipes import put_in_front, read_at_once
+from migrated.shim.own_pipes import put_in_front, read_at_once, size_of
 from migrated.shim.packet_ends import PacketSource
 from migrated.shim.packet_pipes import packets_in
 from migrated.shim.relay_ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
@@ -101,6 +101,8 @@ class HomeRelay:
             spec.directory, spec.name = self.place[0], self.name
         elif self.goes_ahead(unread):
             spec.ahead, spec.is_over = unread + self._copied, self._is_over()
+        if self.descriptor.kind in PIPES and self.fd >= 0:
+            spec.size_bytes = size_of(self.fd)
         return spec
 
     def _is_over(self) -> bool:

@@ -17,7 +17,9 @@ from collections.abc import Container, Iterable, Mapping
 
 from migrated.criu.fifo_contents import copied_bytes
 from migrated.deputy.body_state import OpenFile
+from migrated.jail.kernel import copy_descriptor
 from migrated.network.stream import unread_bytes
+from migrated.shim.own_pipes import resize
 from migrated.survey.survey import Survey
 
 End = tuple[str, int]
@@ -74,6 +76,15 @@ def throw_away(pid: int, number: int, count: int = sys.maxsize) -> None:
         with contextlib.suppress(BlockingIOError):
             while count and (part := os.read(descriptor, min(count, _CHUNK_BYTES))):
                 count -= len(part)
+    finally:
+        os.close(descriptor)
+
+
+def resize_at(pid: int, number: int, size_bytes: int) -> None:
+    """As `resize`, for the pipe behind a descriptor of `pid`.  Raises OSError."""
+    descriptor = copy_descriptor(pid, number)
+    try:
+        resize(descriptor, size_bytes)
     finally:
         os.close(descriptor)
 

@@ -36,6 +36,21 @@ def in_packet_mode(fd: int) -> bool:
     return bool(fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_DIRECT)
 
 
+def size_of(fd: int) -> int:
+    """How many bytes the pipe holds at most."""
+    return fcntl.fcntl(fd, fcntl.F_GETPIPE_SZ)
+
+
+def resize(fd: int, size_bytes: int) -> None:
+    """Have the pipe hold so much; it stays as it is when more lies in it, or this node allows no such pipe."""
+    try:
+        if size_of(fd) != size_bytes:
+            fcntl.fcntl(fd, fcntl.F_SETPIPE_SZ, size_bytes)
+    except OSError as error:
+        if error.errno not in (errno.EBUSY, errno.EPERM, errno.ENOMEM):
+            raise
+
+
 def _open_again(path: str, flags: int) -> int:
     try:
         return os.open(path, flags)

@@ -19,7 +19,7 @@ from migrated.network.options import Option, set_options
 from migrated.network.refused_calls import call_in_vain
 from migrated.shim.fifo_ends import FifoEnds
 from migrated.shim.home_state import HomeState
-from migrated.shim.inner_pipes import End, kept_pipes, throw_away
+from migrated.shim.inner_pipes import End, kept_pipes, resize_at, throw_away
 from migrated.shim.messages import Captured
 from migrated.shim.nameless_files import NamelessFiles
 from migrated.shim.newborns import Newborns
@@ -158,11 +158,14 @@ def _relays_at_home(
     links = {link: by_number[number][0] for number, link in captured.links.items() if by_number.get(number)}
     shim.relays.set_sockets({link: number for number, link in captured.links.items()}, state.files, captured.timeouts)
     links |= pair_own_terminals(found.descriptors, state.files, captured.terminals)
+    sizes = {pipe.link: pipe.size_bytes for pipe in captured.own_pipes}
     for file in state.files:
         if file.link in kept and file.link not in links:
             links[file.link] = file.fd
             if file.link.startswith("pipe:"):
                 throw_away(state.pid, file.fd)
+            if file.link in sizes:
+                resize_at(state.pid, file.fd, sizes[file.link])
         quiet = captured.sockets.get(file.link)
         if quiet is not None and (number := shim.network.original_of(quiet, found.facts.pid, file)) is not None:
             links[file.link] = number

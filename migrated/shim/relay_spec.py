@@ -22,7 +22,7 @@ class RelaySpec(msgspec.Struct):
     read of this pipe when it ends goes back, for others.
 
     Of a pipe or FIFO: `ahead` lies in it when the body begins to run, and is not sent again; `is_over`: nothing comes
-    after that, or nobody reads what is written.
+    after that, or nobody reads what is written; `size_bytes`: what it holds, 0 for as usual.
     """
 
     relay: int
@@ -39,6 +39,7 @@ class RelaySpec(msgspec.Struct):
     name: bytes = b""
     ahead: bytes = b""
     is_over: bool = False
+    size_bytes: int = 0
 
     @property
     def is_addressed(self) -> bool:

@@ -88,5 +88,19 @@ def over_at_once() -> None:
     equal([os.read(reader, 10), os.read(reader, 10)], [b"last", b""])
 
 
+@row("the sizes that it gives its pipes at every place: to home, from there, and an empty one of its own", "forks")
+def sizes() -> None:
+    def mover(readers: list[int], writer: int) -> None:
+        ends, size = (readers[0], writer, os.pipe()[0]), 4096
+        while calm():
+            size = 2 * size if size < 1 << 18 else 4096
+            for end in ends:
+                fcntl.fcntl(end, fcntl.F_SETPIPE_SZ, size)
+            step()
+            equal([fcntl.fcntl(end, fcntl.F_GETPIPE_SZ) for end in ends], [size] * 3, "the sizes")
+
+    with_echo(mover)
+
+
 if __name__ == "__main__":
     main()
