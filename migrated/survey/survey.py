@@ -313,6 +313,8 @@ def _one_descriptor(pid: int, entry: Descriptor, family: set[int]) -> list[str]:
         return socket_reasons(pid, entry.fd)
     if entry.kind == "unix":
         return unix_reasons(pid, entry.fd)
+    if entry.kind in PIPES and entry.flags & os.O_PATH:  # CRIU takes it for a reading end, and fails to read it
+        return [f"descriptor {entry.fd} only names a pipe or FIFO (O_PATH)"]
     if entry.kind == "device":
         return ["direct_io"]
     if entry.kind == "anon":

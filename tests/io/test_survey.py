@@ -62,6 +62,12 @@ def test_who_stands_in_a_call_with_a_name_may_compare_files(tmp_path: Path, scri
             process.kill()
 
 
+def test_a_fifo_that_is_only_named_is_a_reason(tmp_path: Path) -> None:
+    os.mkfifo(fifo := tmp_path / "fifo")
+    with program(f"os.dup2(os.open('{fifo}', os.O_PATH), 20); os.close(3)") as pid:
+        assert survey(pid).reasons == ["descriptor 20 only names a pipe or FIFO (O_PATH)"]
+
+
 def test_a_socketpair_of_its_own_travels_and_a_shared_one_stays() -> None:
     with program("a, b = socket.socketpair()") as pid:
         assert survey(pid).reasons == []
