@@ -57,6 +57,14 @@ class FifoSink(Sink):
         self.close()
 
 
+class FifoSource(PacketSource):
+    """Lets go when the body has closed its end: who opens the FIFO anew must not take us for a reader."""
+
+    def _at_end(self) -> None:
+        super()._at_end()
+        self.close()
+
+
 class GuestFifos:
     """Those of one guest; `relays`: all of its relays by number."""
 
@@ -205,7 +213,7 @@ class GuestFifos:
         if waiting.is_read:
             relay.sink = FifoSink(number, ours, post)
         else:
-            relay.source = PacketSource(number, ours, post)
+            relay.source = FifoSource(number, ours, post)
 
 
 def _is_carried(relay: GuestRelay) -> bool:

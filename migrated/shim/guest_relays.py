@@ -20,7 +20,7 @@ from migrated.mfs.session import Credentials
 from migrated.shim.fifo_messages import FifoReady
 from migrated.shim.guest_datagrams import GuestDatagrams
 from migrated.shim.guest_doors import GuestDoors
-from migrated.shim.guest_fifos import FifoSink, GuestFifos
+from migrated.shim.guest_fifos import FifoSink, FifoSource, GuestFifos
 from migrated.shim.guest_listeners import GuestListeners
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.guest_sockets import JailSockets
@@ -185,7 +185,7 @@ class GuestRelays:
                     fcntl.fcntl(ours, fcntl.F_SETFL, os.O_NONBLOCK | os.O_DIRECT)
                 relay.sink = (PacketSink if spec.packets else FifoSink)(spec.relay, ours, post)
             else:
-                relay.source = PacketSource(spec.relay, ours, post)
+                relay.source = FifoSource(spec.relay, ours, post)
             self._relays[spec.relay] = relay
         self._fifos.clear()
 

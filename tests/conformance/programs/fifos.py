@@ -150,5 +150,19 @@ def silent_peer() -> None:
             equal(back.read(10), b"asked")
 
 
+@row("it opens a FIFO anew for each line that it writes, and the reader at home gets them all")
+def line_by_line() -> None:
+    os.mkfifo("fifo")
+    Path("copy").touch()
+    start("sed -u /end/Q <> fifo > copy")
+    expected = ""
+    for turn in turns():
+        for line in range(5):
+            Path("fifo").write_text(f"{turn}.{line}\n")
+            expected += f"{turn}.{line}\n"
+            eventually(lambda expected=expected: Path("copy").read_text() == expected, "the line")
+    Path("fifo").write_text("end\n")
+
+
 if __name__ == "__main__":
     main()
