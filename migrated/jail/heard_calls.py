@@ -1,10 +1,10 @@
 """Hearing of the few calls of a guest that this node's kernel cannot answer as home's would.
 
 These are kill(2) and sigqueue(3), as most of whom the guest may mean are at home, fstatfs(2), which tells where a file
-is, bind(2) and listen(2), since home must know where it is called, inotify_add_watch(2), and for a guest that compares
-device numbers stat(2) and its kin.  A seccomp filter holds them up in everything in a jail, and nothing else, until the
-process behind its listener has answered.  It is inherited, so it must be there before the restore begins:
-`start_heard` starts a program under it.
+is, bind(2) and listen(2), since home must know where it is called, inotify_add_watch(2), open(2) of what may be a FIFO
+for writing without waiting, and for a guest that compares device numbers stat(2) and its kin.  A seccomp filter holds
+them up in everything in a jail, and nothing else, until the process behind its listener has answered.  It is inherited,
+so it must be there before the restore begins: `start_heard` starts a program under it.
 Sources: seccomp(2), seccomp_unotify(2), linux/bpf_common.h.
 """
 
@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from . import kernel
 
+OPEN, OPENAT = 2, 257
 BIND: Final = 49
 LISTEN: Final = 50
 KILL: Final = 62
@@ -35,8 +36,10 @@ FILTERS_OF_A_JAIL: Final = 1
 NOTIFY: Final = 0x7FC00000
 _ALLOW: Final = 0x7FFF0000
 _X86_64: Final = 0xC000003E
-_LOAD, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x15, 0x35, 0x06
-_NUMBER_AT, _ARCHITECTURE_AT, _TARGET_AT = 0, 4, 16
+_LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06
+_NUMBER_AT, _ARCHITECTURE_AT, _TARGET_AT, _SECOND_AT, _THIRD_AT = 0, 4, 16, 24, 32
+_OPEN_FLAGS: Final = os.O_ACCMODE | os.O_NONBLOCK | os.O_CREAT
+"""Who also creates is touch(1), which is not to wait for us."""
 _SET_MODE_FILTER: Final = 1
 _SPEC_ALLOW, _NEW_LISTENER, _WAIT_KILLABLE = 4, 8, 32
 _RECEIVE, _SEND, _IS_VALID = 0xC0502100, 0xC0182101, 0x40082102
@@ -50,7 +53,7 @@ _ID: Final = struct.Struct("=Q")
 
 class HeardCall(NamedTuple):
     """A thread that waits in one of these calls. `tid`: as the listener counts; `number`: KILL, QUEUE, FSTATFS,
-    BIND, LISTEN, WATCH or one of STATS; `words`: the registers of its arguments.
+    BIND, LISTEN, WATCH, OPEN, OPENAT or one of STATS; `words`: the registers of its arguments.
     """
 
     id: int
@@ -70,7 +73,7 @@ def filter_program(members: Sequence[int], unborn: range, *, stats: bool) -> byt
     """
     always = (QUEUE, FSTATFS, BIND, LISTEN, WATCH, *(STATS if stats else ()))
     members = members[:_MEMBERS_MAX]
-    kill = 3 + len(always)
+    kill = 3 + len(always) + 7
     notify = kill + 4 + len(members)
     allow = notify + 1
 
@@ -83,6 +86,13 @@ def filter_program(members: Sequence[int], unborn: range, *, stats: bool) -> byt
             step(_IF_EQUAL, _X86_64, 0, allow - 2),
             step(_LOAD, _NUMBER_AT),
             *(step(_IF_EQUAL, number, notify - at - 1) for at, number in enumerate(always, 3)),
+            step(_IF_EQUAL, OPEN, 0, 2),
+            step(_LOAD, _SECOND_AT),
+            step(_IF_AT_LEAST, 0, 2),
+            step(_IF_EQUAL, OPENAT, 0, 3),
+            step(_LOAD, _THIRD_AT),
+            step(_AND, _OPEN_FLAGS),
+            step(_IF_EQUAL, os.O_WRONLY | os.O_NONBLOCK, notify - kill, allow - kill),
             step(_IF_EQUAL, KILL, 0, allow - kill - 1),
             step(_LOAD, _TARGET_AT),
             *(step(_IF_EQUAL, member, allow - at - 1) for at, member in enumerate(members, kill + 2)),

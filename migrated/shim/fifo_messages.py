@@ -25,9 +25,10 @@ class FifoFound(msgspec.Struct, tag=True, tag_field="t"):
 
 
 class FifoReady(msgspec.Struct, tag=True, tag_field="t"):
-    """Home: somebody is there."""
+    """Home: somebody is there; or not, which is said only to a writer who does not wait."""
 
     relay: int
+    is_there: bool = True
 
 
 class FifoTaken(msgspec.Struct, tag=True, tag_field="t"):

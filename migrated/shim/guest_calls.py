@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_status
-from migrated.jail.heard_calls import BIND, FSTATFS, LISTEN, STATS, WATCH, HeardCall, answer, next_call
+from migrated.jail.heard_calls import BIND, FSTATFS, LISTEN, OPEN, OPENAT, STATS, WATCH, HeardCall, answer, next_call
 from migrated.jail.jail import Jail
 from migrated.network.guest_network import GuestNetwork
 from migrated.shim.guest_relays import GuestRelays
@@ -77,7 +77,7 @@ class GuestCalls:
             asyncio.get_running_loop().remove_reader(self._listener)
         async with asyncio.timeout(_SETTLE_S):
             parts = self.signals, self.file_systems, self.devices, self.bindings, self._ports, self._watches
-            while any(one.is_busy for one in parts):
+            while any(one.is_busy for one in parts) or self.relays.new_fifos.is_busy:
                 await asyncio.sleep(_LOOK_S)
 
     def close(self) -> None:
@@ -111,6 +111,8 @@ class GuestCalls:
                     self._watches.take(self._listener, call)
                 else:
                     answer(self._listener, call, None)
+            elif call.number in (OPEN, OPENAT):
+                self.relays.new_fifos.take(self._listener, call, self._family())
             elif call.number in STATS:
                 self.devices.take(self._listener, call)
             else:

@@ -14,11 +14,13 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from migrated.jail.heard_calls import HeardCall, answer
 from migrated.jail.jail import Jail
 from migrated.jail.kernel import copy_descriptor
 from migrated.shim.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
 from migrated.shim.guest_relay import GuestRelay
-from migrated.shim.opening import FifoOpening, HeldFifo, fifo_openings, held_fifos, opening_of
+from migrated.shim.open_answers import OpenAnswers
+from migrated.shim.opening import FifoOpening, HeldFifo, fifo_openings, held_fifos, opening_in, opening_of
 from migrated.shim.own_pipes import size_of
 from migrated.shim.packet_ends import PacketSource
 from migrated.shim.relay_ends import Post, Sink, hung_up
@@ -30,6 +32,8 @@ _WHOLE_LOOK_BEATS = 10
 """Who has not run since the last look is looked at now and then all the same: that look may have failed."""
 _DESCRIPTORS_MAX = 256
 """So many of each process are looked at, several times a second."""
+_ANSWER_S = 3.0
+"""After that, a home that is silent counts as one without a reader."""
 _Wait = tuple[int, str]
 """A thread and its call of open(2); or the inode of a FIFO that is open, and nothing."""
 
@@ -42,6 +46,10 @@ class _Waiting:
     @property
     def is_read(self) -> bool:
         return self.opening.flags & os.O_ACCMODE != os.O_WRONLY
+
+    @property
+    def link(self) -> str:
+        return f"/proc/self/fd/{self.opening.fd}"
 
 
 class FifoSink(Sink):
@@ -65,11 +73,13 @@ class FifoSource(PacketSource):
         self.close()
 
 
-class GuestFifos:
+class GuestFifos(OpenAnswers):
     """Those of one guest; `relays`: all of its relays by number."""
 
     def __init__(self, relays: dict[int, GuestRelay]) -> None:
+        super().__init__()
         self._relays = relays
+        self._asked: dict[int, asyncio.Future[bool]] = {}
         self._waiting: dict[_Wait, _Waiting] = {}
         self._ready: set[int] = set()
         self._is_ready = asyncio.Event()
@@ -97,9 +107,36 @@ class GuestFifos:
                 os.close(waiting.opening.fd)
             self._waiting.clear()
 
-    def ready(self, relay: int) -> None:
-        """Somebody is there at home."""
-        if any(waiting.relay == relay for waiting in self._waiting.values()):
+    def take(self, listener: int, call: HeardCall, family: list[int]) -> None:
+        """See that an open(2) for writing without waiting is answered: when we are the reader, if home has one."""
+        self._begin(listener, lambda own: self._answer(own, call, family), "open")
+
+    async def _answer(self, listener: int, call: HeardCall, family: list[int]) -> None:
+        try:
+            if self._post is not None and not self._is_at_home:
+                opening = await asyncio.to_thread(_unread_fifo, call, family)
+                if opening is not None:
+                    await self._ask_for_reader(_Waiting(random.randrange(FIRST_NEW, LAST_NEW), opening), self._post)
+        finally:
+            answer(listener, call, None)
+
+    async def _ask_for_reader(self, waiting: _Waiting, post: Post) -> None:
+        number, opening = waiting.relay, waiting.opening
+        self._asked[number] = asked = asyncio.get_running_loop().create_future()
+        try:
+            post(FifoWanted(number, opening.path, opening.inode, opening.flags))
+            await asyncio.wait({asked}, timeout=_ANSWER_S)
+            if not (asked.done() and asked.result() and self._join(waiting, post)):
+                post(FifoLeft(number))
+        finally:
+            del self._asked[number]
+            os.close(opening.fd)
+
+    def ready(self, relay: int, *, is_there: bool) -> None:
+        """Whether somebody is there at home."""
+        if relay in self._asked and not self._asked[relay].done():
+            self._asked[relay].set_result(is_there)
+        elif is_there and any(waiting.relay == relay for waiting in self._waiting.values()):
             self._ready.add(relay)
             self._is_ready.set()
 
@@ -193,27 +230,42 @@ class GuestFifos:
         return self._relays.setdefault(number, GuestRelay(spec, -1, "", inode))
 
     async def _take(self, wait: _Wait, waiting: _Waiting, post: Post) -> None:
-        path, number, inode = f"/proc/self/fd/{waiting.opening.fd}", waiting.relay, waiting.opening.inode
         with contextlib.suppress(OSError):  # home has removed it, which is nothing to who has it open
-            await asyncio.to_thread(os.stat, path)  # or the kernel would ask home below, and we could not be held up
-        if self._found is not None or wait not in self._waiting:
-            return
-        other = self._relay_of(inode)
-        if other is not None and _is_carried(other):  # for another who has waited there
-            self._forget(wait, post)
-            return
+            await asyncio.to_thread(os.stat, waiting.link)  # or the kernel would ask home below, and hold us up
+        if self._found is None and wait in self._waiting:
+            if not self._join(waiting, post):
+                post(FifoLeft(waiting.relay))
+            self._end_wait(wait)
+
+    def _join(self, waiting: _Waiting, post: Post) -> bool:
+        """Take the other end; false when we have it for another who has waited there, or he has just given up."""
+        number, inode = waiting.relay, waiting.opening.inode
+        if any(one.inode == inode and _is_carried(one) for one in self._relays.values()):
+            return False
         try:
-            ours = os.open(path, (os.O_WRONLY if waiting.is_read else os.O_RDONLY) | os.O_NONBLOCK | os.O_CLOEXEC)
+            ours = os.open(waiting.link, (os.O_WRONLY if waiting.is_read else os.O_RDONLY) | os.O_NONBLOCK)
         except OSError:
-            self._forget(wait, post)  # it has just given up
-            return
+            return False
         relay = self._add(number, inode, is_read=waiting.is_read)
         relay.size_bytes = relay.size_bytes or size_of(ours)
-        post(FifoTaken(self._end_wait(wait)))
+        post(FifoTaken(number))
         if waiting.is_read:
             relay.sink = FifoSink(number, ours, post)
         else:
             relay.source = FifoSource(number, ours, post)
+        return True
+
+
+def _unread_fifo(call: HeardCall, family: list[int]) -> FifoOpening | None:
+    """The FIFO of home's that the call is about, unless the family reads it.  Blocks."""
+    try:
+        opening = opening_in(call.tid, call.number, call.words, is_waiting=False)
+    except (OSError, ValueError, OverflowError):
+        return None  # the kernel will tell what is wrong
+    if opening is not None and (held := held_fifos(family).get(opening.inode)) is not None and held.is_read:
+        os.close(opening.fd)
+        return None
+    return opening
 
 
 def _is_carried(relay: GuestRelay) -> bool:

@@ -94,7 +94,7 @@ class Hearing:
         elif isinstance(message, InputThere):
             if (awaited := self._network.awaited(message)) is not None:
                 self._relays.shared_input.told((message.local, message.remote), awaited)
-        elif isinstance(message, Door | Renamed | Claimed):
+        elif isinstance(message, Door | Renamed | Claimed | FifoReady):
             self._relays.handle(message)
         elif not (self._is_free and self._carried(message)):
             self._is_free = False
@@ -105,7 +105,7 @@ class Hearing:
         match message:
             case Data() | Taken() | InputWaits() | InputShown() | EndOfInput() | Broken():
                 self._relays.handle(message)
-            case Answered() | Incoming() | FifoReady():
+            case Answered() | Incoming():
                 self._relays.handle(message)
             case Frame(data=data):
                 self._network.frame(data)

@@ -289,8 +289,8 @@ class GuestRelays:
                 relay = self._relays.get(number)
                 if relay is not None and relay.source is not None:
                     relay.source.resume()
-            case FifoReady(relay=number):
-                self.new_fifos.ready(number)
+            case FifoReady(relay=number, is_there=is_there):
+                self.new_fifos.ready(number, is_there=is_there)
             case Door() if self._doors is not None:
                 self._doors.make(message)
             case Renamed(path=path) if self._doors is not None:

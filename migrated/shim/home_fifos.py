@@ -154,6 +154,8 @@ class HomeFifos:
         assert self._post is not None
         end = self._waiting.get(wanted.relay) or self._end_for(wanted)
         if end is None:
+            if wanted.flags == os.O_WRONLY | os.O_NONBLOCK:
+                self._post(FifoReady(relay=wanted.relay, is_there=False))
             return
         self._waiting[wanted.relay] = end
         if end.is_read and not self._has_writer(end):

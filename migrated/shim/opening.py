@@ -11,13 +11,13 @@ import errno
 import os
 import stat
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from migrated.jail.heard_calls import OPEN, OPENAT
 from migrated.survey.descriptors import open_flags
 from migrated.survey.quiet_stat import quiet_stat
 
-_OPEN, _OPENAT = 2, 257
 _AT_FDCWD = -100
 _PATH_BYTES = 4096
 _CALL_BYTES = 256
@@ -72,12 +72,14 @@ def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tupl
                 with contextlib.suppress(OSError, ValueError):
                     with open(f"/proc/{pid}/task/{name}/syscall", "rb", buffering=0) as file:
                         call = file.read(_CALL_BYTES).decode()
-                    if not call.startswith((f"{_OPEN} ", f"{_OPENAT} ")):
+                    if not call.startswith((f"{OPEN} ", f"{OPENAT} ")):
                         continue
                     key = int(name), call
                     if key in known:
                         found[key] = None
-                    elif (opening := _opening(pid, [int(word, 16) for word in call.split()[1:4]], call)) is not None:
+                        continue
+                    number, *words = (int(word, 0) for word in call.split()[:4])
+                    if (opening := opening_in(pid, number, words, is_waiting=True)) is not None:
                         found[key] = opening
     return found
 
@@ -114,10 +116,13 @@ def opening_of(fifo: HeldFifo, inode: int) -> FifoOpening:
     return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), inode, fifo.wanted_flags, fd)
 
 
-def _opening(pid: int, arguments: list[int], call: str) -> FifoOpening | None:
-    directory, address, flags = arguments if call.startswith(f"{_OPENAT} ") else (_AT_FDCWD, *arguments[:2])
-    access = flags & os.O_ACCMODE
-    if flags & os.O_NONBLOCK or access not in (os.O_RDONLY, os.O_WRONLY):
+def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -> FifoOpening | None:
+    """The FIFO of home's that OPEN or OPENAT with these arguments is about, if one end is opened, and `is_waiting`
+    or not as it blocks or not.  Raises OSError, ValueError.
+    """
+    directory, address, flags = words[:3] if call == OPENAT else (_AT_FDCWD, *words[:2])
+    access = flags & (os.O_ACCMODE | os.O_NONBLOCK)
+    if bool(flags & os.O_NONBLOCK) == is_waiting or flags & os.O_ACCMODE not in (os.O_RDONLY, os.O_WRONLY):
         return None
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         memory.seek(address)

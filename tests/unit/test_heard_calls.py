@@ -1,19 +1,34 @@
 """The filter holds up the calls that it is about, and no others, whoever is in the family."""
 
+import os
 import struct
 
 import pytest
 
-from migrated.jail.heard_calls import BIND, FSTATFS, KILL, LISTEN, NOTIFY, QUEUE, STAT, filter_program, is_jails
+from migrated.jail.heard_calls import (
+    BIND,
+    FSTATFS,
+    KILL,
+    LISTEN,
+    NOTIFY,
+    OPEN,
+    OPENAT,
+    QUEUE,
+    STAT,
+    filter_program,
+    is_jails,
+)
 
 ALLOW = 0x7FFF0000
 X86_64, I386 = 0xC000003E, 0x40000003
 WRITE = 1
 
 
-def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86_64) -> int:
-    """What the kernel would do with a call: loads, comparisons and returns are all that the filter has."""
-    data = struct.pack("=iIQ6Q", number, architecture, 0, first, 0, 0, 0, 0, 0)
+def verdict(
+    program: bytes, number: int, first: int = 0, architecture: int = X86_64, more: tuple[int, int] = (0, 0)
+) -> int:
+    """What the kernel would do with a call: loads, masks, comparisons and returns are all that the filter has."""
+    data = struct.pack("=iIQ6Q", number, architecture, 0, first, *more, 0, 0, 0)
     loaded, at = 0, 0
     while True:
         code, if_true, if_false, value = struct.unpack_from("=HBBI", program, at * 8)
@@ -22,6 +37,8 @@ def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86
             return int(value)
         if code == 0x20:
             (loaded,) = struct.unpack_from("=I", data, value)
+        elif code == 0x54:
+            loaded &= value
         else:
             assert code in (0x15, 0x35)
             at += if_true if loaded == value or (code == 0x35 and loaded > value) else if_false
@@ -35,6 +52,10 @@ def test_what_is_held_up(members: list[int], stats: bool) -> None:
     assert [verdict(program, number, 40) for number in (QUEUE, FSTATFS, BIND, LISTEN)] == [NOTIFY] * 4
     assert verdict(program, STAT) == (NOTIFY if stats else ALLOW)
     assert verdict(program, WRITE) == ALLOW
+    at_once = os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC
+    for flags in (at_once, at_once | os.O_CREAT, os.O_WRONLY, os.O_NONBLOCK):
+        verdicts = {verdict(program, OPEN, more=(flags, 0)), verdict(program, OPENAT, more=(0, flags))}
+        assert verdicts == {NOTIFY if flags == at_once else ALLOW}
     assert {verdict(program, KILL, member) for member in (*members[:200], 1000, 1999)} == {ALLOW}
     assert {verdict(program, KILL, other) for other in (1, 39, 999, 2000, 2**32 - 1)} == {NOTIFY}
     assert {verdict(program, number, 1, I386) for number in (KILL, LISTEN, STAT)} == {ALLOW}

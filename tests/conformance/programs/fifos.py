@@ -1,5 +1,6 @@
 """FIFOs at whose other end others come and go."""
 
+import errno
 import os
 import select
 import subprocess
@@ -162,6 +163,27 @@ def line_by_line() -> None:
             expected += f"{turn}.{line}\n"
             eventually(lambda expected=expected: Path("copy").read_text() == expected, "the line")
     Path("fifo").write_text("end\n")
+
+
+@row("who opens a FIFO for writing without waiting finds a reader at home, and ENXIO when there is none")
+def writer_at_once() -> None:
+    def opened(name: str) -> int | None:
+        try:
+            return os.open(name, os.O_WRONLY | os.O_NONBLOCK)
+        except OSError as error:
+            equal(error.errno, errno.ENXIO, "the error")
+            return None
+
+    for turn in turns():
+        os.mkfifo(name := f"fifo-{turn}")
+        equal(opened(name), None)
+        copy = Path(f"copy-{turn}")
+        calm(f"exec 3<> {name}; head -c 5 <&3 > {copy} 2> /dev/null &")
+        fd = opened(name)
+        assert fd is not None, "no reader"
+        os.write(fd, b"words")
+        os.close(fd)
+        eventually(lambda copy=copy: copy.exists() and copy.read_text() == "words", "what was written")
 
 
 if __name__ == "__main__":
