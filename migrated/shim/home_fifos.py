@@ -30,7 +30,7 @@ from migrated.shim.private_fifos import PrivateFifos
 from migrated.shim.relay_ends import Post
 from migrated.survey.descriptors import Descriptor, read_descriptors
 from migrated.survey.facts import ProcessVanished
-from migrated.survey.survey import PIPES, is_read_elsewhere
+from migrated.survey.survey import PIPES, identity, is_read_elsewhere
 
 WAITING_MAX = 1000
 _LOOK_S = 0.1
@@ -203,8 +203,9 @@ class HomeFifos:
         """What a family writes to itself stays with it: so it must not take from others, a jobserver's tokens say."""
         assert self._post is not None
         self._loop.remove_reader(end.fd)
-        ours = {os.getpid(), *self._deputies()}
-        if end.flags & os.O_ACCMODE != os.O_RDWR or not is_read_elsewhere(ours, f"/proc/self/fd/{end.fd}"):
+        ours, link = {os.getpid(), *self._deputies()}, f"/proc/self/fd/{end.fd}"
+        is_own = end.flags & os.O_ACCMODE == os.O_RDWR
+        if not (is_own and is_read_elsewhere(ours, {os.readlink(link)}, {identity(link)})):
             self._post(FifoReady(relay=number))
 
     def _begin(self, number: int, end: _End) -> None:

@@ -302,8 +302,12 @@ def _shared_reasons(family: set[int], everything: list[Descriptor], common: set[
     inner = inner_pipes(everything)
     if inner & common:
         reasons.append("holds both ends of a pipe that others hold too")
-    fifos = {e.target: (e.device, e.inode) for e in everything if e.kind == "fifo" and e.key in inner}
-    if fifos and _held_elsewhere(family, set(fifos), set(fifos.values())):
+    fifos = [entry for entry in everything if entry.kind == "fifo" and entry.key in inner]
+    # Who reads by a description for both never reads an end, and so need not know who else has it for writing.
+    are_heard = all(entry.access != os.O_RDONLY and not entry.flags & os.O_DIRECT for entry in fifos)
+    have_names = not any(entry.target.endswith(" (deleted)") for entry in fifos)
+    is_shared = is_read_elsewhere if are_heard and have_names else _held_elsewhere
+    if fifos and is_shared(family, {one.target for one in fifos}, {(one.device, one.inode) for one in fifos}):
         reasons.append("holds both ends of a FIFO that others hold too")
     return reasons
 
@@ -337,9 +341,9 @@ def _held_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, in
     return any(descriptors_elsewhere(family, wanted, files))
 
 
-def is_read_elsewhere(family: set[int], link: str) -> bool:
-    """Whether a process outside the family has the FIFO open for reading to which this link in /proc leads."""
-    for _, (pid, number) in descriptors_elsewhere(family, {os.readlink(link)}, {identity(link)}):
+def is_read_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, int]]) -> bool:
+    """Whether a process outside the family has one of these FIFOs, by path and by device and inode, to read from it."""
+    for _, (pid, number) in descriptors_elsewhere(family, wanted, files):
         with contextlib.suppress(OSError):  # closed meanwhile
             if not open_flags(pid, number) & (os.O_WRONLY | os.O_PATH):
                 return True

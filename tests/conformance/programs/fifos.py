@@ -6,7 +6,7 @@ import select
 import subprocess
 from pathlib import Path
 
-from steps import calm, during, equal, eventually, main, row, step, turns
+from steps import calm, during, equal, eventually, main, row, step, turns, with_peer
 
 
 def start(command: str) -> None:
@@ -184,6 +184,28 @@ def writer_at_once() -> None:
         os.write(fd, b"words")
         os.close(fd)
         eventually(lambda copy=copy: copy.exists() and copy.read_text() == "words", "what was written")
+
+
+@row("a server as above whose client at home keeps the FIFO open", "forks")
+def server_with_client() -> None:
+    os.mkfifo("fifo")
+    asked, ask = os.pipe()
+
+    def mover() -> None:
+        os.close(asked)
+        fd = os.open("fifo", os.O_RDWR)
+        while calm():
+            os.write(ask, b"x")
+            equal(next_of(fd), b"x")
+            step()
+
+    def peer() -> None:
+        os.close(ask)
+        fd = os.open("fifo", os.O_WRONLY)
+        while data := os.read(asked, 1):
+            os.write(fd, data)
+
+    with_peer(mover, peer)
 
 
 if __name__ == "__main__":
