@@ -6,16 +6,18 @@ Owns the dispatch of requests, and the replies until they are taken.  What arriv
 from __future__ import annotations
 
 import errno
+import os
 import time
 from collections.abc import Callable
 from typing import Final
 
 from migrated.buffers import buffer
 from migrated.mfs import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
+from migrated.mfs.chronicle import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.foretelling import foretell, tell_directory
 from migrated.mfs.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.fuse_init import InitChoice, agree, parse_init
-from migrated.mfs.fuse_structs import FORGET_IN, HEADER, REPLY_HEADER, Header, WireError
+from migrated.mfs.fuse_structs import COPY_FILE_RANGE_IN, FORGET_IN, HEADER, RELEASE_IN, REPLY_HEADER, Header, WireError
 from migrated.mfs.fuse_wire import (
     HEADER_BYTES,
     MAKES_OR_REMOVES_NAMES,
@@ -27,7 +29,7 @@ from migrated.mfs.fuse_wire import (
     forget_pages,
     reply,
 )
-from migrated.mfs.retelling import RETELLING, TELLER
+from migrated.mfs.retelling import TELLER, Retelling
 from migrated.mfs.session import AnsweredLater, Operation, Session
 from migrated.mfs.written_ahead import done
 
@@ -63,8 +65,6 @@ _OPERATIONS: Final[dict[int, Operation]] = {
     **ops_locks.OPERATIONS,
 }
 
-_RETELLING: Final[dict[int, Operation]] = _OPERATIONS | RETELLING
-
 
 class Connection:
     """Requests in, replies out, for one session; knows nothing of the stream they travel on."""
@@ -79,6 +79,7 @@ class Connection:
         self._view = buffer(REQUESTS_AHEAD * limit)
         self._used = 0
         self._has_revealed = False
+        self._retelling = _OPERATIONS | Retelling(session.chronicle).operations
 
     @property
     def full(self) -> bool:
@@ -129,12 +130,17 @@ class Connection:
         changes = opcode == Opcode.WRITE or (header.uid != TELLER and changes_something(opcode, body))
         if changes and self.before_change is not None:
             self.before_change()
+        is_heard = session.chronicle.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
+        if is_heard:
+            session.chronicle.hear()
         if opcode != Opcode.WRITE or not ops_files.write_answered(session, header, body):
             session.nodes.trim(len(session.files) + len(session.directories))
             self._carry_out(header, body)
             self._has_revealed |= opcode not in _REVEALING_NOTHING
             if session.asides:
                 self._add_asides(session.asides)
+        if is_heard:
+            self._hear_own(header, body)
         if watch is None:
             return
         if opcode == Opcode.WRITE:
@@ -144,6 +150,18 @@ class Connection:
             self._has_revealed = False
             if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
                 watch.told(node)
+
+    def _hear_own(self, header: Header, body: memoryview) -> None:
+        """The request was just carried out."""
+        chronicle = self.session.chronicle
+        if names := changed_names(header.opcode, body):
+            chronicle.hear_of_names(names)
+        elif header.opcode == Opcode.COPY_FILE_RANGE and len(body) >= COPY_FILE_RANGE_IN.size:
+            chronicle.hear_of_file(COPY_FILE_RANGE_IN.unpack(body).nodeid_out, MODIFY | ATTRIB)
+        elif header.opcode != Opcode.RELEASE:
+            chronicle.hear_of_file(header.nodeid, MODIFY | ATTRIB)
+        elif len(body) >= RELEASE_IN.size and (wish := RELEASE_IN.unpack(body)).fh and wish.flags & os.O_ACCMODE:
+            chronicle.hear_of_file(header.nodeid, CLOSE_WRITE)
 
     def _add_asides(self, asides: bytearray) -> None:
         end = self._used + len(asides)
@@ -183,9 +201,7 @@ class Connection:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
                 self._reply(header, ops_files.read_into(session, body, room), 0)
                 return
-            if header.uid == TELLER and session.rosters is not None:
-                session.rosters.tells_files = False  # he takes a file that has a node for one that was told of
-            operation = (_OPERATIONS if header.uid != TELLER else _RETELLING).get(opcode)
+            operation = (_OPERATIONS if header.uid != TELLER else self._retelling).get(opcode)
             if operation is not None:
                 answer = operation(session, header, body)
             elif opcode == Opcode.INIT:
@@ -197,7 +213,7 @@ class Connection:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED or header.unique == NO_ANSWER:
                 return
-            if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES:
+            if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES and header.uid != TELLER:
                 tell_directory(session, header.nodeid)
             if session.ahead:
                 self._add_asides(session.ahead)

@@ -18,7 +18,7 @@ from migrated.mfs import syscalls
 from migrated.mfs.foretelling import tell_end
 from migrated.mfs.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
 from migrated.mfs.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
-from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
+from migrated.mfs.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes
 from migrated.mfs.listing import Entry, Listing, look_up_all
 from migrated.mfs.node import Node
 from migrated.mfs.promises import PROMISED_S, is_settled
@@ -113,12 +113,6 @@ def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
         walk.leaves(parent, directory.inner)
         directory.inner = []
     return listing.body
-
-
-def read_names(session: Session, header: Header, body: memoryview) -> bytes:
-    """What READDIRPLUS wants, without telling the kernel of any inode."""
-    wish, directory = _wished(session, body)
-    return b"".join(dirent_plus(None, *entry) for entry in _read(session, wish, directory, ENTRY_BYTES)[0])
 
 
 def list_ahead(session: Session) -> None:

@@ -1,8 +1,9 @@
 """Requests that change nothing: with them a guest's node makes its kernel tell of what has happened at home.
 
 Whoever watches by inotify hears of what the own kernel has done.  So the node does once more what home has done already
-(see `teller`), as a user that nobody else is, and home says that it is done.  For that user a name that the guest's
-kernel does not know yet is not there, and one that is gone still is.
+(see `teller`), as a user that nobody else is, and home says that it is done.  That was a while ago, and a name may lead
+to another file by now, which the kernel must not take for removed or renamed.  So it is *phantoms* that are made,
+removed and renamed: inodes that home invents, under names that the kernel is to believe for no time at all.
 """
 
 from __future__ import annotations
@@ -11,59 +12,106 @@ import errno
 import os
 from typing import Final
 
-from migrated.mfs.fuse_constants import Opcode
-from migrated.mfs.fuse_structs import MKDIR_IN, MKNOD_IN, Header
-from migrated.mfs.fuse_wire import pack_entry
-from migrated.mfs.ops_directories import read_names
+import msgspec
+
+from migrated.mfs import ops_attributes
+from migrated.mfs.chronicle import Chronicle
+from migrated.mfs.fuse_constants import Opcode, OpenReply
+from migrated.mfs.fuse_structs import GETXATTR_IN, OPEN_OUT, RENAME_IN, Header
+from migrated.mfs.fuse_wire import changed_names, name_at, pack_attr_out, pack_entry
 from migrated.mfs.session import DIRECTORY, REGULAR, Operation, Session, checked_name
 
 TELLER: Final = 0xFFFFFFE0
-"""User id of such requests; as a group id: what is gone was a directory."""
-_GONE_FILE, _GONE_DIRECTORY = 1 << 62, 1 << 62 | 1
+"""User id of such requests.  Their group id is that, and what of the following is wished."""
+OF_DIRECTORY, UNREAL, ABSENT, IN_VAIN = 1, 2, 4, 8
+"""A phantom is a directory; a name leads to a phantom even if it exists; to nothing; nothing is to be made there."""
+ASKING: Final = "trusted."
+"""A phantom's extended attributes `watch.NODE.IS_LATE`, `forget.NODE.0` and `fetch.0.IS_ALL_READ` ask the chronicle."""
+_PHANTOM: Final = 1 << 62
+_FOR_LONG_S: Final = 1 << 20
+_MTIME_S: Final = 4
 
 
-def lookup(session: Session, header: Header, body: memoryview) -> bytes:
-    name, _ = checked_name(body, 0)
-    parent = session.nodes.get(header.nodeid)
+class Retelling:
+    """For one connection.  `operations` answer the requests of TELLER, as those of ops_*.py do the guest's."""
+
+    def __init__(self, chronicle: Chronicle) -> None:
+        self._chronicle = chronicle
+        self._last = _PHANTOM
+        self._unreal: set[tuple[int, bytes]] = set()
+        """Where the kernel has found phantoms for the call that it is in."""
+        self.operations: dict[int, Operation] = {
+            Opcode.LOOKUP: self._lookup,
+            **dict.fromkeys((Opcode.MKNOD, Opcode.MKDIR), self._made),
+            **dict.fromkeys((Opcode.UNLINK, Opcode.RMDIR, Opcode.RENAME), self._gone),
+            **dict.fromkeys((Opcode.GETATTR, Opcode.SETATTR), _attributes),
+            Opcode.OPEN: lambda *_: OPEN_OUT.pack(0, OpenReply.KEEP_CACHE | OpenReply.NOFLUSH, 0),
+            Opcode.FLUSH: lambda *_: b"",
+            Opcode.GETXATTR: self._asked,
+        }
+
+    def _lookup(self, session: Session, header: Header, body: memoryview) -> bytes:
+        name, _ = checked_name(body, 0)
+        if name == b".":  # by a handle, of a node that the kernel has forgotten
+            raise OSError(errno.ESTALE, "nobody watches it")
+        if header.nodeid < _PHANTOM and _is_shown(session, header, name):
+            return session.entry(*session.nodes.lookup(session.nodes.get(header.nodeid), name))
+        if header.gid & ABSENT:
+            raise OSError(errno.ENOENT, "it is about to be made")
+        self._unreal.add((header.nodeid, name))
+        return self._phantom(header)
+
+    def _made(self, session: Session, header: Header, body: memoryview) -> bytes:
+        self._unreal.clear()
+        if header.gid & IN_VAIN:
+            raise OSError(errno.ECANCELED, "the kernel has forgotten the name, and that is all")
+        return self._phantom(header)
+
+    def _gone(self, session: Session, header: Header, body: memoryview) -> bytes:
+        directories = [header.nodeid, *([RENAME_IN.unpack(body).value] if header.opcode == Opcode.RENAME else [])]
+        unreal, self._unreal = self._unreal, set()
+        if not unreal.issuperset(zip(directories, changed_names(header.opcode, body), strict=True)):
+            raise OSError(errno.EBUSY, "the guest has just found a real file there")
+        return b""
+
+    def _phantom(self, header: Header) -> bytes:
+        self._last += 2
+        number = self._last | header.gid & OF_DIRECTORY
+        return pack_entry(number, 0, 0, _FOR_LONG_S, 0, 0, *_attributes_of_phantom(number))
+
+    def _asked(self, session: Session, header: Header, body: memoryview) -> bytes:
+        name = name_at(body, GETXATTR_IN.size)[0].decode()
+        match name.removeprefix(ASKING).split(".") if header.nodeid >= _PHANTOM else None:
+            case ["watch", node_id, is_late]:
+                self._chronicle.watch(int(node_id), is_late=is_late == "1")
+            case ["forget", node_id, _]:
+                self._chronicle.forget(int(node_id))
+            case ["fetch", _, is_all_read]:
+                return msgspec.msgpack.encode(self._chronicle.fetch(is_all_read=is_all_read == "1"))
+            case _:
+                return ops_attributes.getxattr(session, header, body)
+        return b""
+
+
+def _is_shown(session: Session, header: Header, name: bytes) -> bool:
+    """Whether the lookup finds what is there.  A file that the guest has open would lose its name in /proc else."""
     try:
-        status = os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
+        status = os.stat(name, dir_fd=session.nodes.get(header.nodeid).fd, follow_symlinks=False)
     except FileNotFoundError:
-        was_directory = header.gid == TELLER
-        number, kind = (_GONE_DIRECTORY, DIRECTORY) if was_directory else (_GONE_FILE, REGULAR)
-        return pack_entry(number, 0, 0, 0, 0, 0, number, *(0,) * 8, kind | 0o700, 1, 0, 0, 0, 4096, 0)
-    if session.nodes.knows(status):
-        return session.entry(*session.nodes.lookup(parent, name))
-    raise OSError(errno.ENOENT, "not told yet")
+        return False
+    return not header.gid & (UNREAL | ABSENT) or session.nodes.is_open(status)
 
 
-def mknod(session: Session, header: Header, body: memoryview) -> bytes:
-    return _made(session, header, body[MKNOD_IN.size :])
+def _attributes(session: Session, header: Header, body: memoryview) -> bytes:
+    if header.nodeid >= _PHANTOM:
+        return pack_attr_out(_FOR_LONG_S, 0, *_attributes_of_phantom(header.nodeid))
+    if header.opcode == Opcode.GETATTR:
+        return ops_attributes.getattr_(session, header, body)
+    # The kernel would take the true time of change for its own doing, and keep old pages: it is to ask for that.
+    attributes = list(session.attributes(session.nodes.status(header.nodeid)))
+    attributes[_MTIME_S] = 0
+    return pack_attr_out(0, 0, *attributes)
 
 
-def mkdir(session: Session, header: Header, body: memoryview) -> bytes:
-    return _made(session, header, body[MKDIR_IN.size :])
-
-
-def _made(session: Session, header: Header, body: memoryview) -> bytes:
-    name, _ = checked_name(body, 0)
-    return session.entry(*session.nodes.lookup(session.nodes.get(header.nodeid), name))
-
-
-def removed(session: Session, header: Header, body: memoryview) -> bytes:
-    return b""
-
-
-def setattr_(session: Session, header: Header, body: memoryview) -> bytes:
-    return session.attr_out(session.nodes.status(header.nodeid))
-
-
-RETELLING: Final[dict[int, Operation]] = {
-    Opcode.LOOKUP: lookup,
-    Opcode.MKNOD: mknod,
-    Opcode.MKDIR: mkdir,
-    Opcode.SYMLINK: _made,
-    Opcode.UNLINK: removed,
-    Opcode.RMDIR: removed,
-    Opcode.SETATTR: setattr_,
-    Opcode.READDIRPLUS: read_names,
-}
+def _attributes_of_phantom(number: int) -> tuple[int, ...]:
+    return number, *(0,) * 8, (DIRECTORY if number & OF_DIRECTORY else REGULAR) | 0o700, 1, 0, 0, 0, 4096, 0

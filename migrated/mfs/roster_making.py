@@ -67,7 +67,6 @@ class RosterMaker:
 
     def __init__(self, session: Session, keeper: RosterKeeper) -> None:
         self.keeper = keeper
-        self.tells_files = True
         self._session = session
         self._tallies: dict[tuple[int, User], _Tally] = {}
 
@@ -84,7 +83,7 @@ class RosterMaker:
         tally = self._tally(directory, user, now)
         tally.found += 1
         is_due = tally.found >= tally.files_at if tally.has_names else _pays(tally, directory, tally.found, _FILES_MIN)
-        if is_due and self.tells_files:
+        if is_due:
             self._make(directory, user, tally, now, may_have_files=True)
 
     def listens_to(self, directory: Node, now: float) -> Callable[[], bool]:

@@ -32,6 +32,7 @@ from migrated.mfs.grants import Grants
 from migrated.mfs.heartbeat import ALIVE, Heartbeat
 from migrated.mfs.locks import Locks
 from migrated.mfs.news_order import NewsOrder
+from migrated.mfs.old_events import OldEvents
 from migrated.mfs.session import ServerOptions, Session
 from migrated.mfs.view import View
 
@@ -57,14 +58,15 @@ def serve(
     doors: socket.socket | None = None,
     news: NewsOrder | None = None,
     common: Sequence[CommonFile] = (),
+    old_events: OldEvents | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks; needs a process of its own.
 
     The process becomes the user of `view` and enters its root for good, keeps /proc/self/fd as its working directory
     and must have no other thread. `stream` is blocking and stays open. `before_change` is called before each request
     that can change anything at home is carried out. `grants`: what the user may open beyond its rights; `locks`: those
-    of the guest, None leaves them to its kernel; `doors`, `news`, `common`: see doors, news_order and common_files.
-    Raises OSError or MosixError when the view cannot be entered.
+    of the guest, None leaves them to its kernel; `doors`, `news`, `common`, `old_events`: see doors, news_order,
+    common_files and old_events.  Raises OSError or MosixError when the view cannot be entered.
     """
     options = options or ServerOptions()
     _raise_fd_limit()
@@ -85,6 +87,8 @@ def serve(
     session.common = {file.key: file for file in common}
     if grants is not None:
         session.nodes.grants = grants
+    if old_events is not None:
+        session.chronicle.old = old_events
     if doors is not None:
         session.doors = Doors(doors, session.nodes)
     if news is not None and session.watch is not None:

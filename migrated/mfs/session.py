@@ -19,6 +19,7 @@ from migrated.core.devices import told_apart
 from migrated.mfs import syscalls
 from migrated.mfs.access_lists import keeps_labels, lacking
 from migrated.mfs.asker import Asker, is_searched_by_mode
+from migrated.mfs.chronicle import Chronicle
 from migrated.mfs.common_files import CommonFile
 from migrated.mfs.doors import SOCKET, Doors
 from migrated.mfs.fuse_constants import ROOT_ID
@@ -170,6 +171,7 @@ class Session:
         elif kept_s and asker is not None:
             keeper = keeper_for_everybody(kept_s)
         self.rosters = None if keeper is None else RosterMaker(self, keeper)
+        self.chronicle = Chronicle(self.nodes)
         self.doors: Doors | None = None
         self.common: dict[tuple[int, int], CommonFile] = {}
         self.files: dict[int, OpenFile] = {}
@@ -207,10 +209,16 @@ class Session:
         self.files.clear()
         self.directories.clear()
         self.nodes.close()
+        self.chronicle.close()
         if self.watch is not None:
             self.watch.close()
         if self.rosters is not None:
             self.rosters.keeper.close()
+
+    @property
+    def is_arriving(self) -> bool:
+        """Whether the guest is still being restored, and may be called off."""
+        return self.locks is not None and self.locks.is_arriving
 
     @property
     def user(self) -> int:

@@ -1,7 +1,7 @@
 """System calls that Python's os module lacks, by ctypes.
 
 Owns: mounts (mount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
-utimensat, getdents64, fstatfs, setfsuid, setfsgid, inotify, open_by_handle_at and quotactl_fd.
+utimensat, getdents64, fstatfs, setfsuid, setfsgid, getxattr, inotify, file handles and quotactl_fd.
 Each wrapper raises OSError with the kernel's errno; none of them keeps state or decides anything.
 """
 
@@ -12,6 +12,7 @@ import errno
 import fcntl
 import os
 import struct
+import termios
 import uuid
 from collections.abc import Iterator
 from typing import Final
@@ -63,8 +64,14 @@ _libc.capset.argtypes = [_p, _p]
 _libc.inotify_init1.argtypes = [_i]
 _libc.inotify_add_watch.argtypes = [_i, _s, _u]
 _libc.inotify_rm_watch.argtypes = [_i, _i]
+_libc.getxattr.argtypes = [_s, _s, _p, ctypes.c_size_t]
+_libc.name_to_handle_at.argtypes = [_i, _s, _p, _p, _i]
 _libc.open_by_handle_at.argtypes = [_i, _s, _i]
 _AT_FDCWD: Final = -100
+_AT_EMPTY_PATH: Final = 0x1000
+_HANDLE: Final = struct.Struct("=Ii")
+_HANDLE_BYTES: Final = 128
+_ATTRIBUTE_BYTES: Final = 1 << 16
 _AT_RECURSIVE: Final = 0x8000
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
@@ -198,18 +205,49 @@ def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
             data = os.read(fd, _EVENTS_BYTES)
         except BlockingIOError:
             return
-        at = 0
-        while at < len(data):
-            number, mask, _, length = _EVENT.unpack_from(data, at)
-            at += _EVENT.size + length
-            yield number, mask, data[at - length : at].rstrip(b"\0")
+        for number, mask, _, name in _events_in(data):
+            yield number, mask, name
         if len(data) < _EVENTS_BYTES // 2:
             return  # there was room for more
 
 
+def waiting_inotify_events(fd: int) -> Iterator[tuple[int, int, int, bytes]]:
+    """The same with the cookie before the name, of a descriptor that may be one that blocks."""
+    size = waiting_bytes(fd)
+    return _events_in(os.read(fd, size) if size else b"")
+
+
+def _events_in(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
+    at = 0
+    while at < len(data):
+        number, mask, cookie, length = _EVENT.unpack_from(data, at)
+        at += _EVENT.size + length
+        yield number, mask, cookie, data[at - length : at].rstrip(b"\0")
+
+
+def waiting_bytes(fd: int) -> int:
+    """FIONREAD."""
+    return int(struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))[0])
+
+
+def long_attribute(path: str, name: str) -> bytes:
+    """getxattr(2), once: the os module asks again when the value is longer than it has guessed."""
+    value = ctypes.create_string_buffer(_ATTRIBUTE_BYTES)
+    size = _check(_libc.getxattr(os.fsencode(path), name.encode(), value, len(value)), path)
+    return value.raw[:size]
+
+
+def handle_of(fd: int) -> tuple[int, bytes]:
+    """name_to_handle_at(2): kind and handle."""
+    packed = ctypes.create_string_buffer(_HANDLE.pack(_HANDLE_BYTES, 0) + bytes(_HANDLE_BYTES))
+    _check(_libc.name_to_handle_at(fd, b"", packed, ctypes.byref(_i()), _AT_EMPTY_PATH), "name_to_handle_at")
+    size, kind = _HANDLE.unpack_from(packed)
+    return kind, packed.raw[_HANDLE.size :][:size]
+
+
 def open_by_handle(kind: int, handle: bytes) -> int:
     """open_by_handle_at(2) with O_PATH, in the file system of the working directory."""
-    packed = struct.pack("=Ii", len(handle), kind) + handle
+    packed = _HANDLE.pack(len(handle), kind) + handle
     return _check(_libc.open_by_handle_at(_AT_FDCWD, packed, os.O_PATH | os.O_CLOEXEC), "open_by_handle_at")
 
 

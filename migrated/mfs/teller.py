@@ -1,7 +1,7 @@
-"""Tells the inotify objects of a guest what home has changed in the files and directories they watch.
+"""Tells the inotify objects of a guest what others at home do to the files and directories they watch.
 
-Looks at these every now and then, compares, and does once more what home has done (see `retelling`), so that the kernel
-tells of it as of any change.  Of names that the guest has made or removed itself it has: a watch of our own knows.
+Fetches that from home (see `chronicle`) and does it once more (see `retelling`), so that the kernel tells of it as of
+any change.  It keeps no watched file open, which would keep the kernel from telling of its end.
 Blocks while home does not answer: for a process of its own, which must have the guest's root as working directory.
 """
 
@@ -11,186 +11,206 @@ import contextlib
 import errno
 import os
 import stat
+import struct
 import time
-from abc import ABC, abstractmethod
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import msgspec
 
 from migrated.mfs import syscalls
-from migrated.mfs.retelling import TELLER
+from migrated.mfs.chronicle import (
+    ATTRIB,
+    CLOSE_WRITE,
+    CREATE,
+    DELETE,
+    IS_DIRECTORY,
+    MODIFY,
+    MOVED_FROM,
+    MOVED_TO,
+)
+from migrated.mfs.old_events import Event
+from migrated.mfs.retelling import ABSENT, ASKING, IN_VAIN, OF_DIRECTORY, TELLER, UNREAL
 from migrated.survey.inotify_marks import Mark
-from migrated.survey.quiet_stat import FileStatus, quiet_stat
+from migrated.survey.quiet_stat import quiet_stat
 
-_MOVED_FROM, _MOVED_TO, _CREATE, _DELETE = 0x40, 0x80, 0x100, 0x200
-_EXPECTED_S = 5.0
+_EXPECTED_S: Final = 5.0
 """Until a new watch of the guest is among the marks."""
+_TRIES: Final = 20
 _KEEP, _ANY_TIME = (0, syscalls.UTIME_OMIT), (0, 0)
+_NODE: Final = struct.Struct("=II")
+"""The beginning of a FUSE handle: the upper and the lower half of the node's number."""
+_ELSEWHERE: Final = ".openmosix-elsewhere"
+
+_Place = tuple[int, bytes]
+"""Descriptor of a directory, and a name in it."""
 
 
 class Teller:
-    """For one guest.  The process becomes the user of these requests for good; it needs root's rights."""
+    """For one guest.  The process becomes the user of these requests; it needs root's rights.
+
+    All methods raise OSError when home is gone.
+    """
 
     def __init__(self) -> None:
         syscalls.prctl(syscalls.PR_SET_SECUREBITS, syscalls.SECBIT_NO_SETUID_FIXUP)
-        syscalls.set_fs_ids(TELLER, 0)
+        _wish(UNREAL | OF_DIRECTORY)
         self._device = os.stat(".").st_dev
-        self._own = syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._watched: dict[bytes, _Watched] = {}
-        self._by_number: dict[int, _Watched] = {}
+        self._elsewhere = os.open(_ELSEWHERE, os.O_PATH | os.O_CLOEXEC)
+        """A phantom: it stands for all directories that nobody watches."""
+        self._handles: dict[int, tuple[int, bytes]] = {}
+        self._expected_until_s: dict[int, float] = {}
 
-    def look(self, marks: Iterable[Mark], *, is_first: bool = False) -> None:
-        """Tell what has changed since the last look.  `is_first`: files that are new to us may have changed before."""
+    def follow(self, marks: Iterable[Mark]) -> None:
+        """These are all that the guest watches now, but for what is expected."""
         device = os.major(self._device) << 20 | os.minor(self._device)
-        wanted = {mark.handle: mark for mark in marks if mark.device == device}
-        self._watched = {handle: watched for handle, watched in self._watched.items() if handle in wanted}
-        for handle, mark in wanted.items():
-            with contextlib.suppress(OSError):  # it is gone, or home does not let us: nothing can be told
-                if handle not in self._watched:
-                    self._watched[handle] = self._take(syscalls.open_by_handle(mark.handle_type, mark.handle))
-                self._hear()
-                self._watched[handle].compare(is_first=is_first)
-        self._hear()
-        for watched in set(self._by_number.values()) - set(self._watched.values()):
-            if time.monotonic() >= watched.expected_until_s:
-                self._forget(watched)
+        wanted = {_node_of(mark.handle): mark for mark in marks if mark.device == device}
+        for node in wanted.keys() - self._handles.keys():
+            self._watch(wanted[node].handle_type, wanted[node].handle, is_late=True)
+        now_s = time.monotonic()
+        self._expected_until_s = {node: end_s for node, end_s in self._expected_until_s.items() if now_s < end_s}
+        for node in self._handles.keys() - wanted.keys() - self._expected_until_s.keys():
+            del self._handles[node]
+            with contextlib.suppress(OSError):  # home's kernel has ended the watch with the file
+                self._ask("forget", node)
 
     def expect(self, fd: int) -> None:
-        """The guest is about to watch this: changes count from now on.  Owns `fd`.  Raises OSError."""
-        watched = self._take(fd)
-        watched.expected_until_s = time.monotonic() + _EXPECTED_S
-        self._hear()
-        watched.compare(is_first=False)
+        """The guest is about to watch this: what happens to it counts from now on, and nothing from before."""
+        if quiet_stat(f"/proc/self/fd/{fd}").st_dev == self._device:
+            kind, handle = syscalls.handle_of(fd)
+            self._expected_until_s[_node_of(handle)] = time.monotonic() + _EXPECTED_S
+            if _node_of(handle) in self._handles:
+                self.tell()
+            self._watch(kind, handle, is_late=False)
 
-    def _take(self, fd: int) -> _Watched:
-        """Owns `fd`."""
-        with contextlib.ExitStack() as undo:
-            undo.callback(os.close, fd)
-            believed = quiet_stat(path := f"/proc/self/fd/{fd}")
-            if believed.st_dev != self._device:
-                raise OSError(errno.EXDEV, "no file of home's: there, what we do would really be done")
-            number = syscalls.inotify_add_watch(self._own, path, _MOVED_FROM | _MOVED_TO | _CREATE | _DELETE)
-            if number not in self._by_number:
-                undo.callback(syscalls.inotify_rm_watch, self._own, number)
-                self._by_number[number] = _Directory(fd) if stat.S_ISDIR(believed.st_mode) else _File(fd, believed)
-                self._by_number[number].number = number
-                undo.pop_all()
-        return self._by_number[number]
+    def tell(self, *, is_all_read: bool = False) -> bool:
+        """Tell the next of what has happened; whether there was any.  `is_all_read`: the guest has read all before."""
+        if not self._handles:
+            return False
+        events = msgspec.msgpack.decode(self._ask("fetch", 0, is_all_read), type=list[Event])
+        arrivals = {event[2]: event for event in events if event[1] & MOVED_TO}
+        departures = {event[2] for event in events if event[1] & MOVED_FROM}
+        for event in events:
+            if not (event[1] & MOVED_TO and event[2] in departures):
+                self._try_to_retell(event, arrivals.get(event[2]))
+        return bool(events)
 
-    def _forget(self, watched: _Watched) -> None:
-        del self._by_number[watched.number]
-        with contextlib.suppress(OSError):
-            syscalls.inotify_rm_watch(self._own, watched.number)
-        os.close(watched.fd)
+    def _watch(self, kind: int, handle: bytes, *, is_late: bool) -> None:
+        self._handles[_node_of(handle)] = kind, handle
+        with contextlib.suppress(OSError):  # it is gone, or home does not let us: nothing can be told
+            self._ask("watch", _node_of(handle), is_late)
 
-    def _hear(self) -> None:
-        """Take in what the kernel has told already: of the guest, and of us."""
-        for number, mask, name in syscalls.inotify_events(self._own):
-            if number in self._by_number:
-                self._by_number[number].told(mask, name)
+    def _ask(self, what: str, node: int, how: bool = False) -> bytes:
+        _wish(0)
+        return syscalls.long_attribute(f"/proc/self/fd/{self._elsewhere}", f"{ASKING}{what}.{node}.{how:d}")
 
-
-class _Watched(ABC):
-    """One inode, by a descriptor that only names it."""
-
-    def __init__(self, fd: int) -> None:
-        self.fd = fd
-        self.path = f"/proc/self/fd/{fd}"
-        self.number = -1
-        self.expected_until_s = 0.0
-
-    @abstractmethod
-    def told(self, mask: int, name: bytes) -> None:
-        """The kernel has told of this name."""
-
-    @abstractmethod
-    def compare(self, *, is_first: bool) -> None:
-        """Tell what is new.  Raises OSError."""
-
-
-class _File(_Watched):
-    def __init__(self, fd: int, believed: FileStatus) -> None:
-        """`believed`: what the guest's kernel takes for the file's status, which it may not have asked for again."""
-        super().__init__(fd)
-        self._believed = believed
-        self._known: tuple[tuple[int, ...], tuple[int, ...]] | None = None
-
-    def told(self, mask: int, name: bytes) -> None:
-        """Changes nothing: of a file the guest may hear twice, so that it misses none."""
-
-    def compare(self, *, is_first: bool) -> None:
-        status = os.stat(self.fd)
-        contents = status.st_size, status.st_mtime_ns
-        others = status.st_mode, status.st_uid, status.st_gid, status.st_nlink
-        before, self._known = self._known, (contents, others)
-        if before is None and not is_first and (self._believed.st_size, self._believed.st_mtime_ns) == contents:
-            return
-        if before is None or before[0] != contents:
-            syscalls.utimens(self.path, _KEEP, _ANY_TIME)
-        if before is not None and before[1] != others:
-            syscalls.utimens(self.path, _ANY_TIME, _ANY_TIME)
-
-
-class _Name(NamedTuple):
-    """What a name leads to: type, and inode number, 0 when that is not known yet."""
-
-    kind: int
-    inode: int
-
-
-class _Directory(_Watched):
-    def __init__(self, fd: int) -> None:
-        super().__init__(fd)
-        self._names = self._list()
-        self._changed_ns = 0
-
-    def told(self, mask: int, name: bytes) -> None:
-        if mask & _MOVED_TO:
-            self._names[name] = _Name(stat.S_IFREG, 0)  # perhaps over another
-        elif mask & _CREATE:
-            self._names.setdefault(name, _Name(stat.S_IFREG, 0))
-        elif mask & (_DELETE | _MOVED_FROM):
-            self._names.pop(name, None)
-
-    def compare(self, *, is_first: bool) -> None:
-        changed_ns = os.stat(self.fd).st_mtime_ns
-        if changed_ns == self._changed_ns:
-            return
-        present = self._list()
-        for name in set(self._names) - set(present):
-            self._gone(name, self._names.pop(name).kind)
-        for name, found in present.items():
-            before, self._names[name] = self._names.get(name), found
-            if before is not None and before.inode in (found.inode, 0):
-                continue
-            try:
-                self._made(name, found.kind)
-            except FileExistsError:  # the guest has found it by itself, or knew the file that was there before
-                if before is not None:
-                    syscalls.utimens(f"{self.path}/{os.fsdecode(name)}", _ANY_TIME, _ANY_TIME)
-        self._changed_ns = changed_ns
-
-    def _list(self) -> dict[bytes, _Name]:
-        fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    @contextlib.contextmanager
+    def _opened(self, node: int) -> Iterator[int]:
+        if node not in self._handles:
+            raise OSError(errno.ESTALE, "it is not watched")
+        fd = syscalls.open_by_handle(*self._handles[node])
         try:
-            with os.scandir(fd) as entries:
-                return {os.fsencode(entry.name): _Name(_type_of(entry), entry.inode()) for entry in entries}
+            yield fd
         finally:
             os.close(fd)
 
-    def _made(self, name: bytes, kind: int) -> None:
-        if kind == stat.S_IFDIR:
-            os.mkdir(name, dir_fd=self.fd)
-        elif kind == stat.S_IFLNK:
-            os.symlink(b".", name, dir_fd=self.fd)
-        else:
-            os.mknod(name, kind | 0o600, dir_fd=self.fd)
+    def _try_to_retell(self, event: Event, arrival: Event | None) -> None:
+        for _ in range(_TRIES):
+            try:
+                self._retell(event, arrival)
+            except OSError as error:  # mostly: nobody watches it any more, or the guest has the new file open
+                if error.errno == errno.EBUSY:  # it has looked the name up at this very moment
+                    continue
+            return
 
-    def _gone(self, name: bytes, kind: int) -> None:
-        syscalls.set_fs_ids(TELLER, TELLER if kind == stat.S_IFDIR else 0)
-        (os.rmdir if kind == stat.S_IFDIR else os.unlink)(name, dir_fd=self.fd)
+    def _retell(self, event: Event, arrival: Event | None) -> None:
+        node, mask, _, name = event
+        kind = OF_DIRECTORY if mask & IS_DIRECTORY else 0
+        _wish(kind)
+        with self._opened(node) as fd:
+            if mask & (MODIFY | ATTRIB | CLOSE_WRITE):
+                _change((fd, name), mask)
+            elif mask & MOVED_FROM and arrival is not None:
+                with self._opened(arrival[0]) as target:
+                    _rename((fd, name), (target, arrival[3]), kind)
+            elif mask & MOVED_FROM:
+                _rename((fd, name), (self._elsewhere, name), kind)
+            elif mask & MOVED_TO:
+                _rename((self._elsewhere, name), (fd, name), kind)
+            elif mask & CREATE:
+                _make((fd, name), kind)
+            elif mask & DELETE:
+                with _unreal(kind, (fd, name)):
+                    (os.rmdir if kind else os.unlink)(name, dir_fd=fd)
 
 
-def _type_of(entry: os.DirEntry[str]) -> int:
-    if entry.is_dir(follow_symlinks=False):
-        return stat.S_IFDIR
-    return stat.S_IFLNK if entry.is_symlink() else stat.S_IFREG
+def _node_of(handle: bytes) -> int:
+    upper, lower = _NODE.unpack_from(handle)
+    return int(upper << 32 | lower)
+
+
+def _wish(wishes: int) -> None:
+    syscalls.set_fs_ids(TELLER, TELLER | wishes)
+
+
+def _change(place: _Place, mask: int) -> None:
+    """Without a name: of the descriptor's own file."""
+    fd = os.open(place[1], os.O_PATH | os.O_NOFOLLOW, dir_fd=place[0]) if place[1] else os.dup(place[0])
+    try:
+        path = f"/proc/self/fd/{fd}"
+        status = quiet_stat(path)
+        if status.st_dev != quiet_stat(f"/proc/self/fd/{place[0]}").st_dev:
+            return  # something is mounted there, where what we do would really be done
+        if mask & ATTRIB:
+            syscalls.utimens(path, _ANY_TIME, _ANY_TIME)
+        if mask & MODIFY:
+            syscalls.utimens(path, _KEEP, _ANY_TIME)
+        if mask & CLOSE_WRITE and stat.S_ISREG(status.st_mode):
+            os.close(os.open(path, os.O_WRONLY))
+    finally:
+        os.close(fd)
+
+
+def _make(place: _Place, kind: int) -> None:
+    with _in_use_told_as_changed(place), _found_again(kind, place):
+        _wish(ABSENT | kind)
+        (os.mkdir if kind else os.mknod)(place[1], dir_fd=place[0])
+
+
+def _rename(source: _Place, target: _Place, kind: int) -> None:
+    with _in_use_told_as_changed(target), _unreal(kind, source, target):
+        os.rename(source[1], target[1], src_dir_fd=source[0], dst_dir_fd=target[0])
+
+
+@contextlib.contextmanager
+def _in_use_told_as_changed(place: _Place) -> Iterator[None]:
+    try:
+        yield
+    except FileExistsError:  # the guest has found the file by itself, and has it open
+        _change(place, ATTRIB)
+
+
+@contextlib.contextmanager
+def _unreal(kind: int, *places: _Place) -> Iterator[None]:
+    """Meanwhile these names lead to phantoms: the kernel asks about one that is to be made, whatever it believes."""
+    with _found_again(kind, *places):
+        _wish(ABSENT | IN_VAIN)
+        for fd, name in places:
+            try:
+                os.mknod(name, dir_fd=fd)
+            except OSError as error:
+                if error.errno != errno.ECANCELED:
+                    raise
+        _wish(UNREAL | kind)
+        yield
+
+
+@contextlib.contextmanager
+def _found_again(kind: int, *places: _Place) -> Iterator[None]:
+    """Afterwards a directory has its name again, for who stands in it."""
+    try:
+        yield
+    finally:
+        _wish(kind)
+        for fd, name in places if kind else ():
+            os.lstat(name, dir_fd=fd)

@@ -370,7 +370,7 @@ class AwayLife:
             case signal.SIGTSTP if self._shim.channel is not None:
                 self._shim.channel.stop(signal.SIGTSTP)
         self._shim.family.look()
-        self._shim.old_events.look(now())
+        self._shim.old_events.look(now(), is_served=residence is None or residence.file_server is not None)
         self._check_foreground()
         self._signal_born_away()
 

@@ -30,6 +30,7 @@ from migrated.deputy.freezer import Freezer
 from migrated.deputy.hollow import hollow_family
 from migrated.deputy.pending import PendingFilter
 from migrated.deputy.semaphores import family_undo
+from migrated.mfs.old_events import OldEvents
 from migrated.network.kept import take_sockets
 from migrated.network.spaces import home_addresses
 from migrated.shim.booking import Booking, as_told, book, can_be_streamed
@@ -49,7 +50,6 @@ from migrated.shim.image_parts import send_images
 from migrated.shim.inner_pipes import copied_fifos, throw_away
 from migrated.shim.link import LinkLost
 from migrated.shim.messages import AtGate, Go, Prepare, Running
-from migrated.shim.old_events import OldEvents
 from migrated.shim.own_objects import OwnObjects
 from migrated.shim.packet_pipes import packet_pipes_at_home
 from migrated.shim.preparation import preparation
@@ -225,7 +225,7 @@ async def _take_frozen(
     shim.record.members = shim.family.born
     shim.relays = HomeRelays.take(shim.survey, elsewhere)
     shim.files.take(shim.survey, shim.user)
-    shim.old_events = OldEvents.take(shim.survey)
+    shim.old_events = OldEvents.take(one.facts.pid for one in found.everyone)
     shim.network.keep(take_sockets(shim.survey))
     shim.addresses.shared = shim.network.shared
     undo = family_undo([shim.pid, *shim.family.pids], freezer, shim.objects.semaphores.all)

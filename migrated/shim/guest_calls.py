@@ -12,6 +12,7 @@ import os
 import select
 from collections.abc import Callable
 
+from migrated.core.devices import KnownDevices
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_status
 from migrated.jail.heard_calls import BIND, FSTATFS, LISTEN, OPEN, OPENAT, STATS, WATCH, HeardCall, answer, next_call
@@ -79,6 +80,11 @@ class GuestCalls:
             parts = self.signals, self.file_systems, self.devices, self.bindings, self._ports, self._watches
             while any(one.is_busy for one in parts) or self.relays.new_fifos.is_busy:
                 await asyncio.sleep(_LOOK_S)
+
+    async def leave(self, jail: Jail) -> KnownDevices | None:
+        """The guest stands still for a move: bring home up to date; the devices that it must go on seeing."""
+        await self._watches.catch_up()
+        return self.devices.known(jail)
 
     def close(self) -> None:
         """The guest has ended.  Idempotent."""

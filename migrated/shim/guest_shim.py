@@ -342,7 +342,7 @@ class GuestShim:
             await self._at("guest-captured")
             captured = await self._captured.message(self._relays, self._network)
             captured.used = self._cpu_time.used(self._body)
-            captured.devices = self._calls.devices.known(self._jail)
+            captured.devices = await self._calls.leave(self._jail)
         except Exception as error:
             await self._go_on_here(error, f"The body of process {self._spec.pid} cannot be captured")
             return
@@ -357,7 +357,7 @@ class GuestShim:
             await self._calls.settle()
             answer = await self._departing.send(order, self._identity, self._body, self._link)
             answer.used = self._cpu_time.used(self._body)
-            answer.devices = self._calls.devices.known(self._jail)
+            answer.devices = await self._calls.leave(self._jail)
         except Exception as error:
             await self._go_on_here(error, f"Process {self._spec.pid} could not be sent on")
             return

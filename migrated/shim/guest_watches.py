@@ -1,13 +1,14 @@
 """A guest that watches files by inotify hears of what home does: a process tells it (see migrated.mfs.teller).
 
-There is one as soon as something of the guest has an inotify object, and then until the guest ends.  It tells what is
-different from its last look, so a new watch is held up until it has had the first.
+There is one as soon as something of the guest has an inotify object, and then until the guest ends.  A new watch is
+held up until home has one like it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import socket
 import time
@@ -15,6 +16,7 @@ from collections.abc import Callable
 
 from migrated.jail import kernel
 from migrated.jail.heard_calls import HeardCall
+from migrated.mfs.syscalls import waiting_bytes
 from migrated.mfs.teller import Teller
 from migrated.readiness import readable
 from migrated.shim.children import Child, fork_child
@@ -22,8 +24,9 @@ from migrated.shim.told_calls import ToldCalls, read_path
 from migrated.survey.inotify_marks import inotify_descriptors, read_marks
 
 _SEARCH_S = 1.0
-_LOOK_S = 0.25
-_FIRST_LOOK_S = 2.0
+_LOOK_S, _SOON_S = 0.1, 0.01
+_PATIENCE_S = 2.0
+_GUEST_GONE = (errno.ENOTCONN, errno.ECONNABORTED, errno.ENOENT)
 Family = Callable[[], list[int]]
 """PIDs on this machine of everything that belongs to the guest."""
 
@@ -39,18 +42,22 @@ class GuestWatches(ToldCalls):
 
     async def run(self, root_of: int, family: Family) -> None:
         """Wait until somebody watches something, and start the teller.  `root_of`: a process with the guest's root."""
-        is_arrival = True
         while not (self._is_needed.is_set() or _watchers(family)):  # who has seccomp filters of its own is not heard
-            is_arrival = False
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._is_needed.wait(), _SEARCH_S)
         end = self._tellers
-        self._teller = fork_child("teller", {end.fileno()}, lambda: _tell(root_of, family, end, is_arrival))
+        self._teller = fork_child("teller", {end.fileno()}, lambda: _tell(root_of, family, end))
 
     def take(self, listener: int, call: HeardCall) -> None:
         """See that it is answered."""
         self._is_needed.set()
         super().take(listener, call)
+
+    async def catch_up(self) -> None:
+        """The guest stands still, and is about to leave: let home know how much it has read."""
+        if self._teller is not None:
+            with contextlib.suppress(OSError):  # the teller has ended, and so have home's files
+                await asyncio.to_thread(self._ask)
 
     def close(self) -> None:
         """End the teller, which must not be waiting for home.  Idempotent."""
@@ -65,36 +72,54 @@ class GuestWatches(ToldCalls):
             path = os.path.join(os.readlink(b"/proc/%d/cwd" % call.tid), read_path(call, call.words[1]))
             held.callback(os.close, root := os.open(f"/proc/{call.tid}/root", os.O_PATH))
             held.callback(os.close, watched := kernel.open_in_root(root, path, os.O_PATH | os.O_CLOEXEC))
-            asking, asked = map(held.enter_context, socket.socketpair())
-            socket.send_fds(self._ours, [b"w"], [watched, asked.fileno()])
-            readable([asking], _FIRST_LOOK_S)
+            self._ask(watched)
+
+    def _ask(self, *watched: int) -> None:
+        asking, asked = socket.socketpair()
+        with asking:
+            with asked:
+                socket.send_fds(self._ours, [b"w"], [asked.fileno(), *watched])
+            readable([asking], _PATIENCE_S)
 
 
-def _tell(root_of: int, family: Family, new_watches: socket.socket, is_arrival: bool) -> int:
-    os.chdir(f"/proc/{root_of}/root")
-    teller = Teller()
-    while True:
-        watchers = _watchers(family)
-        search_again_s = time.monotonic() + _SEARCH_S
-        while time.monotonic() < search_again_s:
-            marks = {mark for pid, number in watchers for mark in read_marks(pid, number)}
-            teller.look(marks, is_first=is_arrival)
-            is_arrival = False
-            look_again_s = time.monotonic() + _LOOK_S
-            while (left_s := look_again_s - time.monotonic()) > 0 and readable([new_watches], left_s):
-                _expect(teller, new_watches)
+def _tell(root_of: int, family: Family, questions: socket.socket) -> int:
+    try:
+        os.chdir(f"/proc/{root_of}/root")
+        teller = Teller()
+        while True:
+            watchers = _watchers(family)
+            teller.follow({mark for pid, number in watchers for mark in read_marks(pid, number)})
+            search_again_s = time.monotonic() + _SEARCH_S
+            while time.monotonic() < search_again_s:
+                has_told = teller.tell(is_all_read=_is_all_read(watchers))
+                if readable([questions], _SOON_S if has_told else _LOOK_S):
+                    _answer(teller, questions, watchers)
+    except OSError as error:
+        if error.errno not in _GUEST_GONE:
+            raise
+        return 0
 
 
-def _expect(teller: Teller, new_watches: socket.socket) -> None:
-    fds = socket.recv_fds(new_watches, 1, 2)[1]
-    with contextlib.suppress(OSError, ValueError):  # it cannot be watched, or we have no descriptors left
-        watched, asked = fds
-        try:
-            teller.expect(os.dup(watched))
-        finally:
-            os.write(asked, b"!")
-    for fd in fds:
-        os.close(fd)
+def _answer(teller: Teller, questions: socket.socket, watchers: list[tuple[int, int]]) -> None:
+    """The answer is that the first descriptor of the question is closed."""
+    fds = socket.recv_fds(questions, 1, 2)[1]
+    try:
+        for watched in fds[1:]:
+            teller.expect(watched)
+        for _ in range(0 if fds[1:] else 2):  # home forgets what it had the time before
+            teller.tell(is_all_read=_is_all_read(watchers))
+    finally:
+        for fd in reversed(fds):
+            os.close(fd)
+
+
+def _is_all_read(watchers: list[tuple[int, int]]) -> bool:
+    for pid, number in watchers:
+        with contextlib.suppress(OSError), contextlib.ExitStack() as held:  # it is closed: nobody will read it
+            held.callback(os.close, fd := kernel.copy_descriptor(pid, number))
+            if waiting_bytes(fd):
+                return False
+    return True
 
 
 def _watchers(family: Family) -> list[tuple[int, int]]:

@@ -27,6 +27,7 @@ from migrated.deputy.pending import PendingFilter
 from migrated.jail.pids import unused_here
 from migrated.journal import Journal, Record
 from migrated.mfs.news_order import NewsOrder
+from migrated.mfs.old_events import OldEvents
 from migrated.mfs.session import Credentials
 from migrated.network.home_network import HomeNetwork
 from migrated.shim.born_away import BornAway
@@ -45,7 +46,6 @@ from migrated.shim.home_signals import HomeSignals
 from migrated.shim.link import Link
 from migrated.shim.messages import TerminalState
 from migrated.shim.new_names import HomeNames
-from migrated.shim.old_events import OldEvents
 from migrated.shim.own_objects import OwnObjects
 from migrated.shim.private_fifos import PrivateFifos
 from migrated.shim.terminal import read_state

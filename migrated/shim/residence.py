@@ -23,6 +23,7 @@ from migrated.known import read_guests
 from migrated.mfs.foretelling import NAMES_OF_A_JAIL
 from migrated.mfs.grants import Grants, uses_of
 from migrated.mfs.news_order import NewsOrder
+from migrated.mfs.old_events import OldEvents
 from migrated.mfs.server import serve
 from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
@@ -168,7 +169,8 @@ def _serve_files(
     whose = Credentials(*facts.file_ids, facts.groups)
     # It opens files and has children until it is frozen; the first request comes after that.
     readable([stream])
-    family = [facts.pid, *descendants(facts.pid), *_bodies_here(shim)]
+    at_home = [facts.pid, *descendants(facts.pid)]
+    family = [*at_home, *_bodies_here(shim)]
     in_use = [use for pid in family for use in uses_of(pid)]
     grants = Grants.collect(in_use, whose.uid, whose.gid, whose.groups, file_server_of(shim))
     local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))  # most likely there as well
@@ -177,7 +179,8 @@ def _serve_files(
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
     effect, common = shim.claim.effect, shim.files.for_server()
     # All of the tree, also for a process with another root: its copy gets that from its images.
-    serve(stream, View(credentials=whose), options, effect, grants, locks.for_server(), doors, news, common)
+    view, old_events = View(credentials=whose), OldEvents.take(at_home)
+    serve(stream, view, options, effect, grants, locks.for_server(), doors, news, common, old_events)
     return 0
 
 

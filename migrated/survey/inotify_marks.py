@@ -11,10 +11,11 @@ _LINK = "anon_inode:inotify"
 
 
 class Mark(NamedTuple):
-    """One watched inode: its file system's device as the kernel counts it, the events wished for, the file handle."""
+    """One watched inode: number of the watch, device as the kernel counts it, inode number, file handle."""
 
+    number: int
     device: int
-    mask: int
+    inode: int
     handle_type: int
     handle: bytes
 
@@ -37,8 +38,7 @@ def read_marks(pid: int, number: int) -> set[Mark]:
         for line in Path(f"/proc/{pid}/fdinfo/{number}").read_text().splitlines():
             if line.startswith("inotify ") and "f_handle:" in line:
                 fields = dict(word.split(":", 1) for word in line.split()[1:])
-                handle = bytes.fromhex(fields["f_handle"])
-                marks.add(
-                    Mark(int(fields["sdev"], 16), int(fields["mask"], 16), int(fields["fhandle-type"], 16), handle)
-                )
+                numbers = (int(fields[name], 16) for name in ("wd", "sdev", "ino", "fhandle-type"))
+                number, device, inode, handle_type = numbers
+                marks.add(Mark(number, device, inode, handle_type, bytes.fromhex(fields["f_handle"])))
     return marks

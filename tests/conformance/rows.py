@@ -27,6 +27,7 @@ ORDER = (
     "files",
     "locks",
     "filesystem",
+    "watches",
     "paths",
     "namesakes",
     "devices",

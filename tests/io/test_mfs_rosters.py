@@ -16,7 +16,6 @@ from migrated.mfs import promises, roster_making, syscalls
 from migrated.mfs.fuse_constants import Opcode
 from migrated.mfs.fuse_structs import ENTRY_HEAD, OPEN_OUT
 from migrated.mfs.news_order import NewsOrder
-from migrated.mfs.retelling import TELLER
 from migrated.mfs.session import ServerOptions
 from tests.support.mfs_ends import Ends
 from tests.support.mfs_lab import AWAY, HOME, USER, eventually, in_lab, mounted
@@ -315,14 +314,5 @@ def test_the_owners_directory_keeps_its_time_of_access(run: Run) -> None:
         os.utime(HOME, (0, 0))
         assert not busy(Ends(HOME)).look_up("never").is_homes
         assert HOME.stat().st_atime == 0
-
-    run(work)
-
-
-def test_who_retells_home_s_changes_finds_no_file_known_ahead(run: Run) -> None:
-    def work() -> None:
-        ends = Ends(HOME)
-        ends.ask(Opcode.GETATTR, ends.top, bytes(16), TELLER)
-        assert busy(ends).look_up("told", TELLER).error == errno.ENOENT
 
     run(work)

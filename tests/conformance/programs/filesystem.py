@@ -4,13 +4,11 @@ import ctypes
 import errno
 import os
 import resource
-import select
-import socket
 import stat
 import subprocess
 import time
 
-from steps import calm, equal, eventually, main, row, say, step, turns, with_peer
+from steps import calm, equal, eventually, main, row, say, step, turns
 
 
 def refused(number: int, action: object, *arguments: object) -> None:
@@ -333,54 +331,6 @@ def homes_files() -> None:
         with open("/etc/hostname") as file:
             equal(file.read(), name)
         equal(os.path.exists("/home/conformance/programs/steps.py"), True)
-
-
-@row("inotify tells of changes at home")
-def inotify() -> None:
-    library = ctypes.CDLL(None, use_errno=True)
-    fd = library.inotify_init1(os.O_NONBLOCK)
-    equal(library.inotify_add_watch(fd, b".", 0x100) >= 0, True, "a watch")  # IN_CREATE
-    for _turn in turns("touch made-$(date +%N)"):
-        eventually(lambda: select.select([fd], [], [], 0)[0], "an event of inotify")
-        equal(b"made-" in os.read(fd, 4096), True)
-
-
-@row("inotify tells of what home does at once after a watch was set", "forks")
-def inotify_begun_away() -> None:
-    library = ctypes.CDLL(None, use_errno=True)
-    away, home = socket.socketpair()
-
-    def mover() -> None:
-        for turn in turns():
-            fd = library.inotify_init1(os.O_NONBLOCK)
-            library.inotify_add_watch(fd, b".", 0x100)  # IN_CREATE
-            away.sendall(b"%d" % turn)
-            equal(select.select([fd], [], [], 20)[0], [fd], "what has an event")
-            equal(os.read(fd, 4096)[16:].rstrip(b"\0"), b"%d" % turn)
-            os.close(fd)
-        away.shutdown(socket.SHUT_WR)
-
-    def peer() -> None:
-        away.close()
-        while name := home.recv(10):
-            os.mknod(name)
-
-    with_peer(mover, peer)
-
-
-@row("inotify on a file that home appends to, as tail -f has it")
-def follows() -> None:
-    library = ctypes.CDLL(None, use_errno=True)
-    fd = library.inotify_init1(os.O_NONBLOCK)
-    with open("log", "w+") as log:
-        equal(library.inotify_add_watch(fd, b"log", 0x2), 1, "a watch")  # IN_MODIFY
-
-        def has_more() -> bool:
-            """Looks at the file only when it is told to."""
-            return bool(select.select([fd], [], [], 0)[0] and os.read(fd, 4096) and log.read())
-
-        for _turn in turns("echo more >> log"):
-            eventually(has_more, "an event of inotify, and a line")
 
 
 if __name__ == "__main__":
