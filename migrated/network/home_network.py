@@ -197,9 +197,9 @@ class HomeNetwork:
         """The body has not read these: they come first when it runs elsewhere."""
         self._unread = datagrams
 
-    def original_of(self, found: OpenSocket, pid: int, file: OpenFile) -> int | None:
-        """The descriptor that the original `pid` has for a socket of its body, a quiet one; None when the body opened
-        it while away.
+    def original_of(self, found: OpenSocket, pid: int, file: OpenFile) -> tuple[KeptSocket, int] | None:
+        """What the original `pid` has for a socket of its body, a quiet one, and its descriptor for that; None when the
+        body opened it while away.
         """
         for kept in self._kept_between.get((found.protocol, found.local, found.remote), []):
             numbers = kept.numbers.get(pid, [])
@@ -210,7 +210,7 @@ class HomeNetwork:
                 if found.protocol == TCP and kept.found.state == CLOSED:
                     forget_last_words(kept.sock)
                 os.set_blocking(kept.sock.fileno(), not file.flags & os.O_NONBLOCK)
-                return file.fd if file.fd in numbers else numbers[0]
+                return kept, file.fd if file.fd in numbers else numbers[0]
         return None
 
     def opened_away(self, found: OpenSocket) -> socket.socket | None:

@@ -6,6 +6,9 @@ import os
 import socket
 from dataclasses import dataclass, field
 
+from migrated.core.packets import UDP
+from migrated.network.options import Option, read_options, set_options
+from migrated.network.user import what_is_told
 from migrated.survey.open_sockets import OpenSocket, copy_socket, describe
 from migrated.survey.survey import Survey, held_elsewhere
 
@@ -13,7 +16,7 @@ from migrated.survey.survey import Survey, held_elsewhere
 @dataclass
 class KeptSocket:
     """One description.  `numbers`: the descriptors for it of each process of the family at home, by PID; `is_shared`:
-    processes that stayed at home have it too, so that what comes in may be for them.
+    processes that stayed at home have it too, so that what comes in may be for them; `options`: at the departure.
     """
 
     found: OpenSocket
@@ -23,6 +26,13 @@ class KeptSocket:
     was_used: bool = False
     told_arrivals: bool = False
     told_errors: bool = False
+    options: list[Option] = field(default_factory=list)
+
+    def set_like(self, options: list[Option]) -> None:
+        """Give it those of the body's options that were changed away.  Raises OSError."""
+        set_options(self.sock, options, before=self.options)
+        if self.found.protocol == UDP:
+            self.told_arrivals, self.told_errors = what_is_told(self.sock.family, options)
 
 
 def take_sockets(found: Survey) -> list[KeptSocket]:
@@ -40,7 +50,7 @@ def take_sockets(found: Survey) -> list[KeptSocket]:
                     sock.close()
                     others.add(entry.inode)
                     continue
-                taken[entry.inode] = KeptSocket(what, sock)
+                taken[entry.inode] = KeptSocket(what, sock, options=read_options(sock))
             taken[entry.inode].numbers.setdefault(one.facts.pid, []).append(entry.fd)
     if taken:
         family = {one.facts.pid for one in found.everyone} | {os.getpid()}

@@ -1,58 +1,109 @@
-"""Options of TCP and UDP sockets that a program may have set, read from one and given to another.
+"""Options of TCP, UDP and unix sockets that a program may have set, read from one and given to another.
 
-Not the sizes of buffers, which the kernel finds by itself unless it is told.
-Sources: socket(7), tcp(7), ip(7), ipv6(7).
+Only what differs from a new socket is told, and of TCP's buffers only sizes that were set: others the kernel finds.
+Sources: socket(7), tcp(7), ip(7), ipv6(7), unix(7).
 """
 
 from __future__ import annotations
 
+import errno
+import functools
 import socket
+import struct
 from collections.abc import Iterable
 
 Option = tuple[int, int, bytes]
 """Level, number and value."""
+_Name = tuple[int, int]
 
-_ALL = [
-    (socket.SOL_SOCKET, option)
-    for option in (
-        socket.SO_BROADCAST,
-        socket.SO_KEEPALIVE,
-        socket.SO_LINGER,
-        socket.SO_RCVTIMEO,
-        socket.SO_REUSEADDR,
-        socket.SO_REUSEPORT,
-        socket.SO_SNDTIMEO,
-    )
-]
-_OF_TYPE = {
-    socket.SOCK_STREAM: [
-        (socket.IPPROTO_TCP, option)
-        for option in (
-            socket.TCP_KEEPCNT,
-            socket.TCP_KEEPIDLE,
-            socket.TCP_KEEPINTVL,
-            socket.TCP_NODELAY,
-            socket.TCP_USER_TIMEOUT,
-        )
-    ],
-}
-# The last two: whether it is told where a datagram came in, and what became of those it has sent.
-_OF_FAMILY = {
-    socket.AF_INET: [(socket.IPPROTO_IP, option) for option in (socket.IP_TOS, socket.IP_TTL, 8, 11)],
-    socket.AF_INET6: [
-        (socket.IPPROTO_IPV6, option) for option in (socket.IPV6_TCLASS, socket.IPV6_UNICAST_HOPS, 49, 25)
-    ],
+_TIMESTAMP, _TIMESTAMP_NS, _LOCKED_BUFFERS = 29, 35, 72
+_BUFFERS = {(socket.SOL_SOCKET, socket.SO_SNDBUF): (1, 32), (socket.SOL_SOCKET, socket.SO_RCVBUF): (2, 33)}
+"""Of each its bit in SO_BUF_LOCK, and the option by which root sets it beyond this node's limit."""
+_OF_ALL = (
+    *(socket.SO_BROADCAST, socket.SO_KEEPALIVE, socket.SO_LINGER, socket.SO_OOBINLINE, socket.SO_PRIORITY),
+    *(socket.SO_RCVTIMEO, socket.SO_SNDTIMEO, socket.SO_REUSEADDR, _TIMESTAMP, _TIMESTAMP_NS),
+    *(socket.SO_SNDBUF, socket.SO_RCVBUF, socket.SO_RCVLOWAT),
+)
+_OF_TCP = (
+    *(socket.TCP_KEEPCNT, socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_USER_TIMEOUT),
+    *(socket.TCP_NODELAY, socket.TCP_CORK, socket.TCP_NOTSENT_LOWAT, socket.TCP_CONGESTION),
+)
+# By number: whether it is told where a datagram came in, and what became of those it has sent; MTU_DISCOVER, RECVTTL.
+_OF_IP = (socket.IP_TOS, socket.IP_TTL, 8, 11, 10, 12, socket.IP_RECVTOS)
+_OF_IP_6 = (socket.IPV6_TCLASS, socket.IPV6_UNICAST_HOPS, 49, 25, 23, socket.IPV6_RECVHOPLIMIT, socket.IPV6_RECVTCLASS)
+_OF_UDP = (socket.IP_MULTICAST_TTL, socket.IP_MULTICAST_LOOP)
+_OF_UDP_6 = (socket.IPV6_MULTICAST_HOPS, socket.IPV6_MULTICAST_LOOP)
+_OF_FAMILY: dict[int, tuple[int, tuple[int, ...], tuple[int, ...]]] = {
+    socket.AF_INET: (socket.IPPROTO_IP, _OF_IP, _OF_UDP),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, _OF_IP_6, _OF_UDP_6),
 }
 _VALUE_BYTES = 16
+_NUMBER = struct.Struct("i")
 
 
 def read_options(sock: socket.socket) -> list[Option]:
-    """Those of a TCP or UDP socket.  Raises OSError."""
-    wanted = (*_ALL, *_OF_TYPE.get(sock.type, ()), *_OF_FAMILY.get(sock.family, ()))
-    return [(level, option, sock.getsockopt(level, option, _VALUE_BYTES)) for level, option in wanted]
+    """Those that are not as in a new one; none for sockets of other kinds.  Raises OSError."""
+    values = {name: (sock.getsockopt(*name, _VALUE_BYTES), usual) for name, usual in _usual(sock).items()}
+    return [
+        (*name, value)
+        for name, (value, usual) in values.items()
+        if (_is_locked(sock, name) if name in _BUFFERS and sock.proto == socket.IPPROTO_TCP else value != usual)
+    ]
 
 
-def set_options(sock: socket.socket, options: Iterable[Option]) -> None:
-    """Give a socket of the same kind what `read_options` has told.  Raises OSError."""
-    for level, option, value in options:
-        sock.setsockopt(level, option, value)
+def set_options(sock: socket.socket, options: Iterable[Option], before: Iterable[Option] | None = None) -> None:
+    """Give a socket of the same kind what `read_options` has told.  Raises OSError.
+
+    `before`: what that had told earlier; only what has changed since is given then.
+    """
+    usual = {name: value for name, value in _usual(sock).items() if name not in _BUFFERS}
+    wanted = usual | {(level, number): value for level, number, value in options}
+    earlier = {} if before is None else usual | {(level, number): value for level, number, value in before}
+    for name in _usual(sock):
+        if name in wanted and wanted[name] not in (earlier.get(name), sock.getsockopt(*name, _VALUE_BYTES)):
+            _set(sock, name, wanted[name])
+
+
+def _set(sock: socket.socket, name: _Name, value: bytes) -> None:
+    try:
+        if name in _BUFFERS:
+            _set_buffer(sock, name, _NUMBER.unpack(value)[0] // 2)  # the kernel doubles what it is given
+        else:
+            sock.setsockopt(*name, value)
+    except OSError as error:
+        if name != (socket.IPPROTO_TCP, socket.TCP_CONGESTION) or error.errno not in (errno.ENOENT, errno.EPERM):
+            raise  # but a kernel may lack another one's algorithm
+
+
+def _set_buffer(sock: socket.socket, name: _Name, size_bytes: int) -> None:
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, _BUFFERS[name][1], size_bytes)
+    except PermissionError:
+        sock.setsockopt(*name, size_bytes)
+
+
+def _is_locked(sock: socket.socket, name: _Name) -> bool:
+    try:
+        return bool(sock.getsockopt(socket.SOL_SOCKET, _LOCKED_BUFFERS) & _BUFFERS[name][0])
+    except OSError:  # before Linux 5.14
+        return False
+
+
+def _usual(sock: socket.socket) -> dict[_Name, bytes]:
+    is_known = sock.family in _OF_FAMILY and sock.type != socket.SOCK_RAW
+    if sock.family == socket.AF_UNIX or (is_known and sock.proto in (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)):
+        return _of_a_new_one(sock.family, sock.type)
+    return {}
+
+
+@functools.cache
+def _of_a_new_one(family: int, kind: int) -> dict[_Name, bytes]:
+    """In the order in which they are to be set: the type of service changes the priority."""
+    levels: list[tuple[int, tuple[int, ...]]] = [(socket.SOL_SOCKET, (socket.SO_PASSCRED,))]
+    if family != socket.AF_UNIX:
+        level, common, of_udp = _OF_FAMILY[family]
+        own = (socket.IPPROTO_TCP, _OF_TCP) if kind == socket.SOCK_STREAM else (level, of_udp)
+        levels = [(level, common), own, (socket.SOL_SOCKET, (socket.SO_REUSEPORT,))]
+    names = [(level, number) for level, numbers in (*levels, (socket.SOL_SOCKET, _OF_ALL)) for number in numbers]
+    with socket.socket(family, kind) as new:
+        return {name: new.getsockopt(*name, _VALUE_BYTES) for name in names}

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from migrated.network.spaces import OWN_KERNEL
 from migrated.survey.descriptors import socket_links
@@ -15,14 +15,6 @@ from migrated.survey.open_sockets import REFUSED, copy_socket, describe
 
 _NOWHERE = {socket.AF_INET: (OWN_KERNEL, 0), socket.AF_INET6: ("::1", 0)}
 """Nobody can listen at port 0.  The kernel says so at once, and home, which is asked by IPv6, a moment later."""
-
-
-def refused_calls(pids: Mapping[int, int]) -> list[tuple[int, int]]:
-    """Process and descriptor of each such socket.  `pids`: as the family counts -> as this machine does.
-    Raises OSError.
-    """
-    holders = {link: (pid, fd) for pid, host_pid in pids.items() for link, fd in socket_links(host_pid).items()}
-    return [(pid, fd) for pid, fd in holders.values() if _is_refused(pids[pid], fd)]
 
 
 def refused_sockets(family: Iterable[int]) -> set[int]:
@@ -35,17 +27,15 @@ def refused_sockets(family: Iterable[int]) -> set[int]:
     }
 
 
-def refuse_again(calls: Iterable[tuple[int, int]], pids: Mapping[int, int]) -> None:
-    """Have a restored family, which has not run, hear the same.  Raises OSError, KeyError."""
-    for pid, fd in calls:
-        with copy_socket(pids[pid], fd) as sock:
-            call_in_vain(sock)
-
-
 def _is_refused(pid: int, fd: int) -> bool:
     with copy_socket(pid, fd) as sock:
-        found = describe(sock)
-        return found is not None and found.state == REFUSED
+        return is_refused(sock)
+
+
+def is_refused(sock: socket.socket) -> bool:
+    """Whether it is such a socket.  Raises OSError."""
+    found = describe(sock)
+    return found is not None and found.state == REFUSED
 
 
 def call_in_vain(sock: socket.socket) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator
 from migrated.core.packets import TCP, Address, complete, parse
 from migrated.jail import kernel
 from migrated.mfs.session import Credentials
+from migrated.network.options import Option
 from migrated.network.world import family_of, plain
 
 _PACKET_INFO: dict[int, tuple[int, int]] = {
@@ -121,6 +122,12 @@ def tell_errors(sock: socket.socket, *, wanted: bool) -> bool:
     before = bool(sock.getsockopt(*option))
     sock.setsockopt(*option, int(wanted))
     return before
+
+
+def what_is_told(family: int, options: Collection[Option]) -> tuple[bool, bool]:
+    """Whether a socket with these options, all that are not usual, tells arrivals, and errors."""
+    names = {(level, number) for level, number, _ in options}
+    return _PACKET_INFO[family] in names, _ERRORS[family] in names
 
 
 def failed_datagrams(sock: socket.socket) -> Iterator[tuple[Address, bytes, int]]:

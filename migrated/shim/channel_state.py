@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from migrated.network.options import Option
+
 
 class OwnPipe(msgspec.Struct):
     """A pipe, and the writes or packets that nobody has read."""
@@ -24,8 +26,7 @@ class OwnSocket(msgspec.Struct):
     type: int
     parts: list[bytes]
     shutdown: int
-    buffers: list[int]
-    timeouts: bytes
+    options: list[Option]
 
 
 class OwnMemory(msgspec.Struct):

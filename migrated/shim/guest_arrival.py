@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from migrated.network.refused_calls import refuse_again
+from migrated.network.socket_states import give_states
 from migrated.shim.guest_relays import GuestRelays, HostPids
 from migrated.shim.link import CalledOff, Link, LinkLost
 from migrated.shim.messages import AnyMessage, BadMessage, Images, LeaseAsked, Prepare, Refuse
@@ -76,8 +76,8 @@ def finish_channels(prepare: Prepare, relays: GuestRelays, host_pids: HostPids) 
     """What CRIU does not do for pipes and sockets; the body is at the gate.  Raises OSError, KeyError, ValueError."""
     if prepare.packet_pipes:
         restore_packets(prepare.packet_pipes, host_pids())
-    if prepare.refused_calls:
-        refuse_again(prepare.refused_calls, host_pids())
+    if prepare.socket_states:
+        give_states(prepare.socket_states, host_pids())
     relays.adopt_fifos(host_pids)
     for relay in relays:
         relay.begin()

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import os
 
-from migrated.core.packets import TCP, UDP
 from migrated.deputy.cut_short import go_on
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.kin import read_kin
@@ -29,6 +28,7 @@ from migrated.shim.messages import Captured, Failed, OwnTerminal, Pages, PagesEn
 from migrated.shim.own_channels import bytes_in, read_pipes, read_sockets
 from migrated.shim.own_memory import read_memories
 from migrated.shim.own_terminals import MASTERS, fill_own_terminals, take_own_terminals
+from migrated.survey.descriptors import socket_links
 from migrated.survey.facts import EXIT_CODE, companions
 from migrated.survey.open_sockets import OpenSocket, copy_socket, quiet_sockets
 from migrated.survey.passing import has_callers
@@ -100,9 +100,9 @@ class GuestCapture:
         for pid, entries in files.items():
             filled |= filled_pipes(pid, entries)
             numbers = {file.link: file.fd for file in entries if file.kind == "socket"}
-            sockets |= (quiet := quiet_sockets(pid, numbers))
-            for link in (link for link, found in quiet.items() if found.protocol in (TCP, UDP)):
-                with copy_socket(pid, numbers[link]) as sock:
+            sockets |= quiet_sockets(pid, numbers)
+            for link, number in socket_links(pid).items():
+                with copy_socket(pid, number) as sock:
                     options[link] = read_options(sock)
         pipes, socks = read_pipes(files, links.values()), read_sockets(files, links.values(), relays.known_sockets())
         if (said_bytes := bytes_in([*pipes, *socks])) > _OWN_BYTES_MAX:
@@ -120,7 +120,6 @@ class GuestCapture:
             foreground=groups.get(os.tcgetpgrp(relays.master), 0) if relays.master >= 0 else 0,
             filled_pipes=sorted(filled),
             sockets=sockets,
-            timeouts=relays.timeouts,
             system_v=would_lose_objects(list(self._snapshots)),
             datagrams=datagrams,
             calls=network.waiting_calls() + self._is_called,

@@ -20,7 +20,7 @@ from migrated.deputy.semaphores import Undo, family_undo
 from migrated.jail.attributes import read_attributes
 from migrated.jail.jail import Jail
 from migrated.network.guest_network import GuestNetwork
-from migrated.network.refused_calls import refused_calls
+from migrated.network.socket_states import socket_states
 from migrated.shim.children import fork_child
 from migrated.shim.fault_points import fault_point
 from migrated.shim.guest_relays import GuestRelays
@@ -103,7 +103,7 @@ class Departing:
         host_pids = self._jail.host_pids()
         undo = self._undo(body, host_pids)
         keys = self._relays.keys(lambda: host_pids)
-        packet_pipes, refused = packet_pipes_of(host_pids), refused_calls(host_pids)
+        packet_pipes, states = packet_pipes_of(host_pids), socket_states(host_pids)
         until_asleep(self._jail.family())
         attributes = read_attributes(self._jail.family())  # who is stopped is not seen so just after the dump
         local, remote_end = socket.socketpair()
@@ -138,7 +138,7 @@ class Departing:
         return Dumped(
             keys=keys,
             packet_pipes=packet_pipes,
-            refused_calls=refused,
+            socket_states=states,
             unread=unread,
             offsets=offsets_of(body),
             personality=personality_of(body),

@@ -21,7 +21,7 @@ from migrated.shim.relay_ends import Post, Sink, Source
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.shared_input import Awaited, file_of_socket
 from migrated.shim.shown_input import ShownCopy
-from migrated.shim.socket_ends import SocketSink, SocketSource, refuse_descriptors, timeouts_of, unread_in
+from migrated.shim.socket_ends import SocketSink, SocketSource, refuse_descriptors, unread_in
 from migrated.shim.terminal import take_input
 from migrated.survey.descriptors import Descriptor, external_file
 from migrated.survey.quiet_stat import quiet_stat
@@ -30,9 +30,8 @@ from migrated.survey.survey import PIPES
 
 @dataclass
 class GuestRelay:
-    """One relay at the guest; `body_fd` is the body's end until it is handed over, `timeouts` those of its socket,
-    `withheld` what was taken away from the body; `is_filled`: whether the body has still to read datagrams that came to
-    its name.
+    """One relay at the guest; `body_fd` is the body's end until it is handed over, `withheld` what was taken away from
+    the body; `is_filled`: whether the body has still to read datagrams that came to its name.
 
     `identity`: CRIU's name of what the body has; for a FIFO, which has none, `inode` tells it.
     `size_bytes`: of a pipe or FIFO, when that was last as at home.
@@ -44,7 +43,6 @@ class GuestRelay:
     inode: int = 0
     source: Source | None = None
     sink: Sink | None = None
-    timeouts: bytes = b""
     withheld: bytes = b""
     is_filled: Callable[[], bool] | None = None
     shown: ShownCopy | None = None
@@ -147,7 +145,6 @@ class GuestRelay:
         if end is None:
             return b""
         with socket.socket(fileno=end) as sock:
-            self.timeouts = timeouts_of(sock)
             return unread_in(sock, with_sender=self.spec.is_addressed)
 
     def _reopen_pipe(self, sink: Sink, family: Iterable[int]) -> None:

@@ -128,11 +128,6 @@ class GuestRelays:
                 links[number] = fifos[relay.inode]
         return links
 
-    @property
-    def timeouts(self) -> dict[int, bytes]:
-        """The timeouts of the body's sockets by relay number, as `take_unread` has seen them."""
-        return {number: relay.timeouts for number, relay in self._relays.items() if relay.timeouts}
-
     def known_sockets(self) -> dict[int, UnixSocket]:
         """All unix sockets of the jail, by inode.  Raises OSError."""
         return self._sockets.known() if self._sockets is not None else {}

@@ -19,6 +19,7 @@ from functools import partial
 
 from migrated.deputy.body_state import OpenFile
 from migrated.jail.kernel import copy_descriptor
+from migrated.network.options import Option, set_options
 from migrated.shim.addressed_datagrams import AddressedSink, AddressedSource, SharedAddressedSource, name_if_addressed
 from migrated.shim.home_listener import HomeListener, SharedListener
 from migrated.shim.home_relay import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
@@ -29,7 +30,7 @@ from migrated.shim.packet_ends import PacketSink
 from migrated.shim.relay_ends import Post, Sink, hung_up
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.shared_input import OnDemand, SharedSocketSource
-from migrated.shim.socket_ends import SocketSink, SocketSource, set_timeouts
+from migrated.shim.socket_ends import SocketSink, SocketSource
 from migrated.shim.socket_messages import Answered, CalledByName, Closed, Incoming
 from migrated.shim.typed_input import HomeTerminalSource
 from migrated.shim.waiting_datagrams import fits
@@ -311,14 +312,15 @@ class HomeRelays:
             front = unread.get(relay.number, b"")
             relay.front = b"" if relay.goes_ahead(front) else front
 
-    def set_sockets(self, numbers: Mapping[str, int], files: list[OpenFile], timeouts: Mapping[int, bytes]) -> None:
-        """Have the original's sockets wait as the body's do; `numbers`: relays by the body's links."""
+    def set_sockets(self, numbers: Mapping[str, int], files: list[OpenFile], options: dict[str, list[Option]]) -> None:
+        """Have the original's sockets be set as the body's are; `numbers`: relays by the body's links."""
         for file in files:
             relay = self.find(numbers.get(file.link, -1))
             if relay is not None and relay.is_socket and relay.fd >= 0:
                 os.set_blocking(relay.fd, not file.flags & os.O_NONBLOCK)
                 with socket_of(relay.fd) as sock:
-                    set_timeouts(sock, timeouts.get(relay.number, b""))
+                    # Should it stay away after all, its relay would take credentials for descriptors.
+                    set_options(sock, (one for one in options.get(file.link, ()) if one[1] != socket.SO_PASSCRED))
 
     def carry_fifo(self, relay: HomeRelay) -> None:
         """Begin to carry a FIFO at whose other end somebody has come, or go on with it."""

@@ -17,6 +17,7 @@ from migrated.core.devices import KnownDevices
 from migrated.deputy.semaphores import Undo
 from migrated.jail.attributes import Attributes, Settings
 from migrated.network.options import Option
+from migrated.network.socket_states import SocketState
 from migrated.shim.channel_state import OwnMemory, OwnPipe, OwnSocket
 from migrated.shim.fifo_messages import FifoMessage
 from migrated.shim.input_messages import InputAnswer, InputOffer
@@ -94,7 +95,7 @@ class Prepare(Message):
     attributes: dict[int, Attributes] = {}
     undo: dict[int, Undo] = {}
     packet_pipes: list[PacketPipe] = []
-    refused_calls: list[tuple[int, int]] = []
+    socket_states: list[SocketState] = []
     file_systems: dict[str, str] = {}
     devices: KnownDevices | None = None
     used: dict[int, Used] = {}
@@ -269,11 +270,11 @@ class Captured(Message):
     the body's descriptors show for each relay.  `members`: the states of its living descendants; `zombies`: PID and
     wait status of those that have ended and were not waited for; `filled_pipes`: links of pipes that hold bytes;
     `terminals`: their own, by path; `foreground`: the group in that of the relayed terminal, 0 unknown; `sockets`: the
-    TCP and UDP sockets that hold no bytes, by link; `timeouts`: of the sockets of relays, see `socket_ends`;
+    TCP and UDP sockets that hold no bytes, by link;
     `system_v`: whether the originals might lack System V objects; `processors`: how many the node has;
     `datagrams`: those that were not read, as frames; `calls`: how many TCP connections wait for it to accept them;
     `devices`, `used`: as for Prepare; `own_pipes`, `own_sockets`, `own_memory`: what they have for themselves;
-    `options`: of `sockets`, by link.
+    `options`: of all their sockets, by link.
     """
 
     state: bytes
@@ -289,7 +290,6 @@ class Captured(Message):
     filled_pipes: list[str] = msgspec.field(default_factory=list)
     sockets: dict[str, OpenSocket] = msgspec.field(default_factory=dict)
     system_v: bool = False
-    timeouts: dict[int, bytes] = msgspec.field(default_factory=dict)
     datagrams: list[bytes] = msgspec.field(default_factory=list)
     calls: int = 0
     devices: KnownDevices | None = None
@@ -347,7 +347,7 @@ class Dumped(Message):
     attributes: dict[int, Attributes] = msgspec.field(default_factory=dict)
     undo: dict[int, Undo] = msgspec.field(default_factory=dict)
     packet_pipes: list[PacketPipe] = msgspec.field(default_factory=list)
-    refused_calls: list[tuple[int, int]] = msgspec.field(default_factory=list)
+    socket_states: list[SocketState] = msgspec.field(default_factory=list)
     datagrams: list[bytes] = msgspec.field(default_factory=list)
     inside: list[tuple[bytes, int, bytes, int]] = msgspec.field(default_factory=list)
     devices: KnownDevices | None = None

@@ -170,7 +170,7 @@ def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
         attributes=dumped.attributes,
         undo=dumped.undo,
         packet_pipes=dumped.packet_pipes,
-        refused_calls=dumped.refused_calls,
+        socket_states=dumped.socket_states,
         file_systems=kinds_of_mounts(shim.pid),
         devices=_known_devices(shim, dumped),
         used=dumped.used,

@@ -14,11 +14,12 @@ from collections.abc import Container, Iterable, Mapping
 
 from migrated.deputy.body_state import OpenFile
 from migrated.mfs.session import Credentials
+from migrated.network.options import read_options, set_options
 from migrated.network.user import acting_as
 from migrated.readiness import readable
 from migrated.shim.channel_state import OwnPipe, OwnSocket
 from migrated.shim.packet_pipes import packets_in
-from migrated.shim.socket_ends import room_to_send, set_timeouts, timeouts_of
+from migrated.shim.socket_ends import room_to_send
 from migrated.survey.open_sockets import copy_socket
 from migrated.survey.socket_queue import look_into
 from migrated.survey.unix_sockets import UnixSocket
@@ -27,7 +28,6 @@ _PIPE = "pipe:["
 _STATUS = os.O_NONBLOCK | os.O_DIRECT
 _ENDS_RECEIVING, _ENDS_SENDING = 1, 2
 _ENDED = _ENDS_RECEIVING | _ENDS_SENDING
-_BUFFERS = (socket.SO_SNDBUF, socket.SO_RCVBUF)
 
 
 def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[OwnPipe]:
@@ -67,8 +67,7 @@ def read_sockets(
             parts, has_descriptors = look_into(sock)
             if not has_descriptors:
                 peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
-                sizes = [sock.getsockopt(socket.SOL_SOCKET, option) for option in _BUFFERS]
-                found.append(OwnSocket(file.link, peer, sock.type, parts, one.shutdown, sizes, timeouts_of(sock)))
+                found.append(OwnSocket(file.link, peer, sock.type, parts, one.shutdown, read_options(sock)))
     return found
 
 
@@ -149,16 +148,16 @@ class OwnChannels:
 
 def _fill(sender: socket.socket, parts: Iterable[bytes]) -> None:
     """Say what the other end has not read."""
+    usual_bytes = sender.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
     room_to_send(sender)
     for part in parts:
         if sender.send(part, socket.MSG_DONTWAIT) != len(part):
             raise BlockingIOError("a socket does not take what was in it")
+    sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, usual_bytes // 2)  # the kernel doubles what it is given
 
 
 def _set(sock: socket.socket, spec: OwnSocket) -> None:
-    for option, size_bytes in zip(_BUFFERS, spec.buffers, strict=True):
-        sock.setsockopt(socket.SOL_SOCKET, option, size_bytes // 2)  # the kernel doubles what it is given
-    set_timeouts(sock, spec.timeouts)
+    set_options(sock, spec.options)
     if spec.peer and spec.shutdown & _ENDS_SENDING:
         sock.shutdown(socket.SHUT_WR)
     if spec.peer and spec.shutdown & _ENDS_RECEIVING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from migrated.deputy.semaphores import Undo
 from migrated.jail.attributes import read_attributes
-from migrated.network.refused_calls import refused_calls
+from migrated.network.socket_states import socket_states
 from migrated.shim.home_state import HomeState
 from migrated.shim.messages import Prepare
 from migrated.shim.packet_pipes import PacketPipe
@@ -32,7 +32,7 @@ def preparation(shim: HomeState, packet_pipes: list[PacketPipe], undo: dict[int,
         attributes=read_attributes(one.facts.pid for one in shim.survey.everyone),
         undo=undo,
         packet_pipes=packet_pipes,
-        refused_calls=refused_calls({pid: pid for pid in (shim.pid, *shim.family.pids)}),
+        socket_states=socket_states({pid: pid for pid in (shim.pid, *shim.family.pids)}),
         file_systems=kinds_of_mounts(shim.pid),
         devices=known_devices(shim.survey),
         used=shim.cpu_time.departs(),

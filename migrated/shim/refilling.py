@@ -15,6 +15,7 @@ from migrated.deputy.snapshot import BodyState
 from migrated.deputy.status_flags import rightful_flags
 from migrated.deputy.stops import Stop
 from migrated.deputy.taken_locks import TakenLock
+from migrated.network.kept import KeptSocket
 from migrated.network.options import Option, set_options
 from migrated.network.refused_calls import call_in_vain
 from migrated.shim.fifo_ends import FifoEnds
@@ -40,13 +41,16 @@ class OwnThings:
         self.channels = OwnChannels(captured.own_pipes, captured.own_sockets, shim.user)
         self.sockets: list[tuple[socket.socket, OpenSocket, list[Option], int]] = []
         self.fifos = FifoEnds(shim, captured, (file for state in states for file in state.files))
+        self.kept: list[tuple[KeptSocket, list[Option]]] = []
         self.files = NamelessFiles(shim.pid, file_server_of(shim), states, captured.own_memory)
 
     def set_sockets(self) -> None:
-        """Have the sockets that were opened away be as the body has set them.  The network has no use for them then.
+        """Have its TCP and UDP sockets be as the body has set them.  The network has no use for them then.
 
         Raises OSError.
         """
+        for kept, options in self.kept:
+            kept.set_like(options)
         for sock, found, options, flags in self.sockets:
             if found.protocol == UDP and found.remote[1]:
                 sock.connect(found.remote)
@@ -114,7 +118,7 @@ def family_refill(
         files = [file for file in state.files if file.fd not in shared]
         logs = shim.files.gifts(files)
         _keep_home_offsets(shim, original, present[pid], state)
-        relays = _relays_at_home(shim, original, captured, state, kept)
+        relays = _relays_at_home(shim, original, captured, state, kept, own)
         _keep_home_flags(original, present[pid], state, relays)
         others = [file for file in files if file.link not in relays or own.fifos.is_other_end(file)]
         gifts = _gifts(shim, captured, others, original.facts.pid, present[pid], own) | logs
@@ -151,12 +155,12 @@ def _keep_home_flags(found: Survey, present: list[Descriptor], state: BodyState,
 
 
 def _relays_at_home(
-    shim: HomeState, found: Survey, captured: Captured, state: BodyState, kept: set[str]
+    shim: HomeState, found: Survey, captured: Captured, state: BodyState, kept: set[str], own: OwnThings
 ) -> dict[str, int]:
     """What a body's descriptors show for each relay -> the descriptor for it of its original, the one of `found`."""
     by_number = {relay.number: relay.numbers.get(found.facts.pid, []) for relay in shim.relays.relays}
     links = {link: by_number[number][0] for number, link in captured.links.items() if by_number.get(number)}
-    shim.relays.set_sockets({link: number for number, link in captured.links.items()}, state.files, captured.timeouts)
+    shim.relays.set_sockets({link: number for number, link in captured.links.items()}, state.files, captured.options)
     links |= pair_own_terminals(found.descriptors, state.files, captured.terminals)
     sizes = {pipe.link: pipe.size_bytes for pipe in captured.own_pipes}
     for file in state.files:
@@ -167,8 +171,9 @@ def _relays_at_home(
             if file.link in sizes:
                 resize_at(state.pid, file.fd, sizes[file.link])
         quiet = captured.sockets.get(file.link)
-        if quiet is not None and (number := shim.network.original_of(quiet, found.facts.pid, file)) is not None:
-            links[file.link] = number
+        if quiet is not None and (original := shim.network.original_of(quiet, found.facts.pid, file)) is not None:
+            links[file.link] = original[1]
+            own.kept.append((original[0], captured.options.get(file.link, [])))
     return links
 
 

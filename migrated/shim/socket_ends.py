@@ -28,8 +28,6 @@ from migrated.survey.socket_queue import PACKET_BYTES, PEEK_OFFSET
 
 _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")
-_TIMEOUTS = (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO)
-_TIMEOUT_BYTES = 16
 _SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
 _TAKES_DESCRIPTORS = 83  # SO_PASSRIGHTS
 _ROOM_BYTES = 16 << 20
@@ -220,18 +218,6 @@ def refuse_descriptors(sock: socket.socket) -> None:
     except OSError as error:
         if error.errno != errno.ENOPROTOOPT:
             raise
-
-
-def timeouts_of(sock: socket.socket) -> bytes:
-    """How long it waits to receive and to send, as the kernel has it."""
-    return b"".join(sock.getsockopt(socket.SOL_SOCKET, option, _TIMEOUT_BYTES) for option in _TIMEOUTS)
-
-
-def set_timeouts(sock: socket.socket, timeouts: bytes) -> None:
-    """Give it those of another one.  Raises OSError."""
-    for number, option in enumerate(_TIMEOUTS if timeouts else ()):
-        value = timeouts[number * _TIMEOUT_BYTES : (number + 1) * _TIMEOUT_BYTES]
-        sock.setsockopt(socket.SOL_SOCKET, option, value)
 
 
 def _has_descriptors(sock: socket.socket) -> bool:

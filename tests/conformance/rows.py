@@ -47,6 +47,7 @@ ORDER = (
     "streams",
     "servers",
     "datagrams",
+    "options",
     "inherited",
     "plumbing",
     "rivals",

@@ -1,0 +1,121 @@
+"""How sockets are set."""
+
+import fcntl
+import os
+import signal
+import socket
+import struct
+from collections.abc import Callable
+
+from steps import equal, eventually, main, row, step, turns, with_peer
+
+Pair = tuple[socket.socket, socket.socket]
+Options = dict[tuple[int, int], int | bytes]
+TIMESTAMP, LOCKED_BUFFERS, PACKET_INFO, RECEIVE_TTL = 29, 72, 8, 12
+COMMON: Options = {
+    (socket.SOL_SOCKET, socket.SO_LINGER): struct.pack("ii", 1, 7),
+    (socket.SOL_SOCKET, socket.SO_RCVTIMEO): struct.pack("ll", 3, 0),
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE): 1,
+    (socket.SOL_SOCKET, socket.SO_REUSEADDR): 1,
+    (socket.SOL_SOCKET, socket.SO_RCVBUF): 50000,
+    (socket.SOL_SOCKET, socket.SO_SNDBUF): 60000,
+    (socket.SOL_SOCKET, socket.SO_RCVLOWAT): 3,
+    (socket.SOL_SOCKET, TIMESTAMP): 1,
+}
+OF_TCP: Options = {
+    (socket.SOL_SOCKET, socket.SO_PRIORITY): 3,
+    (socket.IPPROTO_IP, socket.IP_TTL): 33,
+    (socket.IPPROTO_TCP, socket.TCP_NODELAY): 1,
+    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE): 77,
+    (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT): 9000,
+    (socket.IPPROTO_TCP, socket.TCP_CONGESTION): b"reno",
+}
+OF_UDP: Options = {
+    (socket.SOL_SOCKET, socket.SO_BROADCAST): 1,
+    (socket.IPPROTO_IP, socket.IP_TOS): 16,
+    (socket.IPPROTO_IP, socket.IP_MULTICAST_TTL): 4,
+    (socket.IPPROTO_IP, PACKET_INFO): 1,
+    (socket.IPPROTO_IP, RECEIVE_TTL): 1,
+}
+
+
+def tcp_pair() -> Pair:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return socket.create_connection(server.getsockname()), server.accept()[0]
+
+
+def keep_options(*, are_set_away: bool) -> None:
+    (tcp, far_tcp), (unix, far_unix), (untouched, _far) = tcp_pair(), socket.socketpair(), tcp_pair()
+
+    def mover() -> None:
+        for far in (far_tcp, far_unix, _far):
+            far.close()
+        udp, server = socket.socket(type=socket.SOCK_DGRAM), socket.create_server(("127.0.0.1", 0))
+        udp.bind(("127.0.0.1", 0))
+        own, _other = socket.socketpair()
+        wishes = {tcp: OF_TCP, server: OF_TCP, udp: OF_UDP, unix: {}, own: {(socket.SOL_SOCKET, socket.SO_PASSCRED): 1}}
+        if are_set_away:
+            step()
+        before = {(untouched, (socket.SOL_SOCKET, LOCKED_BUFFERS)): bytes(4)}
+        for sock, options in wishes.items():
+            for name, value in (COMMON | options).items():
+                sock.setsockopt(*name, value)
+                before[sock, name] = sock.getsockopt(*name, 16)
+        for _ in turns():
+            for (sock, name), told in before.items():
+                equal(sock.getsockopt(*name, 16), told, f"option {name} of descriptor {sock.fileno()}")
+
+    def peer() -> None:
+        for sock in (tcp, unix, untouched):
+            sock.close()
+
+    with_peer(mover, peer)
+
+
+@row("options of TCP, UDP and unix sockets stay", "forks")
+def set_before() -> None:
+    keep_options(are_set_away=False)
+
+
+@row("so do those that it gives its old sockets while away", "forks")
+def set_away() -> None:
+    keep_options(are_set_away=True)
+
+
+def signalled(pair: Callable[[], Pair]) -> None:
+    near, far = pair()
+
+    def mover() -> None:
+        far.close()
+        signals: list[int] = []
+        signal.signal(signal.SIGIO, lambda signo, _: signals.append(signo))
+        fcntl.fcntl(near, fcntl.F_SETOWN, os.getpid())
+        fcntl.fcntl(near, fcntl.F_SETFL, os.O_ASYNC)
+        for _ in turns():
+            equal(fcntl.fcntl(near, fcntl.F_GETFL) & os.O_ASYNC, os.O_ASYNC, "the flag")
+            equal(fcntl.fcntl(near, fcntl.F_GETOWN), os.getpid(), "the owner")
+            signals.clear()
+            near.send(b"x")
+            eventually(lambda: signals, "SIGIO")
+            equal(near.recv(1), b"x")
+
+    def peer() -> None:
+        near.close()
+        while data := far.recv(1):
+            far.send(data)
+
+    with_peer(mover, peer)
+
+
+@row("a TCP connection with O_ASYNC sends SIGIO", "forks")
+def sigio_tcp() -> None:
+    signalled(tcp_pair)
+
+
+@row("so does a unix socket to home", "forks")
+def sigio_unix() -> None:
+    signalled(socket.socketpair)
+
+
+if __name__ == "__main__":
+    main()
