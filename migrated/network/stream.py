@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import errno
 import fcntl
 import socket
@@ -22,6 +23,7 @@ from migrated.network.world import plain
 _CHUNK_BYTES = 256 << 10
 _RESETS = {errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED}
 _AT_ONCE = struct.pack("ii", 1, 0)
+_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Half:
@@ -216,10 +218,10 @@ class Stream:
         self._inward.stop()
         if reset:
             break_off(self.inner)
-            if self.kept is not None:
-                disconnect(self.outer)
-            else:
+            if self.kept is None:
                 break_off(self.outer)
+            else:
+                disconnect(self.outer, is_shared=self.kept.is_shared)
         self.inner.close()
         if self.kept is None:
             self.outer.close()
@@ -261,7 +263,17 @@ def break_off(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _AT_ONCE)
 
 
-def disconnect(sock: socket.socket) -> None:
-    """Reset a connection that others hold open, too."""
+def disconnect(sock: socket.socket, *, is_shared: bool) -> None:
+    """Reset a connection that the deputy holds open, too; only end it, if it `is_shared` with others who may read."""
     with contextlib.suppress(OSError):
-        sock.shutdown(socket.SHUT_RDWR)
+        if is_shared:
+            sock.shutdown(socket.SHUT_RDWR)
+        else:
+            connect_to_nobody(sock)
+
+
+def connect_to_nobody(sock: socket.socket) -> None:
+    """connect(2) with AF_UNSPEC, which the socket module does not know.  Raises OSError."""
+    nobody = ctypes.create_string_buffer(16)
+    if _libc.connect(sock.fileno(), nobody, 16):
+        raise OSError(ctypes.get_errno(), "a socket keeps its peer")

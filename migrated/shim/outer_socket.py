@@ -7,18 +7,16 @@ a new one is connected in its place.
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import os
 import socket
 import termios
 
 from migrated.mfs.session import Credentials
+from migrated.network.stream import connect_to_nobody
 from migrated.network.user import acting_as
 from migrated.shim.addressed_datagrams import name_if_addressed
 from migrated.survey.open_sockets import copy_socket
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class OuterSocket:
@@ -50,7 +48,7 @@ class OuterSocket:
         except OSError:
             own.close()
             return None
-        _connect_to_nobody(own)
+        connect_to_nobody(own)
         return cls(new, own, peer)
 
     def give_back(self) -> None:
@@ -71,10 +69,3 @@ class OuterSocket:
 
 def _has_unread(sock: socket.socket) -> bool:
     return fcntl.ioctl(sock, termios.FIONREAD, b"\0" * 4) != b"\0" * 4
-
-
-def _connect_to_nobody(sock: socket.socket) -> None:
-    """connect(2) with AF_UNSPEC, which the socket module does not know."""
-    nobody = ctypes.create_string_buffer(16)
-    if _libc.connect(sock.fileno(), nobody, 16):
-        raise OSError(ctypes.get_errno(), "a socket keeps its peer")

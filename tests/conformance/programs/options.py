@@ -117,5 +117,33 @@ def sigio_unix() -> None:
     signalled(socket.socketpair)
 
 
+@row("a connection that it closes with SO_LINGER and no time is reset", "forks")
+def linger() -> None:
+    pairs, (ours, theirs) = [tcp_pair() for _ in range(4)], socket.socketpair()
+
+    def mover() -> None:
+        for _, far in pairs:
+            far.close()
+        ours.recv(1)
+        for (near, _), _turn in zip(pairs, turns(), strict=False):
+            near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            near.close()
+            ours.send(b"?")
+            equal(ours.recv(9), b"reset")
+
+    def peer() -> None:
+        for sock in (ours, *(near for near, _ in pairs)):
+            sock.close()
+        theirs.send(b"!")
+        for _, far in pairs:
+            if theirs.recv(1):
+                try:
+                    theirs.send(far.recv(1) or b"end")
+                except ConnectionResetError:
+                    theirs.send(b"reset")
+
+    with_peer(mover, peer)
+
+
 if __name__ == "__main__":
     main()
