@@ -201,7 +201,8 @@ class HomeNetwork:
         """What the original `pid` has for a socket of its body, a quiet one, and its descriptor for that; None when the
         body opened it while away.
         """
-        for kept in self._kept_between.get((found.protocol, found.local, found.remote), []):
+        alike = self._kept_between.get((found.protocol, found.local, found.remote), [])
+        for kept in sorted(alike, key=lambda one: file.fd not in one.numbers.get(pid, [])):
             numbers = kept.numbers.get(pid, [])
             if numbers and (found.local[1] or file.fd in numbers):
                 stream = next((stream for stream in self._streams if stream.kept is kept), None)

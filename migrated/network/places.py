@@ -28,6 +28,7 @@ from migrated.network.user import (
     tell_errors,
 )
 from migrated.network.world import family_of, plain
+from migrated.readiness import readable
 
 _log = logging.getLogger(__name__)
 PLACES_MAX = 1024
@@ -44,13 +45,30 @@ _Key = tuple[int, str, int]
 class _Place:
     """One of them; `is_taking`: a call is on its way to the body, the next one waits.
 
-    `said_to`: from which address the body has sent datagrams, by target, the latest last.
+    `said_to`: from which address the body has sent datagrams, by target, the latest last; `beside`: more of the
+    original's sockets with this address (SO_REUSEPORT), to which home's kernel gives their share.
     """
 
     sock: socket.socket
     kept: KeptSocket | None = None
     is_taking: bool = False
     said_to: dict[Address, Address] = field(default_factory=dict)
+    beside: list[KeptSocket] = field(default_factory=list)
+
+    @property
+    def all_kept(self) -> list[KeptSocket]:
+        """The original's own."""
+        return [] if self.kept is None else [self.kept, *self.beside]
+
+    @property
+    def socks(self) -> list[socket.socket]:
+        """All at which something comes in."""
+        return [self.sock, *(one.sock for one in self.beside)]
+
+    def stop(self) -> None:
+        """Take nothing."""
+        for sock in self.socks:
+            asyncio.get_running_loop().remove_reader(sock.fileno())
 
     def send(self, packet: Packet, data: bytes) -> None:
         """Send a datagram of the body's.  Raises OSError."""
@@ -87,24 +105,27 @@ class Places:
     @property
     def kept(self) -> list[KeptSocket]:
         """The original's own among them."""
-        return [place.kept for place in self._places.values() if place.kept is not None]
+        return [kept for place in self._places.values() for kept in place.all_kept]
 
     def keep(self, kept: KeptSocket) -> None:
         """This socket of the original's is such a place."""
         key = (kept.found.protocol, *kept.found.local)
-        if key not in self._places:
-            self._places[key] = _Place(kept.sock, kept)
-            if kept.found.protocol == UDP:
-                kept.told_arrivals = tell_arrivals(kept.sock, wanted=True)
-                kept.told_errors = tell_errors(kept.sock, wanted=True)
+        place = self._places.setdefault(key, _Place(kept.sock, kept))
+        if place.kept is None or (kept.was_used and kept in place.all_kept):
+            return
+        if place.kept is not kept:
+            place.beside.append(kept)
+        if kept.found.protocol == UDP:
+            kept.told_arrivals = tell_arrivals(kept.sock, wanted=True)
+            kept.told_errors = tell_errors(kept.sock, wanted=True)
 
     def update(self, sockets: list[BoundSocket]) -> None:
         """The body can be reached exactly here."""
         wanted = {(each.protocol, each.host, each.port): each for each in sockets[:PLACES_MAX]}
         for key in self._places.keys() - wanted.keys():
-            kept = self._places[key].kept
+            all_kept = self._places[key].all_kept
             self._leave(key)
-            if kept is not None and key[0] == TCP and not kept.is_shared:
+            for kept in (one for one in all_kept if key[0] == TCP and not one.is_shared):
                 with contextlib.suppress(OSError):  # the original closes it soon, but whoever calls now is refused
                     kept.sock.shutdown(socket.SHUT_RDWR)
         for key in wanted.keys() - self._places.keys():
@@ -130,7 +151,7 @@ class Places:
         """Take nothing from anybody."""
         self._is_paused = True
         for place in self._places.values():
-            asyncio.get_running_loop().remove_reader(place.sock.fileno())
+            place.stop()
 
     def resume(self) -> None:
         """Take what comes."""
@@ -164,48 +185,47 @@ class Places:
 
     def _leave(self, key: _Key) -> None:
         place = self._places.pop(key)
-        asyncio.get_running_loop().remove_reader(place.sock.fileno())
+        place.stop()
         if place.kept is None:
             place.sock.close()
-        elif key[0] == UDP:
-            tell_arrivals(place.sock, wanted=place.kept.told_arrivals)
-            tell_errors(place.sock, wanted=place.kept.told_errors)
+        for kept in place.all_kept if key[0] == UDP else ():
+            tell_arrivals(kept.sock, wanted=kept.told_arrivals)
+            tell_errors(kept.sock, wanted=kept.told_errors)
 
     def _watch(self, key: _Key) -> None:
         place = self._places[key]
-        is_shared = place.kept is not None and place.kept.is_shared
         if self._is_paused or place.is_taking:
             return
-        # Others at home are there to take datagrams; and calls, where accept(2) would wait when they are faster.
-        if is_shared and (key[0] == UDP or os.get_blocking(place.sock.fileno())):
-            return
-        action = self._receive if key[0] == UDP else self._called if is_shared else self._accept
-        asyncio.get_running_loop().add_reader(place.sock.fileno(), action, key)
+        for sock, is_shared in [(one.sock, one.is_shared) for one in place.all_kept] or [(place.sock, False)]:
+            # Others at home are there to take datagrams; and calls, where accept(2) would wait when they are faster.
+            if not (is_shared and (key[0] == UDP or os.get_blocking(sock.fileno()))):
+                action = self._receive if key[0] == UDP else self._called if is_shared else self._accept
+                asyncio.get_running_loop().add_reader(sock.fileno(), action, key, sock)
 
     def accept_wanted(self, local: Address) -> None:
         """The body waits for a call here, where others listen, too."""
         key = (TCP, *local)
         if key in self._places and not self._is_paused:
-            self._accept(key)
+            for sock in readable(self._places[key].socks, 0)[:1]:
+                self._accept(key, sock)
             self._watch(key)
 
-    def _called(self, key: _Key) -> None:
-        asyncio.get_running_loop().remove_reader(self._places[key].sock.fileno())
+    def _called(self, key: _Key, _sock: socket.socket) -> None:
+        self._places[key].stop()
         self._tell((key[1], key[2]))
 
-    def _accept(self, key: _Key) -> None:
+    def _accept(self, key: _Key, sock: socket.socket) -> None:
         """One at a time, so that the others wait in home's queue as they would."""
         place = self._places[key]
         try:
-            outer, address = place.sock.accept()
+            outer, address = sock.accept()
         except OSError:
             return
         place.is_taking = True
-        asyncio.get_running_loop().remove_reader(place.sock.fileno())
+        place.stop()
         self._on_call(BoundSocket(*key), outer, plain(address))
 
-    def _receive(self, key: _Key) -> None:
-        sock = self._places[key].sock
+    def _receive(self, key: _Key, sock: socket.socket) -> None:
         for _ in range(_BATCH):
             try:
                 data, ancillary, _, address = sock.recvmsg(_DATAGRAM_BYTES, _ANCILLARY_BYTES, socket.MSG_DONTWAIT)

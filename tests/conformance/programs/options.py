@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import select
 import signal
 import socket
 import struct
@@ -143,6 +144,20 @@ def linger() -> None:
                     theirs.send(b"reset")
 
     with_peer(mover, peer)
+
+
+@row("two servers at one port (SO_REUSEPORT) get all calls, and stay two")
+def reuse_port() -> None:
+    first = socket.create_server(("127.0.0.1", 0), reuse_port=True)
+    servers = [first, socket.create_server(first.getsockname(), reuse_port=True)]
+    port = first.getsockname()[1]
+    for _ in turns(f"bash -c 'for i in 1 2 3 4 5 6 7 8; do echo $i > /dev/tcp/127.0.0.1/{port}; done'"):
+        said = []
+        while len(said) < 8 and (called := select.select(servers, [], [], 10)[0]):
+            with called[0].accept()[0] as call:
+                said.append(int(call.recv(9)))
+        equal(sorted(said), list(range(1, 9)))
+        equal(len({os.fstat(server.fileno()).st_ino for server in servers}), 2, "the number of sockets")
 
 
 if __name__ == "__main__":
