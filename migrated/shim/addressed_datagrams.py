@@ -16,9 +16,8 @@ from collections.abc import Callable
 from migrated.shim.relay_ends import Post
 from migrated.shim.shared_input import SharedSocketSource
 from migrated.shim.socket_ends import SocketSink, SocketSource, read_socket
+from migrated.survey.unix_sockets import OPEN_FILE
 
-OPEN_FILE = 0x89E0
-"""SIOCUNIXFILE of linux/un.h: a descriptor of the file to which a socket is bound."""
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
 _SENT_AND_LOST = {errno.EMSGSIZE, errno.EPERM, errno.EACCES}
 _NOT_ITS_PEER = errno.EPERM

@@ -17,7 +17,7 @@ from collections import OrderedDict
 from functools import partial
 from pathlib import Path
 
-from migrated.shim.addressed_datagrams import OPEN_FILE, AddressedSink, address_of
+from migrated.shim.addressed_datagrams import AddressedSink, address_of
 from migrated.shim.guest_doors import GuestDoors
 from migrated.shim.guest_relay import GuestRelay
 from migrated.shim.guest_sockets import JailSockets
@@ -27,6 +27,7 @@ from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.socket_ends import room_to_send
 from migrated.shim.socket_messages import Claim, Closed, Listens
 from migrated.survey.open_sockets import find_socket
+from migrated.survey.unix_sockets import OPEN_FILE
 
 _SENDERS_MAX = 64
 _CLAIM_S = 3.0

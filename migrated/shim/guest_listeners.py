@@ -23,9 +23,9 @@ from migrated.shim.hidden_names import HiddenNames
 from migrated.shim.relay_ends import Post
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.socket_messages import Answered, Closed, Incoming, Listens
+from migrated.survey.unix_sockets import OPEN_FILE
 
 _BIND_S = 10.0
-_OPEN_FILE = 0x89E0  # SIOCUNIXFILE
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.1
 
 
@@ -53,7 +53,7 @@ class GuestListeners:
             file = await bind_at_home(sock, self._root, spec.directory, spec.name)
             if file < 0:  # it is called by way of home then, also by its family
                 hidden.bind(sock, spec.name)
-                file = fcntl.ioctl(sock, _OPEN_FILE)
+                file = fcntl.ioctl(sock, OPEN_FILE)
                 os.chmod(f"/proc/self/fd/{file}", 0o666)  # home has checked the caller
         if file >= 0:
             self._files.append(file)
@@ -75,7 +75,7 @@ class GuestListeners:
         inode, directory = 0, ""
         self._names[number] = name
         if not name.startswith(b"\0"):
-            self._files.append(file := fcntl.ioctl(sock, _OPEN_FILE))
+            self._files.append(file := fcntl.ioctl(sock, OPEN_FILE))
             inode, directory = os.fstat(file).st_ino, os.readlink(f"/proc/{pid}/cwd")
             self._names[number] = f"/proc/self/fd/{file}"
         spec = RelaySpec(number, link, "unix", inward=True, outward=True, socket_type=sock.type, listens=True)
@@ -156,7 +156,7 @@ async def bind_at_home(sock: socket.socket, root: str, directory: str, name: byt
     try:
         async with asyncio.timeout(_BIND_S):
             await asyncio.get_running_loop().run_in_executor(thread, bind)
-        return fcntl.ioctl(sock, _OPEN_FILE)
+        return fcntl.ioctl(sock, OPEN_FILE)
     except (OSError, TimeoutError):
         return -1
     finally:

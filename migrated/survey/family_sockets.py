@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
+import os
 import socket
 from collections import Counter
+from pathlib import PurePath
 
 import msgspec
 
-from migrated.survey.descriptors import Descriptor
-from migrated.survey.unix_sockets import UnixSocket, unix_sockets
+from migrated.survey.descriptors import Descriptor, socket_links
+from migrated.survey.open_sockets import copy_socket
+from migrated.survey.unix_sockets import OPEN_FILE, UnixSocket, unix_sockets
 
 
 def known_sockets(descriptors: list[Descriptor]) -> dict[int, UnixSocket]:
@@ -50,6 +54,22 @@ def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) ->
     own = {entry.inode for entry in descriptors if entry.kind == "unix"}
     names = Counter(known[inode].name for inode in own if inode in known and _is_named(known[inode]))
     return ["has two datagram sockets of the same name"] if any(count > 1 for count in names.values()) else []
+
+
+def lost_name_reasons(pid: int) -> list[str]:
+    """CRIU must find a relative name at the end of the path of the socket's file: it is not there when that was
+    renamed, or bound by way of ".." or a link.
+    """
+    for number in socket_links(pid).values():
+        with contextlib.suppress(OSError), contextlib.ExitStack() as held:  # closed meanwhile, or one without a file
+            sock = held.enter_context(copy_socket(pid, number))
+            name = sock.getsockname() if sock.family == socket.AF_UNIX else None
+            if name and isinstance(name, str) and not name.startswith("/"):
+                held.callback(os.close, file := fcntl.ioctl(sock, OPEN_FILE))
+                path = os.readlink(f"/proc/self/fd/{file}").removesuffix(" (deleted)")
+                if not path.endswith(f"/{PurePath(name)}"):
+                    return [f"descriptor {number} is a unix socket that was renamed, or bound by way of .. or a link"]
+    return []
 
 
 def _is_named(one: UnixSocket) -> bool:

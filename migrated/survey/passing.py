@@ -12,6 +12,7 @@ from migrated.core.reasons import listed
 from migrated.survey.anonymous import acquired_kinds
 from migrated.survey.descriptors import socket_links, spare_reason
 from migrated.survey.facts import EXIT_CODE, ProcessVanished, read_facts, read_of_threads, stat_fields
+from migrated.survey.family_sockets import lost_name_reasons
 from migrated.survey.kinship import exit_signal_reason, thread_reason
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
@@ -74,7 +75,7 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
                 return reason
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
                 return "holds the terminal of a session"
-            if reason := spare_reason(pid) or listed(acquired_kinds(pid)):
+            if reason := spare_reason(pid) or listed([*acquired_kinds(pid), *lost_name_reasons(pid)]):
                 return reason
             if own_session is not None and facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason

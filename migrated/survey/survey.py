@@ -28,7 +28,13 @@ from migrated.survey.facts import (
     personality_of,
     read_facts,
 )
-from migrated.survey.family_sockets import inner_sockets, known_sockets, name_reasons, with_outer_sockets
+from migrated.survey.family_sockets import (
+    inner_sockets,
+    known_sockets,
+    lost_name_reasons,
+    name_reasons,
+    with_outer_sockets,
+)
 from migrated.survey.inet_sockets import listening_sockets
 from migrated.survey.kinship import STAND_IN, family_reasons, sharing_reasons
 from migrated.survey.mapped import mapping_reasons
@@ -141,6 +147,7 @@ def survey(pid: int) -> Survey:
     reasons += own_semaphores(everybody).reasons + own_queues(everybody).reasons
     reasons += _shared_reasons(set(tables), everything, common) + _inner_session_reasons(found, everything)
     reasons += name_reasons([entry for table in tables.values() for entry in table], known)
+    reasons += [reason for holder in (tables if known else ()) for reason in lost_name_reasons(holder)]
     return Survey(
         facts=facts,
         descriptors=tables[pid],

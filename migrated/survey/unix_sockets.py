@@ -27,6 +27,8 @@ _REQUEST = struct.Struct("=BBHIIIII")
 _SOCKET = struct.Struct("=BBBBIII")
 _BUFFER_BYTES = 1 << 16
 _TIMEOUT_S = 5.0
+OPEN_FILE = 0x89E0
+"""SIOCUNIXFILE of linux/un.h: a descriptor of the file to which a socket is bound."""
 ESTABLISHED, LISTENS = 1, 10
 """States of a socket (include/net/tcp_states.h)."""
 

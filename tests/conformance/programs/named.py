@@ -281,5 +281,17 @@ def nobody() -> None:
     apart(mover, peer)
 
 
+@row("a server that was bound by a relative name and renamed")
+def renamed_relative() -> None:
+    server = socket.socket(socket.AF_UNIX)
+    server.bind("before")
+    server.listen()
+    os.rename("before", "after")
+    for _ in turns():
+        with socket.socket(socket.AF_UNIX) as call:
+            call.connect("after")
+            server.accept()[0].close()
+
+
 if __name__ == "__main__":
     main()
