@@ -206,6 +206,9 @@ class GuestRelays:
                 body = self.datagrams.make(spec)
             else:
                 ours, body = self._sockets.pair(spec.socket_type, Credentials(*spec.peer))
+                for end, path in zip((body, ours), spec.paths, strict=True):
+                    if path:
+                        self.datagrams.hidden.bind(end, path)
             link = f"socket:[{os.fstat(body.fileno()).st_ino}]"
             if before is not None:
                 before.apply(body)

@@ -29,6 +29,8 @@ _AHEAD_BYTES = 1 << 20
 """What a pipe holds at most, as /proc/sys/fs/pipe-max-size usually is."""
 NEW_SOCKET = Descriptor(-1, "unix", "", 0, 0, 0, os.O_RDWR, 0, 0)
 """What a socket that began while the body was away is called."""
+_PATH_BYTES = 107
+"""The kernel takes one more than the socket module."""
 
 
 @dataclass
@@ -147,6 +149,17 @@ class HomeRelay:
         if not self.is_socket:
             return b""
         return self.place[1] if listens(self.fd) else name_if_addressed(self.fd) and self.own_name
+
+    @property
+    def paths(self) -> tuple[bytes, bytes]:
+        """Of the two ends of a connection (see RelaySpec), if the body can have them: with ".." it could not go on."""
+        if not self.is_socket or type_of(self.fd) == socket.SOCK_DGRAM or listens(self.fd):
+            return b"", b""
+        with socket_of(self.fd) as sock:
+            names = sock.getsockname(), sock.getpeername()
+        paths = (os.fsencode(name) if isinstance(name, str) else b"" for name in names)
+        own, peer = (b"" if b".." in path or len(path) > _PATH_BYTES else path for path in paths)
+        return own, peer
 
     @property
     def own_name(self) -> bytes:

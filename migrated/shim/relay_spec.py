@@ -19,7 +19,8 @@ class RelaySpec(msgspec.Struct):
     socket's type `socket_type` is as the socket module has it; `peer`: user and group at its other end; `listens`: it
     has none, but is called, by `name` as the body has bound it in `directory`; b"" for a name that it has lost.  A
     datagram socket to which anybody may send has a `name`, too, but no `directory`.  `is_lent`: what the body has not
-    read of this pipe when it ends goes back, for others.
+    read of this pipe when it ends goes back, for others.  `paths`: what a connection calls itself and its peer, b"" for
+    no path.
 
     Of a pipe or FIFO: `ahead` lies in it when the body begins to run, and is not sent again; `is_over`: nothing comes
     after that, or nobody reads what is written; `size_bytes`: what it holds, 0 for as usual.
@@ -40,6 +41,7 @@ class RelaySpec(msgspec.Struct):
     ahead: bytes = b""
     is_over: bool = False
     size_bytes: int = 0
+    paths: tuple[bytes, bytes] = (b"", b"")
 
     @property
     def is_addressed(self) -> bool:

@@ -1,4 +1,4 @@
-"""How sockets are set."""
+"""How sockets are set, and what they are called."""
 
 import fcntl
 import os
@@ -158,6 +158,31 @@ def reuse_port() -> None:
                 said.append(int(call.recv(9)))
         equal(sorted(said), list(range(1, 9)))
         equal(len({os.fstat(server.fileno()).st_ino for server in servers}), 2, "the number of sockets")
+
+
+@row("connections with a unix socket at home tell its path, as caller and as called", "forks")
+def unix_names() -> None:
+    path = os.path.abspath("server")
+    with socket.socket(socket.AF_UNIX) as server:
+        server.bind(path)
+        server.listen()
+        calls = [socket.socket(socket.AF_UNIX) for _ in range(2)]
+        for call in calls:
+            call.connect(path)
+        taken = [server.accept()[0] for _ in calls]
+
+    def mover() -> None:
+        calls[1].close()
+        taken[0].close()
+        for _ in turns():
+            equal([(one.getsockname(), one.getpeername()) for one in (calls[0], taken[1])], [("", path), (path, "")])
+            equal(os.listdir().count("server"), 1, "its files")
+
+    def peer() -> None:
+        calls[0].close()
+        taken[1].close()
+
+    with_peer(mover, peer)
 
 
 if __name__ == "__main__":
