@@ -68,16 +68,16 @@ class Chronicle:
             del self._watched[number]
             syscalls.inotify_rm_watch(self._fd, number)
 
-    def fetch(self, *, is_all_read: bool) -> list[Event]:
-        """The next events, at most AT_ONCE, by node.  `is_all_read`: the guest has read all that it was told before."""
+    def fetch(self, unread_bytes: int) -> list[Event]:
+        """The next events, at most AT_ONCE, by node.  `unread_bytes`: of all that the guest was told before."""
         if self._inherited is not None:
             self.hear()
             by_inode = {node.key[1]: node.id for node in self._watched.values()}
             self._events += [(by_inode[event[0]], *event[1:]) for event in self._inherited if event[0] in by_inode]
             self._inherited = None
         self.hear()
-        if is_all_read:
-            self.old.drop_noted(but_last=self._has_heard)
+        # The kernel may have made one event of the last that was noted and a later one like it.
+        self.old.drop_noted(max(unread_bytes, self._has_heard))
         if len(self._events) <= AT_ONCE:
             self.old.note()
             self._has_heard = False

@@ -54,14 +54,14 @@ class OldEvents:
         """Remember how much is in them now."""
         self._noted_bytes = {fd: syscalls.waiting_bytes(fd) for fd in self._noted_bytes}
 
-    def drop_noted(self, *, but_last: bool = False) -> None:
-        """Throw that away.  `but_last`: the kernel may have made one event of the last and a later one like it."""
+    def drop_noted(self, kept_bytes: int = 0) -> None:
+        """Throw that away, but for the events that its last `kept_bytes` belong to."""
         for fd, noted_bytes in self._noted_bytes.items():
-            if (size := min(noted_bytes, syscalls.waiting_bytes(fd)) - but_last) > 0:
+            if (size := min(noted_bytes, syscalls.waiting_bytes(fd)) - kept_bytes) > 0:
                 try:
                     self._noted_bytes[fd] -= len(os.read(fd, size))
                 except OSError as error:
-                    if error.errno not in (errno.EINVAL, errno.EAGAIN):  # there is only the last, or none any more
+                    if error.errno not in (errno.EINVAL, errno.EAGAIN):  # less than an event, or none any more
                         raise
 
     def look(self, now_s: float, *, is_served: bool) -> None:

@@ -26,7 +26,7 @@ TELLER: Final = 0xFFFFFFE0
 OF_DIRECTORY, UNREAL, ABSENT, IN_VAIN = 1, 2, 4, 8
 """A phantom is a directory; a name leads to a phantom even if it exists; to nothing; nothing is to be made there."""
 ASKING: Final = "trusted."
-"""A phantom's extended attributes `watch.NODE.IS_LATE`, `forget.NODE.0` and `fetch.0.IS_ALL_READ` ask the chronicle."""
+"""A phantom's attributes `watch.NODE.IS_LATE`, `forget.NODE.0` and `fetch.0.UNREAD_BYTES` ask the chronicle."""
 _PHANTOM: Final = 1 << 62
 _FOR_LONG_S: Final = 1 << 20
 _MTIME_S: Final = 4
@@ -86,8 +86,8 @@ class Retelling:
                 self._chronicle.watch(int(node_id), is_late=is_late == "1")
             case ["forget", node_id, _]:
                 self._chronicle.forget(int(node_id))
-            case ["fetch", _, is_all_read]:
-                return msgspec.msgpack.encode(self._chronicle.fetch(is_all_read=is_all_read == "1"))
+            case ["fetch", _, unread_bytes]:
+                return msgspec.msgpack.encode(self._chronicle.fetch(int(unread_bytes)))
             case _:
                 return ops_attributes.getxattr(session, header, body)
         return b""

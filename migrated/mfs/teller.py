@@ -36,6 +36,7 @@ from migrated.survey.quiet_stat import quiet_stat
 
 _EXPECTED_S: Final = 5.0
 """Until a new watch of the guest is among the marks."""
+_ALL_BYTES: Final = 1 << 32
 _TRIES: Final = 20
 _KEEP, _ANY_TIME = (0, syscalls.UTIME_OMIT), (0, 0)
 _NODE: Final = struct.Struct("=II")
@@ -83,11 +84,11 @@ class Teller:
                 self.tell()
             self._watch(kind, handle, is_late=False)
 
-    def tell(self, *, is_all_read: bool = False) -> bool:
-        """Tell the next of what has happened; whether there was any.  `is_all_read`: the guest has read all before."""
+    def tell(self, unread_bytes: int = _ALL_BYTES) -> bool:
+        """Tell the next of what has happened; whether there was any.  `unread_bytes`: of the guest's events, now."""
         if not self._handles:
             return False
-        events = msgspec.msgpack.decode(self._ask("fetch", 0, is_all_read), type=list[Event])
+        events = msgspec.msgpack.decode(self._ask("fetch", 0, unread_bytes), type=list[Event])
         arrivals = {event[2]: event for event in events if event[1] & MOVED_TO}
         departures = {event[2] for event in events if event[1] & MOVED_FROM}
         for event in events:
@@ -100,7 +101,7 @@ class Teller:
         with contextlib.suppress(OSError):  # it is gone, or home does not let us: nothing can be told
             self._ask("watch", _node_of(handle), is_late)
 
-    def _ask(self, what: str, node: int, how: bool = False) -> bytes:
+    def _ask(self, what: str, node: int, how: int = 0) -> bytes:
         _wish(0)
         return syscalls.long_attribute(f"/proc/self/fd/{self._elsewhere}", f"{ASKING}{what}.{node}.{how:d}")
 

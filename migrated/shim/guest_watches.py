@@ -91,7 +91,7 @@ def _tell(root_of: int, family: Family, questions: socket.socket) -> int:
             teller.follow({mark for pid, number in watchers for mark in read_marks(pid, number)})
             search_again_s = time.monotonic() + _SEARCH_S
             while time.monotonic() < search_again_s:
-                has_told = teller.tell(is_all_read=_is_all_read(watchers))
+                has_told = teller.tell(_unread_bytes(watchers))
                 if readable([questions], _SOON_S if has_told else _LOOK_S):
                     _answer(teller, questions, watchers)
     except OSError as error:
@@ -107,19 +107,20 @@ def _answer(teller: Teller, questions: socket.socket, watchers: list[tuple[int, 
         for watched in fds[1:]:
             teller.expect(watched)
         for _ in range(0 if fds[1:] else 2):  # home forgets what it had the time before
-            teller.tell(is_all_read=_is_all_read(watchers))
+            teller.tell(_unread_bytes(watchers))
     finally:
         for fd in reversed(fds):
             os.close(fd)
 
 
-def _is_all_read(watchers: list[tuple[int, int]]) -> bool:
+def _unread_bytes(watchers: list[tuple[int, int]]) -> int:
+    """Of the object that has most."""
+    most = 0
     for pid, number in watchers:
         with contextlib.suppress(OSError), contextlib.ExitStack() as held:  # it is closed: nobody will read it
             held.callback(os.close, fd := kernel.copy_descriptor(pid, number))
-            if waiting_bytes(fd):
-                return False
-    return True
+            most = max(most, waiting_bytes(fd))
+    return most
 
 
 def _watchers(family: Family) -> list[tuple[int, int]]:

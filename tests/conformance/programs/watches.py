@@ -189,6 +189,20 @@ def while_moved() -> None:
     with_peer(mover, peer)
 
 
+@row("each of its own events comes once when it is moved in the middle of making and reading them")
+def busy() -> None:
+    os.mkdir("d")
+    watcher, count = Watcher("d", mask=CREATE), 0
+    for _ in range(4):
+        during()
+        end_s = time.monotonic() + 2
+        while time.monotonic() < end_s:
+            count += 1
+            os.mknod(f"d/{count}")
+            time.sleep(0.002)
+            equal(os.read(watcher.fd, 4096)[16:].rstrip(b"\0"), b"%d" % count)
+
+
 @row("a watch that was set away goes on at the next node and at home")
 def set_away() -> None:
     step()
