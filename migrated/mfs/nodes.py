@@ -87,11 +87,6 @@ class NodeTable:
         """Whether the kernel knows the inode."""
         return (status.st_dev, status.st_ino) in self._by_key
 
-    def is_open(self, status: os.stat_result) -> bool:
-        """Whether it is a file that the guest has open."""
-        node = self._by_key.get((status.st_dev, status.st_ino))
-        return node is not None and node.handles > 0
-
     def path(self, number: int) -> str:
         """Path of the inode itself (also when it is a symbolic link), relative to /proc/self/fd."""
         return str(self.get(number).fd)

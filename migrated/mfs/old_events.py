@@ -33,14 +33,17 @@ class OldEvents:
         """The numbers of those that are watched."""
 
     @classmethod
-    def take(cls, family: Iterable[int]) -> OldEvents:
-        """Those of these processes.  Raises OSError when one goes meanwhile."""
+    def take(cls, family: Iterable[int], *, is_news: bool = True) -> OldEvents:
+        """Those of these processes.  Raises OSError when one goes meanwhile.
+
+        Not `is_news`: nobody knows how much of what is in them was heard, and none of it is to be told.
+        """
         taken, us = cls(), os.getpid()
         for pid in family:
             for number in inotify_descriptors(pid):
                 if not any(is_same_open_file((us, fd), (pid, number)) for fd in taken._noted_bytes):
                     taken._noted_bytes[fd := copy_descriptor(pid, number)] = 0
-                    taken._inodes |= {(fd, mark.number): mark.inode for mark in read_marks(pid, number)}
+                    taken._inodes |= {(fd, mark.number): mark.inode for mark in read_marks(pid, number) if is_news}
         taken.inodes = set(taken._inodes.values())
         return taken
 

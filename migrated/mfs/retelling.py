@@ -8,8 +8,8 @@ removed and renamed: inodes that home invents, under names that the kernel is to
 
 from __future__ import annotations
 
+import contextlib
 import errno
-import os
 from typing import Final
 
 import msgspec
@@ -54,8 +54,9 @@ class Retelling:
         name, _ = checked_name(body, 0)
         if name == b".":  # by a handle, of a node that the kernel has forgotten
             raise OSError(errno.ESTALE, "nobody watches it")
-        if header.nodeid < _PHANTOM and _is_shown(session, header, name):
-            return session.entry(*session.nodes.lookup(session.nodes.get(header.nodeid), name))
+        if header.nodeid < _PHANTOM and not header.gid & (UNREAL | ABSENT):
+            with contextlib.suppress(FileNotFoundError):
+                return session.entry(*session.nodes.lookup(session.nodes.get(header.nodeid), name))
         if header.gid & ABSENT:
             raise OSError(errno.ENOENT, "it is about to be made")
         self._unreal.add((header.nodeid, name))
@@ -91,15 +92,6 @@ class Retelling:
             case _:
                 return ops_attributes.getxattr(session, header, body)
         return b""
-
-
-def _is_shown(session: Session, header: Header, name: bytes) -> bool:
-    """Whether the lookup finds what is there.  A file that the guest has open would lose its name in /proc else."""
-    try:
-        status = os.stat(name, dir_fd=session.nodes.get(header.nodeid).fd, follow_symlinks=False)
-    except FileNotFoundError:
-        return False
-    return not header.gid & (UNREAL | ABSENT) or session.nodes.is_open(status)
 
 
 def _attributes(session: Session, header: Header, body: memoryview) -> bytes:

@@ -119,7 +119,7 @@ class Teller:
         for _ in range(_TRIES):
             try:
                 self._retell(event, arrival)
-            except OSError as error:  # mostly: nobody watches it any more, or the guest has the new file open
+            except OSError as error:  # mostly: nobody watches it any more
                 if error.errno == errno.EBUSY:  # it has looked the name up at this very moment
                     continue
             return
@@ -173,22 +173,14 @@ def _change(place: _Place, mask: int) -> None:
 
 
 def _make(place: _Place, kind: int) -> None:
-    with _in_use_told_as_changed(place), _found_again(kind, place):
+    with _found_again(kind, place):
         _wish(ABSENT | kind)
         (os.mkdir if kind else os.mknod)(place[1], dir_fd=place[0])
 
 
 def _rename(source: _Place, target: _Place, kind: int) -> None:
-    with _in_use_told_as_changed(target), _unreal(kind, source, target):
+    with _unreal(kind, source, target):
         os.rename(source[1], target[1], src_dir_fd=source[0], dst_dir_fd=target[0])
-
-
-@contextlib.contextmanager
-def _in_use_told_as_changed(place: _Place) -> Iterator[None]:
-    try:
-        yield
-    except FileExistsError:  # the guest has found the file by itself, and has it open
-        _change(place, ATTRIB)
 
 
 @contextlib.contextmanager

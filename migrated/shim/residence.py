@@ -179,7 +179,7 @@ def _serve_files(
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
     effect, common = shim.claim.effect, shim.files.for_server()
     # All of the tree, also for a process with another root: its copy gets that from its images.
-    view, old_events = View(credentials=whose), OldEvents.take(at_home)
+    view, old_events = View(credentials=whose), OldEvents.take(at_home, is_news=family == at_home)
     serve(stream, view, options, effect, grants, locks.for_server(), doors, news, common, old_events)
     return 0
 

@@ -112,14 +112,14 @@ def test_a_name_that_leads_to_another_file(tmp_path: Path) -> None:
     _in_mount(tmp_path, work)
 
 
-def test_a_file_that_the_guest_has_opened_before_it_is_told_keeps_its_name(tmp_path: Path) -> None:
+def test_a_file_that_the_guest_has_opened_before_it_is_told_is_told_of_all_the_same(tmp_path: Path) -> None:
     def work() -> None:
-        watcher = Watcher(AWAY, CREATE | DELETE | ATTRIB)
+        watcher = Watcher(AWAY, CREATE | DELETE)
         (HOME / "old").unlink()
         (HOME / "old").touch()
         with (AWAY / "old").open() as file:
-            watcher.hears([(ATTRIB, b"old")])
-            assert os.readlink(f"/proc/self/fd/{file.fileno()}") == str(AWAY / "old")
+            watcher.hears([(DELETE, b"old"), (CREATE, b"old")])
+            assert os.fstat(file.fileno()).st_nlink == 1
 
     _in_mount(tmp_path, work)
 

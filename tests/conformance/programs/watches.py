@@ -134,6 +134,18 @@ def made_again() -> None:
         os.chdir(top)
 
 
+@row("so it is with a file that it has open before it is told, which goes on being that file")
+def opened_early() -> None:
+    watcher, files = Watcher(".", mask=CREATE | MOVED_TO), {}
+    for turn in turns("mktemp -p . > /dev/null"):
+        (name,) = set(os.listdir()) - {STDERR, *files}
+        files[name] = os.open(name, os.O_WRONLY)
+        watcher.hears((CREATE, name))
+        for name, fd in files.items():
+            os.pwrite(fd, b"x" * turn, 0)
+            equal(os.stat(name).st_size, turn, f"the size of {name}")
+
+
 @row("what it does itself is told once, and the end of a watched file too")
 def own_doing() -> None:
     watcher = Watcher(".")
