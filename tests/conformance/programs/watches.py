@@ -180,7 +180,7 @@ def while_moved() -> None:
     def mover() -> None:
         watcher, count = Watcher("d", mask=CLOSE_WRITE), 0
         away.sendall(b"!")
-        for _ in range(4):
+        while calm():
             during()
             end_s = time.monotonic() + 2
             while time.monotonic() < end_s:
@@ -205,7 +205,7 @@ def while_moved() -> None:
 def busy() -> None:
     os.mkdir("d")
     watcher, count = Watcher("d", mask=CREATE), 0
-    for _ in range(4):
+    while calm():
         during()
         end_s = time.monotonic() + 2
         while time.monotonic() < end_s:
