@@ -100,7 +100,7 @@ class HomeRelay:
         spec = RelaySpec(self.number, key, self.descriptor.kind, self.inward, self.outward, self.packets, self.is_lent)
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
-            spec.directory, spec.name = self.place[0], self.name
+            spec.directory, spec.name, spec.paths = self.place[0], self.name, self.paths
         elif self.goes_ahead(unread):
             spec.ahead, spec.is_over = unread + self._copied, self._is_over()
         if self.descriptor.kind in PIPES and self.fd >= 0:
