@@ -8,7 +8,9 @@ What arrives malformed gets an error, or ends this connection only.
 from __future__ import annotations
 
 import enum
+import fcntl
 import gc
+import os
 import resource
 import select
 import socket
@@ -36,6 +38,8 @@ from migrated.mfs.old_events import OldEvents
 from migrated.mfs.session import ServerOptions, Session
 from migrated.mfs.view import View
 
+_TABLE_FDS: Final = 4096
+"""A power of two, as the size of that table is; 8 bytes each."""
 _NEW_OBJECTS_MAX: Final = 50_000
 """Between two looks for garbage: those of nodes stay, and a listing makes a thousand."""
 
@@ -69,7 +73,7 @@ def serve(
     common_files and old_events.  Raises OSError or MosixError when the view cannot be entered.
     """
     options = options or ServerOptions()
-    _raise_fd_limit()
+    _make_room_for_descriptors(stream.fileno())
     gc.freeze()  # or a collection copies each page that is shared with the parent
     gc.set_threshold(_NEW_OBJECTS_MAX)
 
@@ -205,6 +209,8 @@ def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection
             return
 
 
-def _raise_fd_limit() -> None:
+def _make_room_for_descriptors(any_fd: int) -> None:
+    """Once there is a second thread, the kernel waits 15 ms or more each time that it doubles their table."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    os.close(fcntl.fcntl(any_fd, fcntl.F_DUPFD_CLOEXEC, min(hard, _TABLE_FDS) // 2))
