@@ -53,7 +53,7 @@ def test_what_has_no_name_is_had_again(tmp_path: Path) -> None:
                 assert os.fstat(memory).st_size == 1 << 30
                 assert os.pread(memory, 8, 1 << 29) == b"far away"
                 assert fcntl.fcntl(memory, fcntl.F_GET_SEALS) == fcntl.F_SEAL_SHRINK
-                mappings, ours = files.rename(state.mappings)
+                mappings, ours = files.rename(state)
                 assert {os.pread(ours[one.name], 8, one.offset) for one in mappings if one.name in ours} == {
                     b"far away",
                     b"a delete",
