@@ -63,6 +63,6 @@ def test_what_has_no_name_is_had_again(tmp_path: Path) -> None:
                 doomed = next(file for file in state.files if file.link.endswith("doomed (deleted)"))
                 assert files.end_of(msgspec.structs.replace(doomed, link="/dev/shm/doomed (deleted)")) is None
                 anonymous = Mapping(0, 4096, "rw-s", 0, doomed.inode, SHARED_ANONYMOUS)
-                assert files.rename([anonymous]) == ([anonymous], {})
+                assert files.rename(msgspec.structs.replace(state, mappings=[anonymous])) == ([anonymous], {})
         finally:
             snapshot.release(kill=True)
