@@ -29,10 +29,15 @@ _USABLE: Final = 0o600
 _MODE: Final = os.O_ACCMODE | os.O_APPEND
 
 
+def owner_may_use(status: os.stat_result) -> bool:
+    """Whether the owner of this file could open it again, for reading and writing."""
+    return status.st_mode & _USABLE == _USABLE
+
+
 def is_tmpfile(link: str) -> bool:
     """Whether this file in /proc was made by O_TMPFILE, and its owner could open it where it was.  Raises OSError."""
     (directory, name), status = os.path.split(os.readlink(link)), os.stat(link)
-    return name == f"#{status.st_ino}{DELETED}" and status.st_mode & _USABLE == _USABLE and os.path.isdir(directory)
+    return name == f"#{status.st_ino}{DELETED}" and owner_may_use(status) and os.path.isdir(directory)
 
 
 def has_lost_name(link: str) -> bool:

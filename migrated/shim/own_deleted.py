@@ -11,13 +11,12 @@ import os
 from collections.abc import Container, Iterable, Mapping
 
 from migrated.criu.other_names import name_in
-from migrated.mfs.common_files import has_lost_name, is_tmpfile
+from migrated.mfs.common_files import has_lost_name, is_tmpfile, owner_may_use
 from migrated.mfs.node import Key
 from migrated.mfs.session import Credentials
 from migrated.network.user import acting_as
 
 _NAME_BYTES_MAX = 255
-_USABLE = 0o600
 
 
 def staying(
@@ -54,7 +53,7 @@ def _is_more_than_contents(link: str, *, is_locked: bool) -> bool:
 def _can_be_found(path: str, status: os.stat_result, user: Credentials) -> bool:
     """Raises OSError where its directory is gone, or closed to the user."""
     directory, name = os.path.split(os.fsencode(path))
-    if len(name) > _NAME_BYTES_MAX or status.st_mode & _USABLE != _USABLE:
+    if len(name) > _NAME_BYTES_MAX or not owner_may_use(status):
         return False
     with acting_as(user):
         return os.stat(directory + b"/.").st_dev == status.st_dev
