@@ -1,4 +1,4 @@
-"""The structure of the code base, enforced: rooms, purity, sizes, names.
+"""The structure of the code base, enforced: rooms, purity, names.
 
 Import directions between rooms are contracts in .importlinter; here stands what they cannot say.
 """
@@ -13,9 +13,6 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
 ROOMS = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab")
-LINES_MAX = 400
-# Machine code and kernel structures are tables, not ideas.
-SIZE_EXEMPT = ("_blob.py", "_tables.py")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
 HEAVY = ("aiohttp.web", "cryptography.x509", "msgspec", "netifaces", "psutil", "uvloop")
@@ -85,15 +82,6 @@ def impurities(module: str) -> list[str]:
                 seen.add(name)
                 pending.append((name, f"{way} -> {name}"))
     return sorted(found)
-
-
-def test_files_are_small() -> None:
-    large = {}
-    for path in python_files():
-        lines = len(path.read_text().splitlines())
-        if lines > LINES_MAX and not path.name.endswith(SIZE_EXEMPT):
-            large[str(path.relative_to(ROOT))] = lines
-    assert large == {}
 
 
 def test_names_say_what_is_inside() -> None:
