@@ -19,11 +19,12 @@ from migrated.recovery import clear_work_dir
 from migrated.shim.claim import is_free
 from migrated.shim.guest_main import NEVER_RAN, RAN
 from migrated.shim.last_core import ROOM_PREFIX
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 FATE_KEPT_S = 3600.0
 """Home asks for a fate within a minute; kept longer for whoever looks what happened."""
-_CGROUP_TIMEOUT_S = 10.0
+_CGROUP_TIMEOUT_S = scaled(10.0)
 
 
 def forget_guest(directory: Path) -> None:

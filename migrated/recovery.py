@@ -23,10 +23,11 @@ from migrated.journal import Ending, Journal, Record
 from migrated.shim.claim import Claim
 from migrated.survey.facts import ProcessVanished, boot_id, read_facts
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-_CLAIM_LIMIT_S = 30.0
-_CRIU_LIMIT_S = 20.0
+_CLAIM_LIMIT_S = scaled(30.0)
+_CRIU_LIMIT_S = scaled(20.0)
 _POLL_S = 0.02
 _LOST = frozenset({Recovery.REPORT_DEATH, Recovery.REPORT_END})
 KILLED = Ending(exited=False, status=int(signal.SIGKILL))

@@ -39,6 +39,7 @@ from migrated.survey.patience import has_ended_for
 from migrated.survey.survey import survey
 from migrated.terminal_care import TerminalCare
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 GUEST_PORTS = (4661, 5427)
@@ -46,10 +47,10 @@ GUEST_PORTS = (4661, 5427)
 MAX_GUESTS = 250
 """Guests on one node at once; an offer beyond that is refused."""
 MAX_AWAY = 4096
-STATUS_TIMEOUT_S = 5.0
-_LET_GO_TIMEOUT_S = 5.0
-_PUT_RIGHT_TIMEOUT_S = 60.0
-_STARTING_S = 60.0
+STATUS_TIMEOUT_S = scaled(5.0)
+_LET_GO_TIMEOUT_S = scaled(5.0)
+_PUT_RIGHT_TIMEOUT_S = scaled(60.0)
+_STARTING_S = scaled(60.0)
 _RETRY_S = 0.5
 _POLL_S = 0.01
 

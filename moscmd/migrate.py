@@ -13,10 +13,11 @@ from typing import Any
 from moscmd.command import CommandParser, print_json, run
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
+from omprotocol.timeouts import scaled
 
 EXIT_REFUSED_MOVE = 255
 """Whatever went wrong with the move; -1 in the original."""
-SILENCE_S = 600.0
+SILENCE_S = scaled(600.0)
 """Longest time without a word from the daemon, which has its own deadlines for every step."""
 MAX_PID = 2**22
 MAX_NODE = 65535

@@ -11,8 +11,9 @@ from typing import Any
 
 from omprotocol.control import request
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.timeouts import scaled
 
-QUERY_S = 10.0
+QUERY_S = scaled(10.0)
 EVACUATION_S = 3600.0
 """Longest silence while a node is emptied: one large process may take long and says nothing meanwhile."""
 MAX_NODE = 65535

@@ -17,12 +17,13 @@ from moscmd.command import CommandParser, print_json, run
 from moscmd.mosmon_chart import View, chart, per_screen, scrolled
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, EXIT_USAGE, MosixError
+from omprotocol.timeouts import scaled
 
 if TYPE_CHECKING:
     import curses
 
 PERIOD_S = 1.0
-ANSWER_S = 10.0
+ANSWER_S = scaled(10.0)
 HELP_TEXT = """mosmon: keys
 
   l / L   load / logarithmic load       d / D    show / hide dead nodes

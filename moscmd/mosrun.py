@@ -18,10 +18,11 @@ from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
+from omprotocol.timeouts import scaled
 
 EXIT_CANNOT_EXECUTE = 126
 EXIT_NOT_FOUND = 127
-ANSWER_S = 10.0
+ANSWER_S = scaled(10.0)
 BLOCK = 16
 UP = 2
 

@@ -21,11 +21,12 @@ from moscmd.process_table import SORTS, Process, ProcessTable
 from moscmd.processor_use import ProcessorUse
 from omprotocol.control import request
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.timeouts import scaled
 
 if TYPE_CHECKING:
     import curses
 
-MIGRATION_S = 600.0
+MIGRATION_S = scaled(600.0)
 HELP_TEXT = """mtop: keys
 
   space, Enter  refresh now           P M T  sort by CPU, memory, time

@@ -17,6 +17,7 @@ from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 from omprotocol.paths import Paths
 from omprotocol.static_map import MAX_NODE, StaticMap, parse_map, render_map
+from omprotocol.timeouts import scaled
 
 MAP_LIMIT_BYTES = 1 << 20
 OFF_TEXT = "OpenMosix is currently disabled"
@@ -90,7 +91,7 @@ def _install(table: StaticMap, own: int, interface: str, may_renumber: bool) -> 
     restore = install(paths.map_file, render_map(table))
     try:
         if running is not None:
-            request("reload", timeout_s=30)
+            request("reload", timeout_s=scaled(30))
         else:
             start_daemon(interface)
         wait_for_number(own)

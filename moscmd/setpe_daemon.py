@@ -21,10 +21,11 @@ from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.static_map import MapAlias, StaticMap, map_of
+from omprotocol.timeouts import scaled
 
-STOPPING_S = 60.0
-STARTING_S = 60.0
-SETTLING_S = 30.0
+STOPPING_S = scaled(60.0)
+STARTING_S = scaled(60.0)
+SETTLING_S = scaled(30.0)
 LOOK_S = 0.05
 
 

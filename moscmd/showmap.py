@@ -14,8 +14,9 @@ from typing import Any
 from moscmd.command import CommandParser, print_json, run
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
+from omprotocol.timeouts import scaled
 
-JOINING_S = 3.0
+JOINING_S = scaled(3.0)
 """How long to wait for a daemon that has just started to take its number."""
 _UP = ("self", "alive", "suspect")
 _HEADER = "Base Node-Id Address          Count\n------------ ---------------- -----"

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Meta
 
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.timeouts import SCALE_MAX, scaled
 
 INTERFACES_MAX = 6
 """As many as openMosix's discovery daemon takes."""
@@ -53,10 +54,10 @@ class Membership(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Between two pulses of a node; traffic and idle cost grow as it shrinks."""
     announce_s: Seconds = 10.0
     joining_s: Seconds = 1.0
-    silent_periods: Annotated[float, Meta(ge=1, le=60)] = 2.5
-    probe_periods: Annotated[float, Meta(gt=0, le=60)] = 0.5
-    suspicion_min_periods: Annotated[float, Meta(gt=0, le=600)] = 3.5
-    suspicion_max_periods: Annotated[float, Meta(gt=0, le=600)] = 6.0
+    silent_periods: Annotated[float, Meta(ge=1, le=60)] = scaled(2.5)
+    probe_periods: Annotated[float, Meta(gt=0, le=60)] = scaled(0.5)
+    suspicion_min_periods: Annotated[float, Meta(gt=0, le=600)] = scaled(3.5)
+    suspicion_max_periods: Annotated[float, Meta(gt=0, le=600)] = scaled(6.0)
 
 
 class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -66,12 +67,19 @@ class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Processes of ordinary users by default, by their owners and by administrators; never the system's own."""
 
 
+class Timeouts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Section [timeouts]; it takes effect through `omprotocol.timeouts`, when the daemon starts."""
+
+    scale: Annotated[int, Meta(ge=1, le=SCALE_MAX)] = 1
+
+
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The whole file."""
 
     network: Network = Network()
     membership: Membership = Membership()
     steering: Steering = Steering()
+    timeouts: Timeouts = Timeouts()
     balancing: dict[str, Any] = {}
     migration: dict[str, Any] = {}
     mfs: dict[str, Any] = {}

@@ -47,13 +47,14 @@ from omdiscd.wire.seal import Opener, Sealer
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import EXIT_FAILED, MosixError
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 
 ANY_ADDRESS = "0.0.0.0"
-STARTING_S = 20.0
+STARTING_S = scaled(20.0)
 """How long all servers together may take to be ready."""
-LEAVING_S = 20.0
+LEAVING_S = scaled(20.0)
 """How long the parts may take to end; what other processes hold is not affected by ending without them."""
 
 

@@ -27,9 +27,10 @@ from omdiscd.precedence import Rank, Turns
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
-HOMEWARD_S = 120.0
+HOMEWARD_S = scaled(120.0)
 Balance = Callable[[int], int | None]
 Moved = Callable[[int, Mapping[str, Any]], None]
 Homecoming = Callable[[int, int, Hints], None]
@@ -65,8 +66,8 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     this node are told the CPU time that they have used elsewhere.
     """
 
-    lease_s: Seconds = LEASE_S
-    grace_s: Seconds = GRACE_S
+    lease_s: Seconds = scaled(LEASE_S)
+    grace_s: Seconds = scaled(GRACE_S)
     first_port: Port = GUEST_PORTS[0]
     last_port: Port = GUEST_PORTS[1]
     accept_root: bool = True

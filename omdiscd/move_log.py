@@ -19,10 +19,11 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.node import MemberView, Node
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.timeouts import scaled
 
 KEPT = 1000
 TOLD_AT_ONCE = 500
-ANSWER_S = 5.0
+ANSWER_S = scaled(5.0)
 PEER_VERB = "moves"
 Counted = Callable[[int], int | None]
 

@@ -23,8 +23,9 @@ from omprotocol.certificates import Identity, client_context
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError, PeerUnreachable
 from omprotocol.paths import Paths
 from omprotocol.peer import Progress, call
+from omprotocol.timeouts import scaled
 
-PEER_TIMEOUT_S = 10.0
+PEER_TIMEOUT_S = scaled(10.0)
 
 
 @dataclass(frozen=True)

@@ -13,8 +13,9 @@ from collections.abc import AsyncIterator
 from enum import IntEnum
 
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
-WAIT_S = 300.0
+WAIT_S = scaled(300.0)
 
 
 class Rank(IntEnum):

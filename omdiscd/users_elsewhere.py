@@ -19,11 +19,12 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.node import MemberView, Node
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.process_rows import FIRST_ORDINARY_UID, user_name
+from omprotocol.timeouts import scaled
 
 PEER_VERB = "user-asks"
 READING = frozenset({"process.table", "process.get", "explain"})
 STEERING = frozenset({"migrate", "process.set", "process.renice", "process.signal", "guest.send"})
-READING_S = 30.0
+READING_S = scaled(30.0)
 STEERING_S = 3600.0
 """A large process takes long to move; the asker may leave sooner, and the move goes on."""
 NOBODY = 2**32 - 1

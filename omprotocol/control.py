@@ -14,6 +14,7 @@ from typing import Any
 
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_REFUSED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 
 PROTOCOL_VERSION = 1
 ANSWER_LIMIT_BYTES = 64 << 20
@@ -24,7 +25,7 @@ def request(
     verb: str,
     args: Mapping[str, Any] | None = None,
     on_progress: Callable[[dict[str, Any]], None] | None = None,
-    timeout_s: float = 30.0,
+    timeout_s: float = scaled(30.0),
     paths: Paths | None = None,
 ) -> dict[str, Any]:
     """Ask the daemon of this machine and return its result. Blocks.

@@ -22,6 +22,7 @@ from omprotocol.errors import (
     PeerUnreachable,
 )
 from omprotocol.frames import FRAME_LIMIT_BYTES, encode_frame, read_frame
+from omprotocol.timeouts import scaled
 
 PROTOCOL_VERSION = 1
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
@@ -34,7 +35,7 @@ async def call(
     node: int,
     verb: str,
     args: Mapping[str, Any] | None = None,
-    timeout_s: float = 10.0,
+    timeout_s: float = scaled(10.0),
     context: ssl.SSLContext | None = None,
     on_progress: Progress | None = None,
 ) -> dict[str, Any]:

@@ -14,12 +14,13 @@ from typing import Any
 
 from omprotocol.control import ANSWER_LIMIT_BYTES, PROTOCOL_VERSION
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_REFUSED, EXIT_TIMEOUT, MosixError
+from omprotocol.timeouts import scaled
 
 AT_ONCE = 12
 """Connections of one view; the daemon accepts 32 of one user, who also wants to use commands."""
 MOVES_AT_ONCE = 8
 """Connections for orders that take long, so that these never keep the live table waiting."""
-ANSWER_S = 10.0
+ANSWER_S = scaled(10.0)
 
 
 class ControlClient:

@@ -16,11 +16,12 @@ import msgspec
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.process_page import Wanted, page_of
 from omprotocol.process_rows import ProcessLook, ProcessRow
+from omprotocol.timeouts import scaled
 from openmosixview.control_client import ControlClient
 from openmosixview.live import Live
 from openmosixview.user import User
 
-REASONS_S = 30.0
+REASONS_S = scaled(30.0)
 """Looking for reasons reads much of /proc on a busy node."""
 MAX_TOLD = 600
 """Rows that another node tells at most."""

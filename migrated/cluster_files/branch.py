@@ -26,11 +26,12 @@ from migrated.mfs.order import Counts
 from migrated.readiness import until_readable
 from migrated.shim.streams import tune
 from omprotocol.certificates import node_name
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 
-CONNECT_S: Final = 5.0
-STALL_S: Final = 15.0
+CONNECT_S: Final = scaled(5.0)
+STALL_S: Final = scaled(15.0)
 """How long a node may owe an answer without a sign of life; its server gives one every few seconds."""
 
 

@@ -13,9 +13,10 @@ from migrated.known import Guest, read_guests
 from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 
 NAMES: Final = ("here", "home", "lastexec", "magic", "selected")
-_ASK_S: Final = 2.0
+_ASK_S: Final = scaled(2.0)
 
 
 def node_meant(name: str, pid: int, own: int, run_dir: Path) -> int:

@@ -27,11 +27,12 @@ from migrated.shim.logs import log_to_syslog
 from migrated.shim.streams import tune
 from omprotocol.certificates import Identity, peer_node, server_context
 from omprotocol.cluster_key import load
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 
 MAX_CLIENTS: Final = 256
-HANDSHAKE_S: Final = 5.0
+HANDSHAKE_S: Final = scaled(5.0)
 
 
 class ServerSpec(msgspec.Struct):

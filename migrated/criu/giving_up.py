@@ -17,8 +17,9 @@ import time
 from collections.abc import Iterator
 
 from migrated.jail.kernel import copy_descriptor
+from omprotocol.timeouts import scaled
 
-_CLEANING_S = 2.0
+_CLEANING_S = scaled(2.0)
 
 
 @contextlib.contextmanager

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.timeouts import scaled
 
 MINIMUM_VERSION = (4, 1)
 _SYSTEM_LIBRARIES = (
@@ -95,7 +96,9 @@ def _candidates() -> list[tuple[Path, Path]]:
 
 def _version_of(binary: Path) -> tuple[int, ...]:
     try:
-        run = subprocess.run([str(binary), "--version"], capture_output=True, timeout=30, check=False, text=True)
+        run = subprocess.run(
+            [str(binary), "--version"], capture_output=True, timeout=scaled(30), check=False, text=True
+        )
     except (OSError, subprocess.TimeoutExpired):
         return ()
     found = re.search(r"Version:\s*(\d+(?:\.\d+)*)", run.stdout)

@@ -25,13 +25,14 @@ from migrated.deputy.ptrace import Tracee
 from migrated.deputy.refill_threads import next_id
 from migrated.deputy.x86 import Call
 from migrated.readiness import readable
+from omprotocol.timeouts import scaled
 
 WITH_STATE = frozenset({"file", "directory", "anonymous"})
 """Kinds of descriptors that it does not inherit: which of them are its parent's only the bodies can tell."""
 _CLONE_PTRACE, _PR_SET_PDEATHSIG = 0x2000, 1
 _NUMBER_TIMEOUT_S, _PAUSE_S = 0.3, 0.005
 """Others make processes too: whoever gets the wanted number first is mostly short-lived."""
-_END_TIMEOUT_S = 10.0
+_END_TIMEOUT_S = scaled(10.0)
 
 
 def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:

@@ -20,6 +20,7 @@ from migrated.deputy.hollow import Hollow
 from migrated.deputy.ptrace import own_call
 from migrated.readiness import readable
 from migrated.survey.facts import state_of
+from omprotocol.timeouts import scaled
 
 _SYS_PIDFD_GETFD = 438
 _SIGNAL_BYTES = 128
@@ -144,7 +145,7 @@ class DeputyChannel:
         """Put a copy of our descriptor `fd` into the channel; whoever holds the deputy has it taken out there."""
         socket.send_fds(self._socket, [b"\0"], [fd], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
-    def ping(self, timeout_s: float = 5.0) -> bool:
+    def ping(self, timeout_s: float = scaled(5.0)) -> bool:
         """Have the deputy answer; blocks up to `timeout_s`. Signals met on the way are kept for receive().
 
         Returns False when no answer came: the deputy is stopped or gone.

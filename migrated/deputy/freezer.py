@@ -17,8 +17,9 @@ from typing import Any
 
 from migrated.deputy.error import FreezeFailed, ProcessGone
 from migrated.survey.facts import read_lines
+from omprotocol.timeouts import scaled
 
-_RMDIR_TIMEOUT_S = 5.0
+_RMDIR_TIMEOUT_S = scaled(5.0)
 _POLL_S = 0.001
 _SLOWEST_POLL_S = 0.016
 """A process needs the processor to freeze: on a full node every look takes that from it."""
@@ -63,7 +64,7 @@ class Freezer:
         for pid in self.pids:
             self._take_in(pid)
 
-    def freeze(self, timeout_s: float = 5.0) -> None:
+    def freeze(self, timeout_s: float = scaled(5.0)) -> None:
         """Move the processes in and freeze them; blocks until all stand still.
 
         Raises FreezeFailed (thawed again; they run on), ProcessGone.
@@ -79,7 +80,7 @@ class Freezer:
                 self.thaw()
             raise
 
-    def freeze_family(self, relatives: Callable[[], list[int]], timeout_s: float = 5.0) -> None:
+    def freeze_family(self, relatives: Callable[[], list[int]], timeout_s: float = scaled(5.0)) -> None:
         """Freeze the first process and its `relatives`, also those born before their parent stood still.
 
         Raises as `freeze` does.

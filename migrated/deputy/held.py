@@ -12,9 +12,10 @@ from typing import Protocol
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_stat, read_threads
 from migrated.deputy.ptrace import Tracee
+from omprotocol.timeouts import scaled
 
 # A thread that was asked to stop can be let go only once it has stopped.
-_LATE_STOP_S = 2.0
+_LATE_STOP_S = scaled(2.0)
 
 
 class Freezing(Protocol):

@@ -21,6 +21,7 @@ from migrated.criu.interrupted import ENDED_BY_STOPS
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_layout, vdso_of
 from migrated.deputy.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
+from omprotocol.timeouts import scaled
 
 _CONT, _SINGLESTEP, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 9, 12, 13, 17, 24
 _SETOPTIONS, _GETEVENTMSG, _GETREGSET, _SETREGSET = 0x4200, 0x4201, 0x4204, 0x4205
@@ -37,8 +38,8 @@ _USER_CS = 0x33
 _RSEQ_UNREGISTER = 1
 SYSCALL_INSTRUCTION = b"\x0f\x05"
 # A stopped thread performs an injected call at once; what takes longer is a hung file system.
-CALL_TIMEOUT_S = 20.0
-_REAP_TIMEOUT_S = 2.0
+CALL_TIMEOUT_S = scaled(20.0)
+_REAP_TIMEOUT_S = scaled(2.0)
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.ptrace.restype = ctypes.c_long

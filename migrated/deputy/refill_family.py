@@ -26,8 +26,9 @@ from migrated.deputy.ptrace import Tracee
 from migrated.deputy.refill import Refill
 from migrated.deputy.stops import Stop, follow_stop
 from migrated.survey.facts import state_of
+from omprotocol.timeouts import scaled
 
-_EXIT_TIMEOUT_S = 10.0
+_EXIT_TIMEOUT_S = scaled(10.0)
 _POLL_S = 0.001
 
 

@@ -11,12 +11,13 @@ from migrated.deputy.error import ProcessGone, RefillFailed
 from migrated.deputy.mappings import read_threads
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import ALL_SIGNALS, Call
+from omprotocol.timeouts import scaled
 
 # CLONE_VM, FS, FILES, SIGHAND, THREAD, SYSVSEM: a thread as pthread_create makes it; the rest is set afterwards.
 _CLONE_THREAD = 0x100 | 0x200 | 0x400 | 0x800 | 0x10000 | 0x40000
 # Others make processes too: whoever takes the wanted number in between is mostly short-lived.
-_CLONE_TIMEOUT_S = 3.0
-_EXIT_TIMEOUT_S = 10.0
+_CLONE_TIMEOUT_S = scaled(3.0)
+_EXIT_TIMEOUT_S = scaled(10.0)
 
 
 def match_threads(pid: int, tracees: list[Tracee], wanted: set[int], prepare: Callable[[Tracee], None]) -> None:

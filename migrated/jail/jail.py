@@ -26,6 +26,7 @@ from migrated.criu.place import CriuPlace, find_criu
 from migrated.readiness import readable
 from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 
 from . import kernel, wire
 from .chain import Chain, fork_init, run_init
@@ -233,7 +234,7 @@ class Jail:
             raise MosixError("guest-gone", f"The body of process {self.spec.pid} is gone.")
         return present
 
-    def freeze(self, timeout_s: float = 10.0) -> None:
+    def freeze(self, timeout_s: float = scaled(10.0)) -> None:
         """Stop the guest and all its descendants without a signal, from the gate on. MosixError "timeout"
         when they do not stop (they go on then), "no-freezer" where the node has none. A dump needs it and
         leaves it frozen.
@@ -269,7 +270,7 @@ class Jail:
         """PIDs on this host of the guest and its descendants, from the gate on."""
         return self._freezer().members() if self._cgroup is not None else []
 
-    def kill(self, timeout_s: float = 20.0) -> bool:
+    def kill(self, timeout_s: float = scaled(20.0)) -> bool:
         """End everything in the jail, reap it, remove its directories. Close the FUSE descriptor first if
         the home node may be gone: a guest that waits for it cannot die before. Idempotent. False when it
         would not die in time.

@@ -21,13 +21,14 @@ from migrated.criu.images import tasks
 from migrated.criu.place import CriuPlace
 from migrated.criu.restore import RestoreRequest, start_restore
 from migrated.criu.seccomp_images import NAME as GUESTS_FILTERS
+from omprotocol.timeouts import scaled
 
 from . import kernel, wire
 from .chain import Chain, hold_group, start_session
 from .heard_calls import filter_program, start_heard
 from .pids import fork_as, fork_clear_of, keep_clear_of
 
-_ADOPTION_LIMIT_S = 20.0
+_ADOPTION_LIMIT_S = scaled(20.0)
 
 
 class Launch:

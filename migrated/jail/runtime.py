@@ -16,6 +16,7 @@ from pathlib import Path
 from migrated.criu.kdat import KDAT_PATH, ensure_kdat
 from migrated.criu.place import CriuPlace
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 JAIL_DIR = "/dev/.om"
 _IN_JAIL = f"{JAIL_DIR}/criu"
@@ -73,7 +74,7 @@ def _refresh_kdat(target: Path) -> None:
 
 
 def _needed(binary: str) -> list[str]:
-    run = subprocess.run([_LOADER, "--list", binary], capture_output=True, text=True, timeout=30, check=False)
+    run = subprocess.run([_LOADER, "--list", binary], capture_output=True, text=True, timeout=scaled(30), check=False)
     missing = re.findall(r"^\s*(\S+) => not found", run.stdout, re.MULTILINE)
     found = re.findall(r"=> (/\S+) \(", run.stdout)
     if run.returncode != 0 or missing or not found:

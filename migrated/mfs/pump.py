@@ -17,8 +17,9 @@ from migrated.mfs.line import LAZY_S, Ended, Line, PumpReason, Stream
 from migrated.mfs.order import Order
 from migrated.mfs.slow_news import SlowNews
 from migrated.mfs.written_ahead import SOON_S
+from omprotocol.timeouts import scaled
 
-STALL_S: Final = 30.0
+STALL_S: Final = scaled(30.0)
 """Default of how long home may owe an answer without sending anything."""
 _READ_AGAIN: Final = (errno.ENOENT, errno.EINTR)
 

@@ -34,13 +34,14 @@ from migrated.survey.inet_sockets import LISTENS, InetSocket, inet_sockets
 from migrated.survey.open_sockets import CONNECTING
 from migrated.survey.passing import is_unsettled
 from omprotocol.rhythm import next_beat_s
+from omprotocol.timeouts import scaled
 
 _INSIDE_MAX = 4096
 _BATCH = 64
 _FRAME_BYTES = 10 + 65535
 _BUSY_S = 0.002
 _ANY = ("0.0.0.0", "::")
-_LAST_WORDS_S = 10.0
+_LAST_WORDS_S = scaled(10.0)
 _STILL_WRITING_S = 0.2
 """How long what a stopped body has said through its open sockets may take to reach home; it can travel as well."""
 _POLL_S = 0.01

@@ -31,10 +31,11 @@ from migrated.network.world import World, plain
 from migrated.shim.link import Link
 from migrated.shim.network_messages import Frame, InputAsked, InputThere
 from migrated.survey.open_sockets import CLOSED, LISTENING, REFUSED, OpenSocket
+from omprotocol.timeouts import scaled
 
 STREAMS_MAX = 4096
-_HANDSHAKE_S = 10.0
-_LAST_WORDS_S = 60.0
+_HANDSHAKE_S = scaled(10.0)
+_LAST_WORDS_S = scaled(60.0)
 _POLL_S = 0.01
 _SETTLING_S = 1.0
 _NOBODY: Address = ("", 0)

@@ -25,6 +25,7 @@ from migrated.network.loopback import Loopback, leading_to
 from migrated.survey.inet_sockets import open_diag
 from migrated.survey.socket_counts import SocketCounts
 from migrated.survey.unix_sockets import attributes, dump
+from omprotocol.timeouts import scaled
 
 _INTERFACES_MAX = 16
 _MTU_BYTES = 65535
@@ -32,7 +33,7 @@ _QUEUE_PACKETS = 5000
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _TUN, _NO_PACKET_INFO, _VIRTIO_HEADER = 1, 0x1000, 0x4000
 _CHECKSUMS, _LARGE_SEGMENTS, _LARGE_SEGMENTS_6 = 1, 2, 4
-_TIMEOUT_S = 10.0
+_TIMEOUT_S = scaled(10.0)
 _ADDRESS = struct.Struct("=BBBBI")  # ifaddrmsg: family, length of the prefix, flags, scope, interface
 _GET_ADDRESSES, _EVERYWHERE = 22, 0
 _FIRST_ADDRESS, _OWN_ADDRESS = 1, 2

@@ -45,11 +45,12 @@ from migrated.shim.terminal import are_alike, read_size, write_modes
 from migrated.shim.typed_input import HomeTerminalSource
 from migrated.survey.facts import ProcessVanished, read_facts, state_of
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _WATCH_S = 0.25
-_LAST_OUTPUT_S = 2.0
-_DEPUTY_EXIT_S = 10.0
+_LAST_OUTPUT_S = scaled(2.0)
+_DEPUTY_EXIT_S = scaled(10.0)
 _SI_KERNEL = 0x80
 _TERMINAL_STOPS = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 

@@ -20,9 +20,10 @@ from migrated.shim.messages import Hello, Refuse
 from migrated.survey.facts import ProcessFacts
 from omprotocol.errors import MosixError
 from omprotocol.peer import call
+from omprotocol.timeouts import scaled
 
-OFFER_TIMEOUT_S: Final = 10.0
-_CALL_OFF_TIMEOUT_S: Final = 1.0
+OFFER_TIMEOUT_S: Final = scaled(10.0)
+_CALL_OFF_TIMEOUT_S: Final = scaled(1.0)
 _IMAGED_LIMIT_BYTES: Final = 16 << 20
 _Port = Annotated[int, msgspec.Meta(gt=0, lt=65536)]
 

@@ -63,13 +63,14 @@ from migrated.survey.patience import SETTLING_S, survey_patiently, until_asleep,
 from migrated.survey.survey import Survey, survey
 from migrated.survey.waits import Wait, put_down, read_waits
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
-FREEZE_TIMEOUT_S = 5.0
-GATE_TIMEOUT_S = 60.0
+FREEZE_TIMEOUT_S = scaled(5.0)
+GATE_TIMEOUT_S = scaled(60.0)
 SLOWEST_BYTES_PER_S = 5e6
 """Memory that travels more slowly is given up: half of a 100 Mbit/s cable."""
-RUNNING_TIMEOUT_S = 10.0
-PATIENCE_S = 10.0
+RUNNING_TIMEOUT_S = scaled(10.0)
+PATIENCE_S = scaled(10.0)
 _TRIES = 10
 _PAUSE_S = 0.1
 _LOOKS = 100

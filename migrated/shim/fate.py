@@ -14,8 +14,9 @@ from migrated.shim.home_state import HomeState, Residence
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 from omprotocol.peer import call
+from omprotocol.timeouts import scaled
 
-_ASK_TIMEOUT_S = 3.0
+_ASK_TIMEOUT_S = scaled(3.0)
 _PAUSE_S = 0.2
 
 

@@ -13,9 +13,10 @@ from migrated.shim.guest_relays import GuestRelays, HostPids
 from migrated.shim.link import CalledOff, Link, LinkLost
 from migrated.shim.messages import AnyMessage, BadMessage, Images, LeaseAsked, Prepare, Refuse
 from migrated.shim.packet_pipes import restore_packets
+from omprotocol.timeouts import scaled
 
 PULSE_S = 1.0
-PREPARE_TIMEOUT_S = 180.0
+PREPARE_TIMEOUT_S = scaled(180.0)
 _Order = TypeVar("_Order", Prepare, Images)
 
 

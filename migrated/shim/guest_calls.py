@@ -27,9 +27,10 @@ from migrated.shim.told_bindings import ToldBindings
 from migrated.shim.told_devices import ToldDevices
 from migrated.shim.told_file_systems import ToldFileSystems
 from migrated.shim.told_ports import ToldPorts
+from omprotocol.timeouts import scaled
 
-_SETTLE_S = 5.0
-_READ_S = 0.5
+_SETTLE_S = scaled(5.0)
+_READ_S = scaled(0.5)
 _LOOK_S = 0.001
 
 

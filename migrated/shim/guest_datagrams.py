@@ -28,9 +28,10 @@ from migrated.shim.socket_ends import room_to_send
 from migrated.shim.socket_messages import Claim, Closed, Listens
 from migrated.survey.open_sockets import find_socket
 from migrated.survey.unix_sockets import OPEN_FILE
+from omprotocol.timeouts import scaled
 
 _SENDERS_MAX = 64
-_CLAIM_S = 3.0
+_CLAIM_S = scaled(3.0)
 _NOBODY = 65534
 """Whose word it is for whoever asks (SO_PASSCRED): home does not know."""
 

@@ -49,10 +49,11 @@ from migrated.survey.system_v import objects
 from migrated.survey.waits import Wait, put_down, read_waits
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
-FREEZE_TIMEOUT_S = 10.0
-DUMP_TIMEOUT_S = 120.0
-PAGES_TIMEOUT_S = 60.0
+FREEZE_TIMEOUT_S = scaled(10.0)
+DUMP_TIMEOUT_S = scaled(120.0)
+PAGES_TIMEOUT_S = scaled(60.0)
 _TRIES, _PAUSE_S, _LOOK_S = 100, 0.01, 0.001
 
 

@@ -27,12 +27,13 @@ from migrated.shim.relay_ends import Post, Sink, hung_up
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.survey.activity import Activity
 from omprotocol.rhythm import next_beat_s
+from omprotocol.timeouts import scaled
 
 _WHOLE_LOOK_BEATS = 10
 """Who has not run since the last look is looked at now and then all the same: that look may have failed."""
 _DESCRIPTORS_MAX = 256
 """So many of each process are looked at, several times a second."""
-_ANSWER_S = 3.0
+_ANSWER_S = scaled(3.0)
 """After that, a home that is silent counts as one without a reader."""
 _Wait = tuple[int, str]
 """A thread and its call of open(2); or the inode of a FIFO that is open, and nothing."""

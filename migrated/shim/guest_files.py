@@ -16,10 +16,11 @@ from migrated.shim.children import Child
 from migrated.shim.common_offsets import GuestOffsets
 from migrated.shim.guest_watches import Family, GuestWatches
 from migrated.shim.messages import Prepare
+from omprotocol.timeouts import scaled
 
-KILL_PATIENCE_S = 1.0
-CLOSING_PATIENCE_S = 2.0
-STOPPING_PATIENCE_S = 2.0
+KILL_PATIENCE_S = scaled(1.0)
+CLOSING_PATIENCE_S = scaled(2.0)
+STOPPING_PATIENCE_S = scaled(2.0)
 
 
 @dataclass

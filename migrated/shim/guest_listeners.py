@@ -24,8 +24,9 @@ from migrated.shim.relay_ends import Post
 from migrated.shim.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.shim.socket_messages import Answered, Closed, Incoming, Listens
 from migrated.survey.unix_sockets import OPEN_FILE
+from omprotocol.timeouts import scaled
 
-_BIND_S = 10.0
+_BIND_S = scaled(10.0)
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.1
 
 

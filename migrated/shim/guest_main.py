@@ -39,10 +39,11 @@ from migrated.shim.messages import Hello
 from migrated.shim.streams import answer, join, tune
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-CONNECT_TIMEOUT_S = 30.0
-PAGES_TIMEOUT_S = 120.0
+CONNECT_TIMEOUT_S = scaled(30.0)
+PAGES_TIMEOUT_S = scaled(120.0)
 NEVER_RAN, RAN = "never-ran", "ran"
 
 

@@ -69,11 +69,12 @@ from migrated.shim.shared_pages import write_back
 from migrated.shim.steering import steer
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-PAGES_TIMEOUT_S = 120.0
-GATE_TIMEOUT_S = 30.0
-_FAREWELL_S = 3.0
+PAGES_TIMEOUT_S = scaled(120.0)
+GATE_TIMEOUT_S = scaled(30.0)
+_FAREWELL_S = scaled(3.0)
 
 
 class GuestShim:

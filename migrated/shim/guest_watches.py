@@ -22,10 +22,11 @@ from migrated.readiness import readable
 from migrated.shim.children import Child, fork_child
 from migrated.shim.told_calls import ToldCalls, read_path
 from migrated.survey.inotify_marks import inotify_descriptors, read_marks
+from omprotocol.timeouts import scaled
 
 _SEARCH_S = 1.0
 _LOOK_S, _SOON_S = 0.1, 0.01
-_PATIENCE_S = 2.0
+_PATIENCE_S = scaled(2.0)
 _GUEST_GONE = (errno.ENOTCONN, errno.ECONNABORTED, errno.ENOENT)
 Family = Callable[[], list[int]]
 """PIDs on this machine of everything that belongs to the guest."""

@@ -23,11 +23,12 @@ from migrated.deputy.ptrace import Tracee
 from migrated.shim.claim import Claim
 from migrated.survey.facts import ProcessVanished, children, read_facts
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 LEAST_NS: Final = 100_000_000
 """For less, no ancestor is disturbed."""
-_CLAIM_TIMEOUT_S: Final = 1.0
+_CLAIM_TIMEOUT_S: Final = scaled(1.0)
 """The shims of its other children have an ancestor for a millisecond each."""
 
 

@@ -21,9 +21,10 @@ from migrated.shim.home_relays import HomeRelays
 from migrated.shim.messages import Broken, EndOfInput
 from migrated.shim.relay_ends import Post
 from migrated.shim.socket_messages import Answered, Called, Claim, Claimed, Door, DoorMade, Listens, Renamed
+from omprotocol.timeouts import scaled
 
 DOORS_MAX = 1000
-_WAIT_S = 5.0
+_WAIT_S = scaled(5.0)
 """For a door; a body that is being stopped cannot be held up for longer."""
 _BUSY_S = 0.01
 

@@ -18,8 +18,9 @@ from migrated.shim.home_stops import after_dump, stopped_of
 from migrated.shim.packet_pipes import PacketPipe, plain
 from migrated.shim.residence import clear_directory, read_images
 from migrated.shim.while_frozen import bring_up_to_date
+from omprotocol.timeouts import scaled
 
-DUMP_TIMEOUT_S: Final = 10
+DUMP_TIMEOUT_S: Final = scaled(10)
 Dump = asyncio.Task[tuple[dict[str, bytes], list[Run]]]
 """Its result: the small images, and the memory that is still to be carried."""
 

@@ -23,8 +23,9 @@ from migrated.shim.home_state import HomeSpec, HomeState
 from migrated.shim.logs import log_to_syslog
 from migrated.survey.facts import ProcessVanished, boot_id, read_facts
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 
-_CLAIM_TIMEOUT_S = 10.0
+_CLAIM_TIMEOUT_S = scaled(10.0)
 
 
 def main() -> int:

@@ -27,8 +27,9 @@ from migrated.shim.messages import Hello, Images
 from migrated.shim.streams import CONNECT_TIMEOUT_S, dial, join
 from migrated.survey.facts import ProcessFacts
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
-PAGES_TIMEOUT_S = 120.0
+PAGES_TIMEOUT_S = scaled(120.0)
 _PART_BYTES = 64 << 10
 _LARGE_BYTES = 4 << 20
 

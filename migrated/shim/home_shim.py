@@ -33,18 +33,19 @@ from migrated.shim.residence import clear_directory, close_residence, until_unlo
 from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-IDLE_S = 20.0
-CALLED_TIMEOUT_S = 60.0
-LOCK_PATIENCE_S = 5.0
+IDLE_S = scaled(20.0)
+CALLED_TIMEOUT_S = scaled(60.0)
+LOCK_PATIENCE_S = scaled(5.0)
 """How long a process may hold a lock before a move is given up for it."""
 LOCK_TRIES = 30
 """Moves that may begin between two locks and find the process with the second."""
 DUMP_TRIES, DUMP_PAUSE_S = 4, 0.02
 REJOIN_TRIES, REJOIN_PAUSE_S = 5, 0.1
 _REQUEST_BYTES = 65536
-_FAREWELL_S = 5.0
+_FAREWELL_S = scaled(5.0)
 _Move = Callable[[], Awaitable[dict[str, Any]]]
 
 

@@ -41,12 +41,13 @@ from migrated.shim.waiting_datagrams import put_back
 from migrated.survey.descriptors import kernel_device
 from migrated.survey.facts import read_facts
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
-CAPTURE_TIMEOUT_S = 30.0
-OUTPUT_TIMEOUT_S = 0.5
+CAPTURE_TIMEOUT_S = scaled(30.0)
+OUTPUT_TIMEOUT_S = scaled(0.5)
 """For readers that are merely slow; afterwards the pipes are made larger, which lasts."""
 
-PAGE_TIMEOUT_S = 30.0
+PAGE_TIMEOUT_S = scaled(30.0)
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 

@@ -21,9 +21,10 @@ from migrated.shim.signal_messages import SignalSent
 from migrated.shim.streams import tune
 from omprotocol.certificates import Identity, client_context, node_name, peer_node
 from omprotocol.errors import MosixError, PeerRefused, PeerUnreachable
+from omprotocol.timeouts import scaled
 
-CONNECT_TIMEOUT_S = 10.0
-SEND_TIMEOUT_S = 30.0
+CONNECT_TIMEOUT_S = scaled(10.0)
+SEND_TIMEOUT_S = scaled(30.0)
 """How long the other side may take nothing before the connection counts as lost."""
 _HEAD_BYTES = 4
 _FULL_BYTES = 1 << 20

@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 from migrated.buffers import buffer
 from migrated.criu.pagemap import Run
 from migrated.shim.process_memory import RUNS_LIMIT, ProcessMemory
+from omprotocol.timeouts import scaled
 
 STREAMS = 2
 """One keeps one core of the host busy, and a fast network half idle."""
@@ -38,8 +39,8 @@ _HELD_RECORDS = 24
 More costs more than it gains, since every page that waits is allocated twice."""
 _NICE = -5
 """Behind the shims, for whose dump and restore the memory has to wait anyway, and still before the jobs of users."""
-_FIRST_RECORD_TIMEOUT_S = 10.0
-STALL_S = 60
+_FIRST_RECORD_TIMEOUT_S = scaled(10.0)
+STALL_S = scaled(60)
 """How long home may send nothing."""
 _LENGTH, _COUNT, _RUN = struct.Struct("!I"), struct.Struct("!I"), struct.Struct("!QQ")
 _TAG_BYTES = 16

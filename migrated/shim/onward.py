@@ -34,8 +34,9 @@ from migrated.shim.messages import AtGate, Dumped, Finish, Go, Prepare, SendOn
 from migrated.shim.residence import close_residence, names_in_use, open_residence, while_served
 from migrated.survey.mount_kinds import devices_of_mounts, kinds_of_mounts
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
-FAREWELL_S = 10.0
+FAREWELL_S = scaled(10.0)
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Converse = Callable[[Residence], Conversation]
 

@@ -19,9 +19,10 @@ from migrated.deputy.open_files import read_limits
 from migrated.jail.attributes import Settings
 from migrated.shim.children import fork_child
 from migrated.survey.waits import own_number
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-_LIMITS_TIMEOUT_S = 1.0
+_LIMITS_TIMEOUT_S = scaled(1.0)
 _SIGN = 1 << 63
 _Value = TypeVar("_Value")
 

@@ -16,13 +16,14 @@ from migrated.shim.message_frames import frame_length, pack, unpack
 from migrated.shim.messages import BadMessage, Hello
 from omprotocol.certificates import Identity, client_context, node_name, peer_node, server_context
 from omprotocol.errors import PeerRefused, PeerUnreachable
+from omprotocol.timeouts import scaled
 
-CONNECT_TIMEOUT_S = 10.0
+CONNECT_TIMEOUT_S = scaled(10.0)
 KEEPALIVE_IDLE_S = 20
 KEEPALIVE_INTERVAL_S = 10
 KEEPALIVE_PROBES = 5
 _CHUNK_BYTES = 256 << 10
-STALL_S = 20.0
+STALL_S = scaled(20.0)
 """How long a page stream may stand still: its process is frozen meanwhile."""
 
 

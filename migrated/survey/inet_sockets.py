@@ -13,6 +13,7 @@ import msgspec
 
 from migrated.core.packets import TCP, UDP
 from migrated.survey.unix_sockets import NETLINK_SOCK_DIAG, dump
+from omprotocol.timeouts import scaled
 
 LISTENS = 10
 """The state of a TCP socket that accepts connections (include/net/tcp_states.h)."""
@@ -21,7 +22,7 @@ _SOCKET = struct.Struct("=BBBB")
 _PORTS = struct.Struct("!HH")
 _NUMBERS = struct.Struct("=IIIII")
 _KINDS = [(protocol, family) for protocol in (TCP, UDP) for family in (socket.AF_INET, socket.AF_INET6)]
-_TIMEOUT_S = 5.0
+_TIMEOUT_S = scaled(5.0)
 
 
 class InetSocket(msgspec.Struct, frozen=True, array_like=True):

@@ -10,12 +10,13 @@ from migrated.survey.facts import ProcessVanished, stat_fields, state_of
 from migrated.survey.open_sockets import BEGINS, CALLS
 from migrated.survey.survey import Survey, survey
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 _TRIES = 20
 _PAUSE_S = 0.05
 _END_S, _END_PAUSE_S = 1.0, 0.01
 _PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
-SETTLING_S = 1.0
+SETTLING_S = scaled(1.0)
 """How long a move waits for what may settle, or never does."""
 _CALL_LOOKS, _CALL_PAUSE_S = 20, 0.001
 _ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001

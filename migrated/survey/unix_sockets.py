@@ -16,6 +16,8 @@ from collections.abc import Iterator
 
 import msgspec
 
+from omprotocol.timeouts import scaled
+
 NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
 _NLM_F_REQUEST_DUMP = 0x301
@@ -26,7 +28,7 @@ _HEADER = struct.Struct("=IHHII")
 _REQUEST = struct.Struct("=BBHIIIII")
 _SOCKET = struct.Struct("=BBBBIII")
 _BUFFER_BYTES = 1 << 16
-_TIMEOUT_S = 5.0
+_TIMEOUT_S = scaled(5.0)
 OPEN_FILE = 0x89E0
 """SIOCUNIXFILE of linux/un.h: a descriptor of the file to which a socket is bound."""
 ESTABLISHED, LISTENS = 1, 10

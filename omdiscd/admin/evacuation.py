@@ -13,11 +13,12 @@ from typing import Any
 
 from omdiscd.admin.interfaces import MigrationControl, Progress
 from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.timeouts import scaled
 
 MOVES_AT_ONCE = 4
 PASSES = 3
 """A guest may arrive or fail while others leave; after so many passes the rest is reported."""
-GONE_S = 10.0
+GONE_S = scaled(10.0)
 LOOK_S = 0.05
 
 

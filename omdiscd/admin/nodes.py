@@ -19,9 +19,10 @@ from omdiscd.core.admin_load import shown_load
 from omdiscd.core.admin_status import CONFIGURED, UP, own_status
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_TIMEOUT, EXIT_USAGE, MosixError
 from omprotocol.static_map import MAX_NODE
+from omprotocol.timeouts import scaled
 
 FACTS_VERB = "node.facts"
-ANSWER_S = 2.0
+ANSWER_S = scaled(2.0)
 """How long another node may take to answer before it counts as silent."""
 REMEMBER_S = 0.4
 """How long an answer is given again without asking anew; below the period of a monitor."""

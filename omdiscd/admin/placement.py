@@ -15,10 +15,11 @@ from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.interfaces import Destination, MigrationControl
 from omdiscd.core.admin_process import ProcessIdentity
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 
-EXEC_S = 10.0
+EXEC_S = scaled(10.0)
 LOOK_S = 0.01
 MAX_WAITING = 1024
 

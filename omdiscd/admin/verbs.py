@@ -17,8 +17,9 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin import to_plain
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
+from omprotocol.timeouts import scaled
 
-REMOTE_SETTING_S = 10.0
+REMOTE_SETTING_S = scaled(10.0)
 REMOTE_EVACUATION_S = 3600.0
 """Emptying a node takes as long as its processes are large; the asker may leave sooner."""
 PEER_VERB = "admin.do"

@@ -22,8 +22,9 @@ from omdiscd.balancing.sampler import cpu_used_s, resident_bytes
 from omdiscd.core.admin_process import DEFAULT_RULES, ProcessRules
 from omdiscd.migration import Placed
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
-PLACE_S = 15.0
+PLACE_S = scaled(15.0)
 """Longer than the core waits for all the nodes it asks."""
 
 

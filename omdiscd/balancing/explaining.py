@@ -17,9 +17,10 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration import Migration
 from omdiscd.node import Node
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.timeouts import scaled
 
 PEER_VERB = "explain-guest"
-ANSWER_S = 5.0
+ANSWER_S = scaled(5.0)
 
 
 class Explained(msgspec.Struct, frozen=True):

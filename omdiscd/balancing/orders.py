@@ -30,9 +30,10 @@ from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.migration import Migration
 from omdiscd.node import Node
 from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
-RELEASE_TIMEOUT_S = 2.0
+RELEASE_TIMEOUT_S = scaled(2.0)
 UNKNOWN_MS = -1.0
 """What a move cost that did not tell: nothing is learned from it."""
 

@@ -56,13 +56,15 @@ from omdiscd.migration import Migration
 from omdiscd.node import MemberView, Node
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import next_beat
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 TICK_S = 1.0
 LOOKS_PER_TICK = 4
 NEW_CROWD_S = 6.0
 """A crowd that has just come up is looked at more often: the sooner it is known to last, the sooner it spreads."""
-PLACE_LEASE_S = 10.0
+ASK_S = scaled(1.0)
+PLACE_LEASE_S = scaled(10.0)
 """A program moves to its place as soon as it runs."""
 
 
@@ -235,5 +237,6 @@ class Balancing:
             quiet=settings.quiet,
             draining=settings.drain,
             decay=DecayRates(settings.decayinterval, settings.slowdecay, settings.fastdecay),
+            ask_timeout_s=ASK_S,
             place_lease_s=PLACE_LEASE_S,
         )

@@ -21,6 +21,7 @@ import msgspec
 from omdiscd.control.credentials import caller_of
 from omdiscd.control.registry import Caller, Registry
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 
@@ -30,9 +31,9 @@ CONNECTIONS_PER_UID = 128
 """Open connections of one user, root included."""
 CONNECTIONS_IN_ALL = 512
 """Open connections of all users other than root, who always finds a place."""
-IDLE_S = 60.0
+IDLE_S = scaled(60.0)
 """How long a client may take from one answer to the end of its next request line."""
-WRITE_S = 10.0
+WRITE_S = scaled(10.0)
 """How long a client may leave an answer unread."""
 
 PROTOCOL_VERSION = 1

@@ -20,6 +20,7 @@ from omprotocol.certificates import peer_node
 from omprotocol.errors import MosixError
 from omprotocol.frames import FRAME_LIMIT_BYTES, FrameError, encode_frame, read_frame, write_frame
 from omprotocol.peer import PROTOCOL_VERSION, Progress
+from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 
@@ -27,9 +28,9 @@ CONNECTIONS_IN_ALL = 1024
 """Open connections, handshakes included."""
 CONNECTIONS_PER_ADDRESS = 128
 """Open connections of one address, so that one host cannot take every place."""
-HANDSHAKE_S = 5.0
-REQUEST_S = 10.0
-ANSWER_S = 10.0
+HANDSHAKE_S = scaled(5.0)
+REQUEST_S = scaled(10.0)
+ANSWER_S = scaled(10.0)
 NO_DESCRIPTOR_PAUSE_S = 0.2
 UNREAD_PROGRESS_BYTES = 16 << 10
 """Progress that a peer may leave unread; what comes on top is dropped, so that no work waits for its spectator."""

@@ -19,13 +19,14 @@ from typing import Any
 
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
 from openmosixview.collector.reading import span
 from openmosixview.collector.schema import FILE_NAME, SAVED_DIRECTORY, open_history
 from openmosixview.collector.writing import STEPS_S, add_mark, save_and_begin_anew
 
 LOCK_NAME = "collector.pid"
-STOP_S = 20.0
-START_S = 30.0
+STOP_S = scaled(20.0)
+START_S = scaled(30.0)
 LATE_S = 6 * STEPS_S[0]
 """A running collector whose last sample is older than this is late."""
 _SAVED_NAME = re.compile(r"history-[0-9]{8}-[0-9]{6}\.db")

@@ -11,13 +11,14 @@ import sqlite3
 from pathlib import Path
 
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError
+from omprotocol.timeouts import scaled
 
 VERSION = 2
 APPLICATION_ID = 0x6F6D6F78
 MAX_BYTES = 256 << 20
 PAGE_BYTES = 1024
 """Small pages: a sample of 64 nodes changes one or two of them, and every change is written twice."""
-WAIT_S = 10.0
+WAIT_S = scaled(10.0)
 """How long a writer may wait for another one."""
 FILE_NAME = "history.db"
 SAVED_DIRECTORY = "saved"

@@ -1,0 +1,43 @@
+"""The factor by which a slow machine stretches every time-out: `[timeouts] scale` in openmosix.toml.
+
+The daemon, its helper processes and the commands each read it once, when they start.  A file that cannot be used
+counts as 1 here; the daemon checks the whole file and reports it.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import TypeVar
+
+from omprotocol.paths import Paths
+
+SCALE_MAX = 100
+_Seconds = TypeVar("_Seconds", int, float)
+
+
+@functools.cache
+def scale() -> int:
+    """The configured factor, 1 to SCALE_MAX."""
+    try:
+        text = Paths.from_environment().config_file.read_text(encoding="utf-8-sig", errors="replace")
+    except OSError:
+        return 1
+    return scale_in(text)
+
+
+def scale_in(configuration: str) -> int:
+    """The factor that the text of an openmosix.toml sets; 1 if it sets no valid one."""
+    if "timeouts" not in configuration:
+        return 1
+    import tomllib  # would add several milliseconds to the start of every command
+
+    try:
+        factor = tomllib.loads(configuration)["timeouts"]["scale"]
+    except (tomllib.TOMLDecodeError, KeyError, TypeError):
+        return 1
+    return factor if type(factor) is int and 1 <= factor <= SCALE_MAX else 1
+
+
+def scaled(seconds: _Seconds) -> _Seconds:
+    """A time-out on this machine.  Not for polling intervals or cache lifetimes."""
+    return seconds * scale()
