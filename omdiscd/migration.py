@@ -22,6 +22,7 @@ from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progre
 from omdiscd.config import Seconds, bad_config, section
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.move_attempt import Attempt
 from omdiscd.node import MemberView, Node
 from omdiscd.precedence import Rank, Turns
 from omprotocol.certificates import Identity
@@ -79,10 +80,11 @@ class Migration:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._refusal: Callable[[], str | None] = lambda: None
+        self._refusals: list[Callable[[], str | None]] = []
         self._is_stopped: Callable[[], bool] = lambda: False
         self._advisor: Advisor | None = None
         self._moved: list[Moved] = []
+        self._attempted: list[Callable[[Attempt], None]] = []
         self._turns = Turns()
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
         if form.first_port > form.last_port:
@@ -95,11 +97,11 @@ class Migration:
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
         if offer.get("uid") == 0 and offer.get("root") != "local" and not self._accepts_root:
             return f"Node {self._node.number} takes no processes of root."
-        return self._refusal()
+        return next(filter(None, (refusal() for refusal in self._refusals)), None)
 
     def refuse_guests_when(self, refusal: Callable[[], str | None]) -> None:
-        """`refusal` gives the reason why no guest is taken now, or None."""
-        self._refusal = refusal
+        """`refusal` gives the reason why no guest is taken now, or None. Every one that is added counts."""
+        self._refusals.append(refusal)
 
     def stay_home_while(self, is_stopped: Callable[[], bool]) -> None:
         """While `is_stopped` says so, no process of this node leaves, not even by hand; all may come home."""
@@ -112,6 +114,10 @@ class Migration:
     def on_moved(self, listener: Moved) -> None:
         """`listener` hears of every process of this node that has moved: PID, report of its shim."""
         self._moved.append(listener)
+
+    def on_attempt(self, listener: Callable[[Attempt], None]) -> None:
+        """`listener` hears of the end of every move of a process of this node, also of those that fail."""
+        self._attempted.append(listener)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs of migration."""
@@ -182,10 +188,16 @@ class Migration:
             to, hints = place.node, msgspec.structs.replace(hints or NO_HINTS, ask_id=place.ask_id)
         target = self._target(to)
         rank = Rank.BALANCER if by_itself else Rank.HOME if target == self._node.number else Rank.NODE
-        async with self._turns.turn(self._head_of(pid), rank):
-            await self.holds.let_go(pid)
-            report = await self.service.move(pid, target, progress, msgspec.to_builtins(hints or NO_HINTS))
+        attempt = Attempt.begin(pid, self._current(pid), target, by_itself)
+        try:
+            async with self._turns.turn(self._head_of(pid), rank):
+                await self.holds.let_go(pid)
+                report = await self.service.move(pid, target, progress, msgspec.to_builtins(hints or NO_HINTS))
+        except Exception as error:
+            self._tell(attempt.failed(error))
+            raise
         if not report.get("already"):
+            self._tell(attempt.done(report))
             for listener in self._moved:
                 listener(pid, report)
         return report
@@ -202,6 +214,10 @@ class Migration:
             return await self.move(guest.pid, to, _nobody, hints)
         args = {"pid": guest.pid, "to": to, "hints": msgspec.to_builtins(hints or Hints())}
         return await self._node.call_peer(guest.home, "move-guest", args, HOMEWARD_S)
+
+    def _tell(self, attempt: Attempt) -> None:
+        for listener in self._attempted:
+            listener(attempt)
 
     def _target(self, to: object) -> int:
         if to in ("home", 0):

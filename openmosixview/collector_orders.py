@@ -15,9 +15,10 @@ from typing import Any, TypeVar
 from aiohttp import web
 
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.process_rows import user_name
 from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
-from openmosixview.core.metrics_text import metrics_text
+from openmosixview.core.metrics_text import counters_text, metrics_text
 from openmosixview.json_requests import body_of, query_number, word
 from openmosixview.view import View
 
@@ -107,7 +108,17 @@ class CollectorOrders:
         cluster = await self._view.live.look()
         away = await self._count("away", "away")
         guests = await self._count("guests", "guests")
-        return web.Response(text=metrics_text(cluster, away, guests), content_type="text/plain", charset="utf-8")
+        text = metrics_text(cluster, away, guests) + await self._counters()
+        return web.Response(text=text, content_type="text/plain", charset="utf-8")
+
+    async def _counters(self) -> str:
+        try:
+            report = await self._view.client.request("report")
+        except MosixError:
+            return ""  # no daemon, as openmosix_daemon_up says, or one of an earlier release
+        rows = [row for counts in report["nodes"].values() for row in counts["rows"]]
+        uids = {row["uid"] for row in rows}
+        return counters_text(rows, await asyncio.to_thread(lambda: {uid: user_name(uid) for uid in uids}))
 
     async def _count(self, verb: str, name: str) -> int | None:
         try:

@@ -4,13 +4,13 @@ use them.  A node in a container or a virtual cluster is as large as its control
 
 from __future__ import annotations
 
-import functools
 import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from omdiscd.admin.machine import memory_bytes
+from omdiscd.balancing.cgroups import groups_of, read_file
 
 BELIEVED_S = 5.0
 """For how long the size of the node is taken for what it was; what is in use is looked at each time."""
@@ -28,9 +28,9 @@ class MemoryLimit(NamedTuple):
     def used_bytes(self) -> float:
         """Without pages of files, which the kernel drops when it needs room."""
         name, prefix = ("memory.usage_in_bytes", "total_") if self.version == 1 else ("memory.current", "")
-        counted = dict(line.split() for line in _read(self.directory, "memory.stat").splitlines())
+        counted = dict(line.split() for line in read_file(self.directory, "memory.stat").splitlines())
         cache = sum(float(counted.get(f"{prefix}{kind}_file", 0)) for kind in ("active", "inactive"))
-        return max(0.0, float(_read(self.directory, name) or 0) - cache)
+        return max(0.0, float(read_file(self.directory, name) or 0) - cache)
 
 
 class Capacity:
@@ -74,12 +74,12 @@ def memory(limits: Sequence[MemoryLimit]) -> tuple[float, float]:
 def memory_limits() -> list[MemoryLimit]:
     """Those of our control groups and their parents, as far as visible."""
     found = []
-    for directory in _groups("memory"):
-        limit = _read(directory, "memory.limit_in_bytes")
+    for directory in groups_of("self", "memory"):
+        limit = read_file(directory, "memory.limit_in_bytes")
         if limit and int(limit) < _UNLIMITED_BYTES:
             found.append(MemoryLimit(float(limit), directory, 1))
-    for directory in _groups(""):
-        limit = _read(directory, "memory.max")
+    for directory in groups_of("self", ""):
+        limit = read_file(directory, "memory.max")
         if limit and limit != "max":
             found.append(MemoryLimit(float(limit), directory, 2))
     return found
@@ -87,48 +87,12 @@ def memory_limits() -> list[MemoryLimit]:
 
 def _quotas() -> list[float]:
     found = []
-    for directory in _groups("cpu"):
-        quota, period = _read(directory, "cpu.cfs_quota_us"), _read(directory, "cpu.cfs_period_us")
+    for directory in groups_of("self", "cpu"):
+        quota, period = read_file(directory, "cpu.cfs_quota_us"), read_file(directory, "cpu.cfs_period_us")
         if quota and period and int(quota) > 0:
             found.append(int(quota) / int(period))
-    for directory in _groups(""):
-        words = _read(directory, "cpu.max").split()
+    for directory in groups_of("self", ""):
+        words = read_file(directory, "cpu.max").split()
         if len(words) == 2 and words[0] != "max":
             found.append(int(words[0]) / int(words[1]))
     return found
-
-
-def _groups(controller: str) -> list[Path]:
-    """Our control group in the hierarchy of `controller` ("" is version 2) and its parents, as far as visible."""
-    return _groups_in(_read("/proc/self", "cgroup"), controller)
-
-
-@functools.lru_cache(maxsize=8)
-def _groups_in(memberships: str, controller: str) -> list[Path]:
-    mount = _mount_of(controller)
-    if mount is None:
-        return []
-    for line in memberships.splitlines():
-        _, controllers, path = line.split(":", 2)
-        if controllers == controller or (controller and controller in controllers.split(",")):
-            below = Path(path.lstrip("/"))
-            return [mount / below, *(mount / parent for parent in below.parents)]
-    return []
-
-
-@functools.cache
-def _mount_of(controller: str) -> Path | None:
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        left, _, right = line.partition(" - ")
-        kind, _, options = right.split(" ", 2)
-        if (kind == "cgroup2" and not controller) or (kind == "cgroup" and controller in options.split(",")):
-            return Path(left.split()[4])
-    return None
-
-
-def _read(directory: Path | str, name: str) -> str:
-    try:
-        with open(f"{directory}/{name}", "rb", buffering=0) as file:
-            return os.fsdecode(file.read()).strip()
-    except OSError:
-        return ""

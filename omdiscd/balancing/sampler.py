@@ -126,13 +126,13 @@ class Sampler:
         )
 
 
-def cpu_used_s(pid: int) -> float:
-    """CPU time of all threads of a process in its life here; 0 when it is gone."""
+def cpu_used_s(pid: int, with_children: bool = False) -> float:
+    """CPU time of all threads of a process in its life here, optionally with its reaped children; 0 if it is gone."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             line = file.read(2048)
         fields = line[line.rindex(b")") + 2 :].split()
-        return (int(fields[11]) + int(fields[12])) / _TICKS
+        return sum(map(int, fields[11 : 15 if with_children else 13])) / _TICKS
     except (OSError, ValueError, IndexError):
         return 0.0
 

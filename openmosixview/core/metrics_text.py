@@ -5,6 +5,7 @@ Owns names and the text format. Pure.
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -44,8 +45,41 @@ def metrics_text(cluster: Mapping[str, Any], processes_away: int | None, guests:
     return "".join(lines)
 
 
+def counters_text(rows: Sequence[Mapping[str, Any]], user_names: Mapping[int, str]) -> str:
+    """The exposition text of the rows of the daemon's `report`, labelled by user, home node and destination or host."""
+    moves: Counter[str] = Counter()
+    failures: Counter[str] = Counter()
+    cpu_s: defaultdict[str, float] = defaultdict(float)
+    for row in rows:
+        labels = f'user="{_escaped(user_names[row["uid"]])}",home="{row["home"]}",node="{row["node"]}"'
+        if row["moves"]:
+            moves[f"{{{labels}}}"] += row["moves"]
+        if row["cpu_s"]:
+            cpu_s[f"{{{labels}}}"] += round(row["cpu_s"], 3)
+        for cause, count in row["failures"].items():
+            failures[f'{{{labels},cause="{_escaped(cause)}"}}'] += count
+    families: tuple[tuple[str, str, Mapping[str, float]], ...] = (
+        ("openmosix_moves_total", "Moves of processes from a home to a node.", moves),
+        ("openmosix_move_failures_total", "Moves that failed, by cause.", failures),
+        ("openmosix_away_cpu_seconds_total", "CPU time that processes from a home have used on a node.", cpu_s),
+    )
+    return "".join(
+        line
+        for name, help_text, values in families
+        for line in _family(name, "counter", help_text, sorted(values.items()))
+    )
+
+
+def _escaped(label: str) -> str:
+    return label.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+
+
 def _gauge(name: str, help_text: str, samples: Sequence[tuple[str, float]]) -> list[str]:
-    head = [f"# HELP {name} {help_text}\n", f"# TYPE {name} gauge\n"]
+    return _family(name, "gauge", help_text, samples)
+
+
+def _family(name: str, kind: str, help_text: str, samples: Sequence[tuple[str, float]]) -> list[str]:
+    head = [f"# HELP {name} {help_text}\n", f"# TYPE {name} {kind}\n"]
     return head + [f"{name}{labels} {value}\n" for labels, value in samples]
 
 

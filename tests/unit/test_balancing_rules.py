@@ -63,7 +63,7 @@ def test_only_users_jobs_are_moved_by_themselves(seen: Seen, control_group: str,
 def test_a_quota_of_version_1_makes_the_node_smaller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "cpu.cfs_quota_us").write_text("25000\n")
     (tmp_path / "cpu.cfs_period_us").write_text("100000\n")
-    monkeypatch.setattr(capacity, "_groups", lambda controller: [tmp_path] if controller == "cpu" else [])
+    monkeypatch.setattr(capacity, "groups_of", lambda _pid, controller: [tmp_path] if controller == "cpu" else [])
     assert capacity.processors() == 0.25
 
 
@@ -72,7 +72,7 @@ def test_the_tightest_quota_of_version_2_counts(tmp_path: Path, monkeypatch: pyt
     inner.mkdir(parents=True)
     (inner / "cpu.max").write_text("max 100000\n")
     (outer / "cpu.max").write_text("40000 100000\n")
-    monkeypatch.setattr(capacity, "_groups", lambda controller: [] if controller else [inner, outer, tmp_path])
+    monkeypatch.setattr(capacity, "groups_of", lambda _pid, controller: [] if controller else [inner, outer, tmp_path])
     assert capacity.processors() == 0.4
 
 
@@ -81,7 +81,7 @@ def test_no_quota_leaves_all_processors(text: str, tmp_path: Path, monkeypatch: 
     (tmp_path / "cpu.max").write_text(text if " " in text else "max 100000")
     (tmp_path / "cpu.cfs_quota_us").write_text("-1")
     (tmp_path / "cpu.cfs_period_us").write_text("100000")
-    monkeypatch.setattr(capacity, "_groups", lambda controller: [tmp_path])
+    monkeypatch.setattr(capacity, "groups_of", lambda _pid, controller: [tmp_path])
     monkeypatch.setattr("os.sched_getaffinity", lambda pid: {0, 1, 5})
     assert capacity.processors() == 3.0
 
@@ -90,7 +90,7 @@ def test_a_memory_limit_makes_the_node_smaller(tmp_path: Path, monkeypatch: pyte
     (tmp_path / "memory.max").write_text("1000000\n")
     (tmp_path / "memory.current").write_text("1200000\n")
     (tmp_path / "memory.stat").write_text("anon 900000\nactive_file 100000\ninactive_file 150000\n")
-    monkeypatch.setattr(capacity, "_groups", lambda controller: [] if controller else [tmp_path])
+    monkeypatch.setattr(capacity, "groups_of", lambda _pid, controller: [] if controller else [tmp_path])
     assert capacity.memory(capacity.memory_limits()) == (1000000.0, 950000.0)  # files in the cache can go
 
 

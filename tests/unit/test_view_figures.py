@@ -10,7 +10,7 @@ import pytest
 from omprotocol.errors import MosixError
 from omprotocol.process_page import MAX_ROWS, Wanted, page_of
 from openmosixview.core.cluster_figures import cluster_figures, efficiency
-from openmosixview.core.metrics_text import metrics_text
+from openmosixview.core.metrics_text import counters_text, metrics_text
 from openmosixview.runs import mosrun_words, parallel_words
 from openmosixview.sessions import MAX_SESSIONS, TOKEN_LIFE_S, Sessions
 from tests.support.view_bench import down_row, node_row
@@ -214,7 +214,7 @@ def test_the_oldest_session_goes_when_there_are_too_many() -> None:
 def test_the_dashboard_asks_for_metrics_that_exist() -> None:
     dashboard = json.loads((Path(__file__).parents[2] / "packaging/grafana/openmosix.json").read_text())
     table = {"node": 1, "yardstick": 15000, "nodes": [node_row(1)]}
-    text = metrics_text({"state": "ok"} | cluster_figures(table), 0, 0)
+    text = metrics_text({"state": "ok"} | cluster_figures(table), 0, 0) + counters_text([], {})
     known = set(re.findall(r"^# TYPE (\w+)", text, re.MULTILINE))
     asked = {
         name for panel in dashboard["panels"] for name in re.findall(r"openmosix_\w+", panel["targets"][0]["expr"])

@@ -1,0 +1,82 @@
+"""The counters of one node. Pure.
+
+A move is counted by the home node of the process, CPU time by the node that it ran on. Nothing is counted twice, so
+the rows of all nodes can simply be added up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgspec
+
+MAX_ROWS = 2000
+"""Keeps the answer to another node within one frame. Further rows are added up in `OTHERS`."""
+
+
+class Key(NamedTuple):
+    """Processes of user `uid` from node `home`; `node` is the destination or the host, 0 if there was none."""
+
+    uid: int
+    home: int
+    node: int
+
+
+OTHERS = Key(-1, 0, 0)
+
+
+class Row(msgspec.Struct):
+    """The counts for one `Key`. `failures` is by error code."""
+
+    uid: int
+    home: int
+    node: int
+    moves: int = 0
+    failures: dict[str, int] = {}
+    cpu_s: float = 0.0
+
+
+class Snapshot(msgspec.Struct):
+    """The counters as stored. `since`: Unix time; `charged`: CPU seconds counted so far, by migration id of a guest."""
+
+    since: float
+    rows: list[Row] = []
+    charged: dict[str, float] = {}
+
+
+class Counters:
+    """Counters that only grow. `changes` grows with them, so that a caller knows when to store them."""
+
+    def __init__(self, stored: Snapshot) -> None:
+        self._since = stored.since
+        self._rows = {Key(row.uid, row.home, row.node): row for row in stored.rows}
+        self._charged = stored.charged
+        self.changes = 0
+
+    def count_move(self, key: Key, failure: str = "") -> None:
+        """Count one move, or one that failed with the error code `failure`."""
+        row = self._row(key)
+        if failure:
+            row.failures[failure] = row.failures.get(failure, 0) + 1
+        else:
+            row.moves += 1
+
+    def charge(self, guests: Mapping[str, tuple[Key, float]]) -> None:
+        """Count new CPU time. `guests`: all guests by migration id, with their CPU seconds since they arrived."""
+        before, self._charged = self._charged, {}
+        for name, (key, cpu_s) in guests.items():
+            counted_s = before.get(name, 0.0)
+            if cpu_s > counted_s:
+                self._row(key).cpu_s += cpu_s - counted_s
+            self._charged[name] = max(cpu_s, counted_s)
+
+    def snapshot(self) -> Snapshot:
+        """The present state; it shares its rows with the counters."""
+        return Snapshot(self._since, list(self._rows.values()), self._charged)
+
+    def _row(self, key: Key) -> Row:
+        self.changes += 1
+        if key not in self._rows and len(self._rows) >= MAX_ROWS:
+            key = OTHERS
+        return self._rows.setdefault(key, Row(*key))

@@ -1,0 +1,136 @@
+"""Accounting as a service of the daemon: logs and counts every move, samples the guests' CPU time, answers `report`."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from typing import Any
+
+import msgspec
+
+from omdiscd.accounting import store
+from omdiscd.accounting.counters import Counters, Key, Row
+from omdiscd.balancing.guest_groups import guest_cpu_s
+from omdiscd.control.registry import Caller, Registry
+from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.migration import Migration
+from omdiscd.move_attempt import Attempt
+from omdiscd.node import MemberView, Node
+from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.rhythm import next_beat
+from omprotocol.timeouts import scaled
+
+log = logging.getLogger(__name__)
+PEER_VERB = "accounting"
+SAMPLE_S = 1.0
+SAMPLES_PER_SAVE = 10
+ANSWER_S = scaled(3.0)
+ASKED_AT_ONCE = 64
+
+
+class NodeCounts(msgspec.Struct):
+    """What one node has counted since the Unix time `since`."""
+
+    since: float
+    rows: list[Row]
+
+
+class Accounting:
+    """A service (see `service.Service`)."""
+
+    def __init__(self, node: Node, migration: Migration) -> None:
+        self._node = node
+        self._migration = migration
+        self._counters = Counters(store.load(node.paths.state_dir))
+        self._saved_changes = 0
+        migration.on_attempt(self._note)
+
+    def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
+        """Add the verbs."""
+        verbs.add("report", self._report, "anyone")
+        peer_verbs.add(PEER_VERB, self._asked)
+
+    def on_member_change(self, member: MemberView, before: str | None) -> None:
+        """Ignore it: nodes are asked for each report."""
+
+    async def run(self) -> None:
+        """Sample and store until cancelled."""
+        try:
+            for sample in itertools.count():
+                self._sample_guests()
+                if sample % SAMPLES_PER_SAVE == 0:
+                    self._save()
+                await next_beat(SAMPLE_S)
+        finally:
+            self._save()
+
+    def _note(self, attempt: Attempt) -> None:
+        facts = msgspec.structs.asdict(attempt)
+        if attempt.cause:
+            del facts["frozen_ms"]
+            log.warning("move.failed", extra=facts)
+        else:
+            del facts["cause"], facts["error"]
+            log.info("move.done", extra=facts)
+        own = self._node.number
+        # Any user can name any number: only real nodes get a row.
+        is_known = attempt.target == own or self._node.member(attempt.target) is not None
+        self._counters.count_move(Key(attempt.uid, own, attempt.target if is_known else 0), attempt.cause)
+
+    def _sample_guests(self) -> None:
+        own = self._node.number
+        self._counters.charge(
+            {
+                guest.migration_id: (Key(guest.uid, guest.home, own), guest_cpu_s(guest.host_pid))
+                for guest in self._migration.service.guests()
+                if guest.home != own and guest.host_pid
+            }
+        )
+
+    def _save(self) -> None:
+        if self._counters.changes != self._saved_changes:
+            self._saved_changes = self._counters.changes
+            store.save(self._node.paths.state_dir, self._counters.snapshot())
+
+    def _own_counts(self) -> dict[str, Any]:
+        snapshot = self._counters.snapshot()
+        plain: dict[str, Any] = msgspec.to_builtins(NodeCounts(snapshot.since, snapshot.rows))
+        return plain
+
+    async def _asked(self, _peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
+        return self._own_counts()
+
+    async def _counts_of(self, node: int) -> dict[str, Any]:
+        if node == self._node.number:
+            return self._own_counts()
+        answer = await self._node.call_peer(node, PEER_VERB, {}, ANSWER_S)
+        try:
+            plain: dict[str, Any] = msgspec.to_builtins(msgspec.convert(answer, NodeCounts))
+        except msgspec.ValidationError as error:
+            raise MosixError("bad-answer", f"Node {node} sent counters that cannot be read: {error}.") from None
+        return plain
+
+    async def _report(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        """{"nodes": {number: NodeCounts}, "missing": {number: why}} for all nodes, or for `node` alone."""
+        only = args.get("node", 0)
+        if not isinstance(only, int):
+            raise MosixError("bad-request", "The node must be a number.", EXIT_USAGE)
+        if only:
+            return {"nodes": {str(only): await self._counts_of(only)}, "missing": {}}
+        found: dict[str, Any] = {}
+        missing: dict[str, str] = {}
+        turns = asyncio.Semaphore(ASKED_AT_ONCE)
+
+        async def ask(node: int) -> None:
+            async with turns:
+                try:
+                    found[str(node)] = await self._counts_of(node)
+                except MosixError as error:
+                    is_older = error.code == "unknown-verb"
+                    missing[str(node)] = "Its release of openMosix keeps no counts." if is_older else error.message
+
+        async with asyncio.TaskGroup() as tasks:
+            for node in {self._node.number, *(number for number, _address in self._node.nodes())}:
+                tasks.create_task(ask(node))
+        return {"nodes": found, "missing": missing}
