@@ -11,9 +11,9 @@ Sources: seccomp(2), seccomp_unotify(2), linux/bpf_common.h.
 from __future__ import annotations
 
 import ctypes
-import errno
 import fcntl
 import os
+import select
 import struct
 import threading
 from collections.abc import Callable, Sequence
@@ -142,17 +142,16 @@ def _listen(program: bytes) -> int:
     """Put the calling thread under the filter for good."""
     buffer = ctypes.create_string_buffer(program, len(program))
     described = struct.pack("=H6xQ", len(program) // 8, ctypes.addressof(buffer))
-    flags = _NEW_LISTENER | _SPEC_ALLOW
-    try:
-        return kernel.seccomp(_SET_MODE_FILTER, flags | _WAIT_KILLABLE, described)
-    except OSError as error:
-        if error.errno != errno.EINVAL:
-            raise
-        return kernel.seccomp(_SET_MODE_FILTER, flags, described)  # before Linux 5.19
+    return kernel.seccomp(_SET_MODE_FILTER, _NEW_LISTENER | _SPEC_ALLOW | _WAIT_KILLABLE, described)
 
 
 def next_call(listener: int) -> HeardCall | None:
-    """The next thread that waits; None when it does no longer. Blocks unless the listener is readable."""
+    """The next thread that waits, or None.  Does not block."""
+    # A listener whose last process has ended wakes its reader with POLLHUP, and on Linux 6.1 receiving then blocks.
+    poll = select.poll()
+    poll.register(listener, select.POLLIN)
+    if not any(events & select.POLLIN for _, events in poll.poll(0)):
+        return None
     buffer = bytearray(_NOTIFICATION.size)
     try:
         fcntl.ioctl(listener, _RECEIVE, buffer)
