@@ -7,16 +7,16 @@ madvise(2), PAGEMAP_SCAN(2const).
 from __future__ import annotations
 
 import ctypes
-import errno
 import fcntl
 import struct
 from typing import Final
 
+from migrated import kernel_features
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.x86 import PAGE_BYTES, TASK_TOP, Call
+from migrated.kernel_features import PAGE_IS_GUARD, PAGEMAP_SCAN, Feature
 
 _INSTALL, _REMOVE = 102, 103
-_PAGEMAP_SCAN, _IS_GUARD = 0xC060_6610, 1 << 8
 _QUESTION: Final = struct.Struct("12Q")
 """struct pm_scan_arg."""
 _WALK_END = 4
@@ -26,19 +26,16 @@ _AT_ONCE = 256
 
 def read_guards(pid: int) -> list[tuple[int, int]]:
     """Start and end of each; none where the kernel does not tell.  Raises OSError."""
+    if not kernel_features.has(Feature.GUARD_REGION_SCAN):
+        return []
     found: list[tuple[int, int]] = []
     regions = ctypes.create_string_buffer(_AT_ONCE * _REGION.size)
     start, end = 0, TASK_TOP - PAGE_BYTES
     with open(f"/proc/{pid}/pagemap", "rb", buffering=0) as pagemap:
         while start < end:
             where = start, end, 0, ctypes.addressof(regions), _AT_ONCE
-            question = bytearray(_QUESTION.pack(_QUESTION.size, 0, *where, 0, 0, _IS_GUARD, 0, _IS_GUARD))
-            try:
-                count = fcntl.ioctl(pagemap, _PAGEMAP_SCAN, question)
-            except OSError as error:
-                if error.errno in (errno.ENOTTY, errno.EINVAL):
-                    return []
-                raise
+            question = bytearray(_QUESTION.pack(_QUESTION.size, 0, *where, 0, 0, PAGE_IS_GUARD, 0, PAGE_IS_GUARD))
+            count = fcntl.ioctl(pagemap, PAGEMAP_SCAN, question)
             found += _REGION.iter_unpack(regions.raw[: count * _REGION.size])
             start = _QUESTION.unpack(question)[_WALK_END] if count == _AT_ONCE else end
     return found

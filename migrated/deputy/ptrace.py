@@ -193,11 +193,11 @@ class Tracee:
         _ptrace(_SETSIGMASK, self.tid, 8, ctypes.addressof(value))
 
     def rseq(self) -> Rseq:
-        """The thread's rseq registration. Kernels without the question (before 5.13) have none that matters."""
+        """The thread's rseq registration."""
         buffer = ctypes.create_string_buffer(24)
         try:
             _ptrace(_GET_RSEQ_CONFIGURATION, self.tid, 24, ctypes.addressof(buffer))
-        except OSError:
+        except OSError:  # a kernel built without CONFIG_RSEQ
             return Rseq(0, 0, 0)
         return Rseq(*struct.unpack("QII", buffer.raw[:16]))
 

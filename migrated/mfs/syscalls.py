@@ -252,11 +252,8 @@ def open_by_handle(kind: int, handle: bytes) -> int:
 
 
 def may_have_quotas(fd: int) -> bool:
-    """Whether a write to this file may fail because this process's user or group has a quota (quotactl_fd(2)).
-
-    True as well where the kernel cannot tell, before Linux 5.14.
-    """
-    if _quota_error(-1, 0, 0) == errno.ENOSYS or _has_quota_groups(fd):
+    """Whether a write to this file may fail because this process's user or group has a quota (quotactl_fd(2))."""
+    if _has_quota_groups(fd):
         return True
     errors = _quota_error(fd, 0, os.geteuid()), _quota_error(fd, _OF_GROUP, os.getegid())
     return any(error not in (errno.ENOSYS, errno.ESRCH) for error in errors)

@@ -83,10 +83,7 @@ def _set_buffer(sock: socket.socket, name: _Name, size_bytes: int) -> None:
 
 
 def _is_locked(sock: socket.socket, name: _Name) -> bool:
-    try:
-        return bool(sock.getsockopt(socket.SOL_SOCKET, _LOCKED_BUFFERS) & _BUFFERS[name][0])
-    except OSError:  # before Linux 5.14
-        return False
+    return bool(sock.getsockopt(socket.SOL_SOCKET, _LOCKED_BUFFERS) & _BUFFERS[name][0])
 
 
 def _usual(sock: socket.socket) -> dict[_Name, bytes]:

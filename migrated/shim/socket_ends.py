@@ -20,6 +20,7 @@ import struct
 import termios
 from collections.abc import Callable
 
+from migrated import kernel_features
 from migrated.shim.messages import Broken, EndOfInput
 from migrated.shim.relay_ends import Post, Sink, Source
 from migrated.shim.socket_messages import Closed
@@ -29,7 +30,6 @@ from migrated.survey.socket_queue import PACKET_BYTES, PEEK_OFFSET
 _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")
 _SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
-_TAKES_DESCRIPTORS = 83  # SO_PASSRIGHTS
 _ROOM_BYTES = 16 << 20
 
 
@@ -213,11 +213,8 @@ def refuse_descriptors(sock: socket.socket) -> None:
 
     Linux before 6.16 cannot do that: there the connection ends when they are read.
     """
-    try:
-        sock.setsockopt(socket.SOL_SOCKET, _TAKES_DESCRIPTORS, 0)
-    except OSError as error:
-        if error.errno != errno.ENOPROTOOPT:
-            raise
+    if kernel_features.has(kernel_features.Feature.SOCKET_PASSRIGHTS):
+        sock.setsockopt(socket.SOL_SOCKET, kernel_features.SO_PASSRIGHTS, 0)
 
 
 def _has_descriptors(sock: socket.socket) -> bool:

@@ -1,0 +1,162 @@
+"""What this machine's kernel offers: the requirements of migration, and the optional features.
+
+Everything that Linux 6.1 has is taken for granted elsewhere.  Each newer feature that is used has an entry in
+`Feature`, is probed once per process, and has a fallback; docs/KERNELS.md lists them.  Changes nothing on the machine.
+
+For tests, an empty file `features-off/NAME` in the run directory makes the node behave as if its kernel lacked that
+feature.  Only root can create it.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import enum
+import errno
+import fcntl
+import functools
+import mmap
+import os
+import re
+import shutil
+import socket
+import struct
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from omprotocol.paths import Paths
+
+OLDEST_KERNEL: Final = (6, 1)
+SWITCH_DIRECTORY: Final = "features-off"
+
+MAP_DROPPABLE: Final = 0x08
+PR_TIMER_CREATE_RESTORE_IDS: Final = 77
+PAGEMAP_SCAN: Final = 0xC060_6610
+PAGE_IS_GUARD: Final = 1 << 8
+SO_PASSRIGHTS: Final = 83
+
+_RESTORE_IDS_GET: Final = 2
+_SHIM_PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
+_BUILD_OPTIONS: Final = {
+    "sys/kernel/ns_last_pid": ("checkpoint/restore support", "CONFIG_CHECKPOINT_RESTORE"),
+    "sys/kernel/seccomp/actions_avail": ("seccomp filters", "CONFIG_SECCOMP_FILTER"),
+    "self/ns/pid": ("PID namespaces", "CONFIG_PID_NS"),
+    "self/ns/net": ("network namespaces", "CONFIG_NET_NS"),
+    "self/ns/time": ("time namespaces", "CONFIG_TIME_NS"),
+}
+"""By the file below /proc that exists only with the option."""
+_DEVICES: Final = {"fuse": "fuse", "net/tun": "tun"}
+"""The module behind each file below /dev."""
+
+
+class Feature(enum.Enum):
+    """Features newer than OLDEST_KERNEL.  The value is the name of the switch."""
+
+    EVENTFD_SEMAPHORE_INFO = "eventfd-semaphore-info"
+    """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore."""
+    DROPPABLE_MAPPINGS = "droppable-mappings"
+    """6.11: MAP_DROPPABLE, in which glibc 2.41 keeps the state of getrandom(3)."""
+    GUARD_REGION_SCAN = "guard-region-scan"
+    """6.15: PAGEMAP_SCAN reports guard regions."""
+    TIMER_RESTORE_IDS = "timer-restore-ids"
+    """6.15: timer_create(2) can be told which id to use."""
+    SOCKET_PASSRIGHTS = "socket-passrights"
+    """6.16: a unix socket can refuse passed descriptors."""
+
+
+class FuseFeature(enum.Enum):
+    """Features that the kernel announces in FUSE_INIT, once per mount, so they have a switch but no probe."""
+
+    EXPIRE_ONLY = "fuse-expire-only"
+    """6.2: a cached name can be expired without being unhashed."""
+    DIRECT_IO_MMAP = "fuse-direct-io-mmap"
+    """6.6: a file that is open without the page cache can be mapped shared."""
+
+
+def has(feature: Feature) -> bool:
+    """Whether the kernel has it and it is not switched off.  Raises OSError if the first probe cannot be made."""
+    return _probed(feature) and not is_switched_off(feature)
+
+
+def is_switched_off(feature: Feature | FuseFeature) -> bool:
+    """Whether a test has switched it off on this node."""
+    return os.path.exists(Paths.from_environment().run_dir / SWITCH_DIRECTORY / feature.value)
+
+
+def problems() -> list[str]:
+    """Why no process can migrate from or to this machine, one line each; empty if nothing is missing.
+
+    Takes well under a millisecond and is not cached, so a module that was loaded since counts at once.
+    """
+    return problems_of(os.uname().release, Path("/proc"), Path("/dev"), _SHIM_PATH)
+
+
+def problems_of(release: str, proc: Path, dev: Path, search_path: str) -> list[str]:
+    """`problems` of a machine with this `uname -r`, these directories for /proc and /dev, and this PATH."""
+    found = []
+    if tuple(map(int, re.findall(r"\d+", release)[:2])) < OLDEST_KERNEL:
+        oldest = ".".join(map(str, OLDEST_KERNEL))
+        found.append(f"Linux {release} is too old for migration; boot Linux {oldest} or later")
+    for name, (what, option) in _BUILD_OPTIONS.items():
+        if not os.path.lexists(proc / name):
+            found.append(f"the kernel has no {what}; boot one built with {option}")
+    for name, module in _DEVICES.items():
+        if not (dev / name).is_char_device():
+            found.append(f"{dev / name} is missing; run `modprobe {module}`, or pass the device into the container")
+    for program in ("ip", "tc"):
+        if shutil.which(program, path=search_path) is None:
+            found.append(f"the program `{program}` is missing; install iproute2")
+    yama = proc / "sys/kernel/yama/ptrace_scope"
+    if yama.exists() and yama.read_text().strip() == "3":
+        found.append("kernel.yama.ptrace_scope is 3, which forbids ptrace even to root; set it to 2 or less and reboot")
+    return found
+
+
+@functools.cache
+def _probed(feature: Feature) -> bool:
+    try:
+        return _PROBES[feature]()
+    except OSError as error:
+        if error.errno in (errno.EINVAL, errno.ENOTTY, errno.ENOPROTOOPT):
+            return False
+        raise
+
+
+def _eventfd_semaphore_info() -> bool:
+    fd = os.eventfd(0, os.EFD_CLOEXEC)
+    try:
+        return "eventfd-semaphore:" in Path(f"/proc/self/fdinfo/{fd}").read_text()
+    finally:
+        os.close(fd)
+
+
+def _droppable_mappings() -> bool:
+    mmap.mmap(-1, mmap.PAGESIZE, MAP_DROPPABLE).close()
+    return True
+
+
+def _guard_region_scan() -> bool:
+    empty_range = struct.pack("12Q", 96, 0, 0, 0, 0, 0, 0, 0, 0, PAGE_IS_GUARD, 0, PAGE_IS_GUARD)  # pm_scan_arg
+    with open("/proc/self/pagemap", "rb", buffering=0) as pagemap:
+        fcntl.ioctl(pagemap, PAGEMAP_SCAN, bytearray(empty_range))
+    return True
+
+
+def _timer_restore_ids() -> bool:
+    arguments = map(ctypes.c_ulong, (_RESTORE_IDS_GET, 0, 0, 0))
+    return bool(ctypes.CDLL(None).prctl(PR_TIMER_CREATE_RESTORE_IDS, *arguments) >= 0)
+
+
+def _socket_passrights() -> bool:
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.getsockopt(socket.SOL_SOCKET, SO_PASSRIGHTS)
+    return True
+
+
+_PROBES: Final[dict[Feature, Callable[[], bool]]] = {
+    Feature.EVENTFD_SEMAPHORE_INFO: _eventfd_semaphore_info,
+    Feature.DROPPABLE_MAPPINGS: _droppable_mappings,
+    Feature.GUARD_REGION_SCAN: _guard_region_scan,
+    Feature.TIMER_RESTORE_IDS: _timer_restore_ids,
+    Feature.SOCKET_PASSRIGHTS: _socket_passrights,
+}
