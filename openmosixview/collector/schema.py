@@ -64,7 +64,9 @@ def open_history(path: Path, create: bool = False) -> sqlite3.Connection:
         if create:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         mode = "rwc" if create else "rw"
-        connection = sqlite3.connect(f"{path.absolute().as_uri()}?mode={mode}", WAIT_S, isolation_level=None, uri=True)
+        connection = sqlite3.connect(
+            f"{path.absolute().as_uri()}?mode={mode}", timeout=WAIT_S, isolation_level=None, uri=True
+        )
     except (OSError, sqlite3.Error) as error:
         raise _unusable(path, error) from None
     try:
