@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
-VERSION = "0.1.0"
+VERSION = "0.2.0"
 JSON_VERSION = 1
 EXIT_CLOSED_PIPE = 141
 """128 + SIGPIPE, as of a program that the signal ended."""

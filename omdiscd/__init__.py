@@ -1,3 +1,3 @@
 """The node daemon: discovery, membership, control socket, configuration, and the one composition root."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"

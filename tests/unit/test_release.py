@@ -1,0 +1,14 @@
+"""The release number is the same wherever it is shown."""
+
+import tomllib
+from pathlib import Path
+
+import omdiscd
+from moscmd import command
+from openmosixview import version
+
+PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+
+
+def test_daemon_commands_and_view_show_the_release_of_the_package():
+    assert {omdiscd.__version__, command.VERSION, version.VERSION} == {PROJECT["version"]}
