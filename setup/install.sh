@@ -1,26 +1,69 @@
 #!/bin/sh
 # Installs below PREFIX (and DESTDIR): an environment of its own in lib/openmosix, the commands as links, man
-# pages, the job wrappers, CRIU when it was built here, and the start scripts. `uninstall` removes exactly that.
+# pages, the job wrappers, CRIU, and the start scripts. `uninstall` removes exactly that.
 # Usage: install.sh install|uninstall PREFIX DESTDIR
+#
+# The shims of running jobs outlive an upgrade and start CRIU by its path. So the new release is built beside the
+# old one and renamed into place; a failed build leaves the old one as it was.
 set -eu
+umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/.." && pwd)
 . "$here/say.sh"
 . "$here/venv.sh"
 
-action=$1
+action=${1:-}
 prefix=${2:-/usr/local}
+prefix=${prefix%/}
 destination=${3:-}
 library=$prefix/lib/openmosix
 base=$destination$prefix
 list=$destination$library/installed-files
+new=$destination$library/.new
 
 # remember PATH: a file of ours outside lib/openmosix, for uninstall.
-remember() { printf '%s\n' "$1" >>"$list"; }
+remember() { printf '%s\n' "$1" >>"$new/installed-files"; }
+
+# replace MODE SOURCE TARGET: atomically.
+replace() {
+    install -D -m "$1" "$2" "$3.new"
+    mv -f "$3.new" "$3"
+}
 
 install_file() { # MODE SOURCE TARGET
-    install -D -m "$1" "$2" "$destination$3"
+    replace "$1" "$2" "$destination$3"
     remember "$3"
+}
+
+build_environment() {
+    python=$(find_python)
+    "$python" -m venv --without-pip "$new/venv"
+    log=$new/log
+    # Only what runs: pip and the tools for tests stay in the checkout.
+    set -- "$root/.venv/bin/python" -m pip --disable-pip-version-check
+    sed -n '/^dependencies = \[/,/^]/s/^ *"\([A-Za-z0-9_.-]*\).*/\1/p' "$root/pyproject.toml" >"$new/names"
+    "$root/.venv/bin/python" "$here/runtime_lock.py" "$root/requirements.lock" "$new/names" >"$new/lock"
+    quietly "$log" "$@" --python "$new/venv/bin/python" install --no-compile --no-deps --require-hashes \
+        --only-binary :all: -r "$new/lock" || fail "could not install the Python packages"
+    rm -rf "$root/build"
+    quietly "$log" "$@" wheel --no-deps --no-build-isolation -w "$new/wheel" "$root" ||
+        fail "could not build the package"
+    rm -rf "$root/build"
+    quietly "$log" "$@" --python "$new/venv/bin/python" install --no-compile --no-deps --no-index "$new"/wheel/*.whl ||
+        fail "could not install the package"
+    rm -f "$new"/venv/lib/python3.*/site-packages/openmosix*.dist-info/direct_url.json
+    grep -rlIF "$new" "$new/venv/bin" "$new/venv/pyvenv.cfg" | xargs -r -d '\n' sed -i "s|$new|$library|g"
+    # Validated by a hash of the source, because packaging may change modification times.
+    quietly "$log" "$new/venv/bin/python" -m compileall -q -f -j 0 --invalidation-mode checked-hash \
+        -s "$new" -p "$library" "$new/venv/lib" || fail "could not compile the Python modules"
+}
+
+install_library() {
+    replace 755 "$root/.criu/bin/criu" "$destination$library/criu/bin/criu"
+    replace 644 "$root/.criu/lib/libcriu.so.2" "$destination$library/criu/lib/libcriu.so.2"
+    replace 755 "$here/restart-daemon" "$destination$library/restart-daemon"
+    if [ -e "$destination$library/venv" ]; then mv "$destination$library/venv" "$new/previous"; fi
+    mv "$new/venv" "$destination$library/venv"
 }
 
 install_commands() {
@@ -33,72 +76,75 @@ install_commands() {
         ln -sfn "../lib/openmosix/venv/bin/$name" "$base/$directory/$name"
         remember "$prefix/$directory/$name"
     done
+    for wrapper in "$root"/scripts/*; do
+        if [ -f "$wrapper" ]; then install_file 755 "$wrapper" "$prefix/bin/$(basename "$wrapper")"; fi
+    done
 }
 
 install_completions() { # SHELL DIRECTORY
     for file in "$root/packaging/completions/$1"/*; do install_file 644 "$file" "$prefix/$2/$(basename "$file")"; done
 }
 
-install_all() {
-    [ "$action" = install ] || return 0
-    uninstall_all
-    mkdir -p "$destination$library"
-    : >"$list"
-    python=$(find_python)
-    say "making $library"
-    "$python" -m venv "$destination$library/venv"
-    log=$(mktemp)
-    # Only what runs: the tools for tests stay in the checkout.
-    sed -n '/^dependencies = \[/,/^]/s/^ *"\([A-Za-z0-9_.-]*\).*/\1/p' "$root/pyproject.toml" >"$log.names"
-    "$root/.venv/bin/python" "$here/runtime_lock.py" "$root/requirements.lock" "$log.names" >"$log.lock"
-    quietly "$log" "$destination$library/venv/bin/pip" install --disable-pip-version-check --no-deps --require-hashes \
-        --only-binary :all: -r "$log.lock" || fail "could not install the Python packages"
-    quietly "$log" "$root/.venv/bin/python" -m pip wheel --disable-pip-version-check --no-deps --no-build-isolation \
-        -w "$log.wheel" "$root" || fail "could not build the package"
-    quietly "$log" "$destination$library/venv/bin/pip" install --disable-pip-version-check --no-deps --no-index \
-        "$log.wheel"/*.whl || fail "could not install the package"
-    rm -rf "$root/build" "$log" "$log".*
-    if [ -n "$destination" ]; then
-        # The environment moves to its place without DESTDIR.
-        grep -rlI "$destination$library" "$destination$library/venv/bin" "$destination$library/venv/pyvenv.cfg" |
-            xargs -r sed -i "s|$destination$library|$library|g"
-    fi
-    mkdir -p "$destination$library/criu/bin" "$destination$library/criu/lib"
-    cp "$root/.criu/bin/criu" "$destination$library/criu/bin/"
-    cp "$root/.criu/lib/libcriu.so.2" "$destination$library/criu/lib/"
-    install_commands
-    for wrapper in "$root"/scripts/*; do
-        if [ -f "$wrapper" ]; then install_file 755 "$wrapper" "$prefix/bin/$(basename "$wrapper")"; fi
-    done
+install_support_files() {
     for page in "$root"/docs/man/*.[1-8]; do
-        section=${page##*.}
-        if [ -f "$page" ]; then install_file 644 "$page" "$prefix/share/man/man$section/$(basename "$page")"; fi
+        install_file 644 "$page" "$prefix/share/man/man${page##*.}/$(basename "$page")"
     done
     install_completions bash share/bash-completion/completions
     install_completions fish share/fish/vendor_completions.d
     install_completions zsh share/zsh/site-functions
     install_file 644 "$root/packaging/profile.d-openmosix.sh" /etc/profile.d/openmosix.sh
-    for script in openmosix omdiscd; do
-        if [ -f "$root/init.d/$script" ]; then install_file 755 "$root/init.d/$script" "/etc/init.d/$script"; fi
-    done
-    for unit in "$root"/init.d/*.service; do
+    for script in openmosix omdiscd; do install_file 755 "$root/init.d/$script" "/etc/init.d/$script"; done
+    for unit in "$root"/init.d/*.service "$root"/init.d/*.slice; do
         if [ -f "$unit" ]; then install_file 644 "$unit" "/lib/systemd/system/$(basename "$unit")"; fi
     done
-    say "installed; 'mosctl key init' makes a cluster key, 'omdiscd' starts the node"
+}
+
+# Removes the files named on standard input.
+remove_files() { while IFS= read -r file; do rm -f "$destination$file"; done; }
+
+has_systemd() { [ -z "$destination" ] && [ -d /run/systemd/system ]; }
+
+# Makes the running system use what was installed.
+activate() {
+    install -d -m 755 /etc/openmosix /var/lib/openmosix
+    start="/etc/init.d/openmosix start"
+    if has_systemd; then
+        systemctl daemon-reload
+        start="systemctl enable --now omdiscd openmosix"
+    fi
+    status=0
+    "$library/restart-daemon" || status=$?
+    case $status in
+    0) say "installed; omdiscd was restarted" ;;
+    3) say "installed; '$start' starts the node" ;;
+    *) fail "installed, but omdiscd was not restarted" "guests and processes that are away keep running" ;;
+    esac
+}
+
+install_all() {
+    say "making $library"
+    rm -rf "$new"
+    mkdir -p "$new"
+    trap 'rm -rf "$new"' EXIT
+    build_environment
+    install_library
+    install_commands
+    install_support_files
+    if [ -e "$list" ]; then grep -vxFf "$new/installed-files" "$list" | remove_files; fi
+    mv "$new/installed-files" "$list"
+    rm -rf "$new"
+    [ -n "$destination" ] || activate
 }
 
 uninstall_all() {
-    [ -e "$list" ] || return 0
-    while IFS= read -r file; do rm -f "$destination$file"; done <"$list"
+    [ -e "$list" ] || fail "nothing of ours is installed below $base"
+    remove_files <"$list"
     rm -rf "$destination$library"
+    say "removed; /etc/openmosix and /var/lib/openmosix, which hold your key and journal, were kept"
 }
 
 case $action in
 install) install_all ;;
-uninstall)
-    [ -e "$list" ] || fail "nothing of ours is installed below $base"
-    uninstall_all
-    say "removed; /etc/openmosix and /var/lib/openmosix, which hold your key and journal, were kept"
-    ;;
+uninstall) uninstall_all ;;
 *) fail "usage: install.sh install|uninstall PREFIX DESTDIR" ;;
 esac

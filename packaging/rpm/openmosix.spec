@@ -26,8 +26,10 @@ rm -rf %{buildroot}/lib
 %post
 getent group openmosix >/dev/null || groupadd --system openmosix
 install -d -m 755 /etc/openmosix /var/lib/openmosix
-if [ -d /run/systemd/system ]; then
-    systemctl daemon-reload
+if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
+if [ "$1" -gt 1 ]; then
+    if [ -d /run/openmosix ]; then touch /run/openmosix/restart-after-upgrade; fi
+elif [ -d /run/systemd/system ]; then
     systemctl enable --now omdiscd.service openmosix.service || :
 elif command -v chkconfig >/dev/null; then
     chkconfig --add openmosix
@@ -41,8 +43,17 @@ if [ "$1" = 0 ]; then
         /etc/init.d/openmosix stop || :
         if command -v chkconfig >/dev/null; then chkconfig --del openmosix; fi
     fi
+    find /usr/lib/openmosix -name '*.opt-?.pyc' -delete || :
 fi
-find /usr/lib/openmosix -name __pycache__ -type d -prune -exec rm -rf {} + || :
+
+%posttrans
+# Release 0.1.0 deletes all bytecode when it is replaced, after this package has been unpacked.
+/usr/lib/openmosix/venv/bin/python -m compileall -q --invalidation-mode checked-hash /usr/lib/openmosix/venv/lib || :
+# Only the daemon: stopping openmosix.service would empty the node.
+if [ -e /run/openmosix/restart-after-upgrade ]; then
+    rm -f /run/openmosix/restart-after-upgrade
+    /usr/lib/openmosix/restart-daemon || :
+fi
 
 %files
 %config(noreplace) /etc/init.d/*
@@ -50,7 +61,7 @@ find /usr/lib/openmosix -name __pycache__ -type d -prune -exec rm -rf {} + || :
 /usr/bin/*
 /usr/sbin/omdiscd
 /usr/lib/openmosix
-/usr/lib/systemd/system/*.service
+/usr/lib/systemd/system/*
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
