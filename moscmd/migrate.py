@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from moscmd.command import CommandParser, print_json, run
+from moscmd.command import EXIT_INTERRUPTED, CommandParser, print_json, run
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 from omprotocol.timeouts import scaled
@@ -59,6 +59,9 @@ def _migrate(arguments: Sequence[str]) -> int:
         result = request("migrate", {"pid": pid, "to": to}, progress.show, SILENCE_S)
     except MosixError as error:
         raise _as_original(error, pid) from None
+    except KeyboardInterrupt:
+        message = f"Interrupted. A move that has begun goes on; 'mps -p {pid}' shows where the process is."
+        raise MosixError("interrupted", message, EXIT_INTERRUPTED) from None
     finally:
         progress.clear()
     if options.json:

@@ -31,7 +31,9 @@ class MosixError(Exception):
 
     def to_wire(self) -> dict[str, object]:
         """Return the `error` object of the control and peer protocols."""
-        return {"code": self.code, "message": self.message, "exit": self.exit_status}
+        # A message may quote a file name that is not UTF-8, which neither JSON nor msgpack can carry.
+        message = self.message.encode("utf-8", "backslashreplace").decode("utf-8")
+        return {"code": self.code, "message": message, "exit": self.exit_status}
 
     @staticmethod
     def from_wire(error: object) -> MosixError:

@@ -206,7 +206,10 @@ class AdminService:
             raise RuntimeError("administration is not running")
 
         async def owned() -> None:
-            await work
+            try:
+                await work
+            except Exception:  # it was begun on a request: in the task group it would end the daemon
+                log.exception("admin.move_failed")
 
         return self._tasks.create_task(owned(), name="admin move")
 

@@ -2,7 +2,8 @@
 
 Owns connections, their caps and their deadlines. A client that sends nonsense, nothing, half a line or too
 much, or never reads, costs one bounded connection and is then hung up on; it never delays anybody else.
-Never judges access: the registry does.
+An exception ends its request or its connection, never the server. A handler is not cancelled when its caller
+hangs up: the work it has begun, such as a move, runs to its end. Access is judged by the registry.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ class ControlServer:
         if full or self._open[caller.uid] >= CONNECTIONS_PER_UID:
             self.refused_connections += 1
             busy = MosixError("busy", "Too many connections to the openMosix daemon are open: try again.")
-            writer.write(_encode({"ok": False, "error": busy.to_wire()}) + b"\n")
+            writer.write(_error_line(busy) + b"\n")
             writer.close()
             return
         self._open[caller.uid] += 1
@@ -112,18 +113,27 @@ class ControlServer:
 
     async def _serve(self, caller: Caller, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async def report(body: dict[str, Any]) -> None:
-            if not caller.is_gone:
-                await self._send(caller, writer, {"progress": body})
+            try:
+                line = _encode({"progress": body})
+            except (TypeError, ValueError):  # a lost progress line must not abort the work it reports on
+                log.exception("control.progress_dropped")
+                return
+            await self._send(caller, writer, line)
 
         caller.report = report
-        writer.transport.set_write_buffer_limits(high=0)  # so that drain() means: all of it is read or in the socket
         try:
+            if writer.is_closing():
+                return
+            # So that drain() means: all of it is read or in the socket.
+            writer.transport.set_write_buffer_limits(high=0)
             while not caller.is_gone:
                 line = await self._next_line(caller, reader, writer)
                 if line is None:
                     break
                 if not await self._answer(caller, writer, line):
                     break
+        except Exception:
+            log.exception("control.connection_failed", extra={"uid": caller.uid})
         finally:
             self._open[caller.uid] -= 1
             if not self._open[caller.uid]:
@@ -156,30 +166,32 @@ class ControlServer:
             await self._refuse(caller, writer, f"The daemon speaks protocol version {PROTOCOL_VERSION}.")
             return False
         try:
-            answer: dict[str, Any] = {
-                "ok": True,
-                "result": await self._registry.handle(caller, request.verb, request.args),
-            }
+            answer = _encode({"ok": True, "result": await self._registry.handle(caller, request.verb, request.args)})
         except MosixError as error:
-            answer = {"ok": False, "error": error.to_wire()}
+            answer = _error_line(error)
         except Exception:
             log.exception("control.handler_failed", extra={"verb": request.verb[:40]})
-            failure = MosixError("internal", "The openMosix daemon failed on this request: see its log.")
-            answer = {"ok": False, "error": failure.to_wire()}
+            answer = _error_line(MosixError("internal", "The openMosix daemon failed on this request: see its log."))
         await self._send(caller, writer, answer)
         return not caller.is_gone
 
     async def _refuse(self, caller: Caller, writer: asyncio.StreamWriter, message: str) -> None:
-        error = MosixError("bad-request", message, EXIT_USAGE)
-        await self._send(caller, writer, {"ok": False, "error": error.to_wire()})
+        await self._send(caller, writer, _error_line(MosixError("bad-request", message, EXIT_USAGE)))
 
-    async def _send(self, caller: Caller, writer: asyncio.StreamWriter, body: dict[str, Any]) -> None:
+    async def _send(self, caller: Caller, writer: asyncio.StreamWriter, line: bytes) -> None:
+        if caller.is_gone or writer.is_closing():  # uvloop raises RuntimeError for a write to a closed transport
+            caller.is_gone = True
+            return
         try:
             async with asyncio.timeout(self._write_s):
-                writer.write(_encode(body) + b"\n")
+                writer.write(line + b"\n")
                 await writer.drain()
         except (TimeoutError, OSError):
             caller.is_gone = True
+
+
+def _error_line(error: MosixError) -> bytes:
+    return _encode({"ok": False, "error": error.to_wire()})
 
 
 def _listen(path: Path) -> socket.socket:

@@ -2,12 +2,12 @@
 
 Owns accepting, the caps on connections and handshakes, and every deadline. Only nodes of this cluster get
 as far as a verb. Never trusts a node number from a request: the certificate names the peer.
+An exception ends its connection, never the server, and a handler runs to its end even if its peer hangs up.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import socket
 import ssl
@@ -18,7 +18,7 @@ from typing import Any
 
 from omprotocol.certificates import peer_node
 from omprotocol.errors import MosixError
-from omprotocol.frames import FRAME_LIMIT_BYTES, FrameError, encode_frame, read_frame, write_frame
+from omprotocol.frames import FRAME_LIMIT_BYTES, FrameError, encode_frame, read_frame
 from omprotocol.peer import PROTOCOL_VERSION, Progress
 from omprotocol.timeouts import scaled
 
@@ -129,6 +129,8 @@ class PeerServer:
             await self._answer(peer, reader, writer)
         except (OSError, ValueError, FrameError, TimeoutError):
             self.failed_handshakes += transport is None
+        except Exception:
+            log.exception("peer.connection_failed", extra={"address": address})
         finally:
             self._open[address] -= 1
             if not self._open[address]:
@@ -149,23 +151,27 @@ class PeerServer:
                 raise MosixError("bad-request", f"This node speaks protocol version {PROTOCOL_VERSION}.")
             if request.get("progress") is True:
                 peer = replace(peer, progress=_report_to(writer))
-            answer: dict[str, Any] = {"ok": True, "result": await self._registry.handle(peer, verb, args)}
+            answer = encode_frame({"ok": True, "result": await self._registry.handle(peer, verb, args)})
         except MosixError as error:
-            answer = {"ok": False, "error": error.to_wire()}
+            answer = encode_frame({"ok": False, "error": error.to_wire()})
         except Exception:
             log.exception("peer.handler_failed", extra={"verb": str(verb)[:40], "node": peer.node})
             failure = MosixError("internal", "The other node failed on this request: see its log.")
-            answer = {"ok": False, "error": failure.to_wire()}
-        with contextlib.suppress(TimeoutError):
+            answer = encode_frame({"ok": False, "error": failure.to_wire()})
+        if not writer.is_closing():
             async with asyncio.timeout(ANSWER_S):
-                await write_frame(writer, answer)
+                writer.write(answer)
+                await writer.drain()
 
 
 def _report_to(writer: asyncio.StreamWriter) -> Progress:
     async def report(body: dict[str, Any]) -> None:
         transport = writer.transport
         if not transport.is_closing() and transport.get_write_buffer_size() < UNREAD_PROGRESS_BYTES:
-            writer.write(encode_frame({"progress": body}))
+            try:
+                writer.write(encode_frame({"progress": body}))
+            except (TypeError, ValueError, FrameError):  # a lost progress line must not abort the work
+                log.exception("peer.progress_dropped")
 
     return report
 
