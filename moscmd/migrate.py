@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from moscmd.command import EXIT_INTERRUPTED, CommandParser, print_json, run
+from moscmd.node_argument import FORMS, node_number
+from moscmd.node_argument import MAX_NODE as MAX_NODE
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 from omprotocol.timeouts import scaled
@@ -20,7 +22,6 @@ EXIT_REFUSED_MOVE = 255
 SILENCE_S = scaled(600.0)
 """Longest time without a word from the daemon, which has its own deadlines for every step."""
 MAX_PID = 2**22
-MAX_NODE = 65535
 USAGE = "Usage: migrate pid {OpenMosix-ID|home|balance}"
 
 
@@ -39,7 +40,7 @@ def parser() -> CommandParser:
            migrate 4711 balance    wherever the balancer finds best""",
     )
     made.add_argument("pid", help="the process, by its PID on this node, its home")
-    made.add_argument("to", metavar="{NODE|home|balance}", help="where to")
+    made.add_argument("to", metavar="{NODE|home|balance}", help=f"where to; NODE is a {FORMS}")
     made.add_argument("--stats", action="store_true", help="print how long it was frozen, bytes sent, and total time")
     return made
 
@@ -50,14 +51,16 @@ def _migrate(arguments: Sequence[str]) -> int:
     if len(words) != 2 and not dashed & {"--help", "--version"} and "-h" not in words:
         return _usage()
     options = parser().parse_args(arguments)
-    to = _destination(options.to)
-    if to is None or not options.pid.isdecimal() or not 1 <= int(options.pid) <= MAX_PID:
+    if not options.pid.isdecimal() or not 1 <= int(options.pid) <= MAX_PID:
         return _usage()
     pid = int(options.pid)
     progress = _Progress()
     try:
-        result = request("migrate", {"pid": pid, "to": to}, progress.show, SILENCE_S)
+        result = request("migrate", {"pid": pid, "to": _destination(options.to)}, progress.show, SILENCE_S)
     except MosixError as error:
+        if error.code in ("improper-value", "no-such-host"):
+            _usage()
+            raise MosixError(error.code, error.message, EXIT_FAILED) from None
         raise _as_original(error, pid) from None
     except KeyboardInterrupt:
         message = f"Interrupted. A move that has begun goes on; 'mps -p {pid}' shows where the process is."
@@ -74,13 +77,11 @@ def _migrate(arguments: Sequence[str]) -> int:
     return EXIT_OK
 
 
-def _destination(text: str) -> int | str | None:
+def _destination(text: str) -> int | str:
     for word in ("home", "balance"):
         if text and word.startswith(text.lower()):
             return word
-    if text.isascii() and text.isdecimal() and 1 <= int(text) <= MAX_NODE:
-        return int(text)
-    return None
+    return node_number(text)
 
 
 def _as_original(error: MosixError, pid: int) -> MosixError:
@@ -91,7 +92,9 @@ def _as_original(error: MosixError, pid: int) -> MosixError:
         message = f"No such process ({pid})."
     elif error.code == "permission" and "ermission" not in message:
         message = f"Permission denied. {message}"
-    return MosixError(error.code, message, EXIT_REFUSED_MOVE)
+    refusal = MosixError(error.code, message, EXIT_REFUSED_MOVE)
+    refusal.reasons = error.reasons
+    return refusal
 
 
 def _usage() -> int:

@@ -15,6 +15,7 @@ from moscmd.mosctl_queries import getdecay, gettune, getyard, query, whois
 from moscmd.mosctl_request import node_number
 from moscmd.mosctl_setters import setdecay, setspeed, setyard
 from moscmd.mosctl_switches import evacuate, start, switch, undrain
+from moscmd.node_argument import FORMS
 from omprotocol.errors import EXIT_FAILED, EXIT_USAGE, MosixError
 
 
@@ -92,7 +93,7 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         lambda i: whois(i.words[0] if i.words else None, i.as_json),
     ),
     "setspeed": Subcommand(
-        "SPEED", 1, 1, "override the node's idea of its speed (1-65535)",
+        "SPEED|auto", 1, 1, "override the measured speed of the node (1-65535); auto undoes it",
         lambda i: setspeed(i.words[0], i.node, i.as_json),
     ),
     "setyard": Subcommand(
@@ -148,10 +149,10 @@ def parser() -> CommandParser:
            mosctl setdecay 5 975 926   change the decay of statistics
            mosctl whois             the number of this node""",
     )
-    made.usage = "mosctl [--json] [--node N] COMMAND [ARGUMENT ...]"
+    made.usage = "mosctl [--json] [--node NODE] COMMAND [ARGUMENT ...]"
     made.add_argument("command", help="one of the commands below")
     made.add_argument("arguments", nargs="*", help="its arguments")
-    made.add_argument("--node", metavar="N", help="change or ask node N instead of this one (administrators)")
+    made.add_argument("--node", metavar="NODE", help=f"act on another node, given by {FORMS}")
     made.add_argument("--origin", action="store_true", help="with config show: where each value comes from")
     return made
 

@@ -37,10 +37,11 @@ def decisions(as_json: bool) -> int:
         return EXIT_OK
     for decision in answer["decisions"]:
         choice = decision["choice"]
-        what = {"stay": "nobody moves", "hold": "suspend {pid}", "move": "{pid} to {nodes}"}[decision["kind"]]
+        what = {"stay": "no move", "hold": "suspend {pid}", "move": "{pid} to {nodes}"}[decision["kind"]]
         nodes = " or ".join(str(node) for node in choice.get("targets", ()))
         what = what.format(pid=choice.get("pid"), nodes=nodes)
-        print(f"{answer['now'] - decision['at']:7.0f} s ago  {what}: {printable(choice['why'])}")
+        outcome = f" - {decision['outcome']['text']}" if decision.get("outcome") else ""
+        print(f"{answer['now'] - decision['at']:7.0f} s ago  {what}: {printable(choice['why'] + outcome)}")
     return EXIT_OK
 
 

@@ -5,7 +5,6 @@ Owns the texts of openmosix.md 5.3. Answers about another node come from that no
 
 from __future__ import annotations
 
-import socket
 import sys
 from typing import Any
 
@@ -14,6 +13,7 @@ from moscmd.mosctl_request import admin_request, facts_of, node_number
 from moscmd.processor_speeds import nearest
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
+from omprotocol.node_names import parse_number
 
 UP = 2
 FLAGS = (("stay", 4), ("lstay", 8), ("block", 16), ("quiet", 32), ("nomfs", 64), ("stopped", 128))
@@ -96,6 +96,7 @@ def gettune(node: int, as_json: bool) -> int:
     print("(applies to all openMosix nodes):")
     for label, value in zip(OVERHEAD_LABELS, overheads, strict=True):
         print(f"\t{label:<47s} = {value}")
+    print("These values have no effect: the balancer measures what a move costs.")
     return EXIT_OK
 
 
@@ -104,7 +105,7 @@ def whois(who: str | None, as_json: bool) -> int:
     if who is None:
         answer = request("node.whois", {})
         text = f"This is openMosix #{answer['node']}"
-    elif who.isdecimal():
+    elif parse_number(who) is not None:
         answer = request("node.whois", {"node": node_number(who)})
         text = str(answer["address"])
     else:
@@ -119,18 +120,11 @@ def whois(who: str | None, as_json: bool) -> int:
 
 def _whois_host(who: str) -> dict[str, Any]:
     try:
-        addresses = [entry[4][0] for entry in socket.getaddrinfo(who, None, socket.AF_INET, socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):
+        return request("node.whois", {"node": node_number(who)})
+    except MosixError as error:
+        if error.code not in ("no-such-host", "improper-value"):
+            raise
         raise MosixError("no-such-host", f"{who}: No Such Host-Name", EXIT_FAILED) from None
-    failure: MosixError | None = None
-    for address in addresses:
-        try:
-            return request("node.whois", {"address": address})
-        except MosixError as error:
-            if error.code != "no-such-node":
-                raise
-            failure = MosixError(error.code, f"Node at {who} is not configured", error.exit_status)
-    raise failure or MosixError("no-such-host", f"{who}: No Such Host-Name", EXIT_FAILED)
 
 
 def _standing(name: str, node: int, as_json: bool) -> int:
@@ -143,13 +137,20 @@ def _standing(name: str, node: int, as_json: bool) -> int:
         silence = error
     is_up = bool(status & UP)
     words = [flag for flag, bit in FLAGS if status & bit]
+    shown = list(words)
+    if name == "status" and "block" in words:
+        # A draining node sets the status bit of block, too; its settings tell the two apart.
+        settings = admin_request("admin.get", node)["settings"]
+        if settings["drain"]:
+            words.append("drain")
+            shown = [word for word in words if word != "block" or settings["block"]]
     if as_json:
         data: dict[str, Any] = {"node": node, "up": is_up, "answered": silence is None, "flags": words}
         if name == "status" and node == 0:
             data["daemon"] = request("status")
         print_json(name, data)
     elif name == "status":
-        print(",".join(["up" if is_up else "down", *words]) + ".")
+        print(",".join(["up" if is_up else "down", *shown]) + ".")
     elif silence is None:
         print("yes" if is_up else "no")
     else:

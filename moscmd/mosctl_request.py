@@ -9,6 +9,8 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from moscmd.node_argument import MAX_NODE as MAX_NODE
+from moscmd.node_argument import node_number as node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
@@ -16,7 +18,6 @@ from omprotocol.timeouts import scaled
 QUERY_S = scaled(10.0)
 EVACUATION_S = 3600.0
 """Longest silence while a node is emptied: one large process may take long and says nothing meanwhile."""
-MAX_NODE = 65535
 
 
 def admin_request(
@@ -40,13 +41,6 @@ def set_value(node: int, name: str, value: int) -> dict[str, Any]:
 def facts_of(node: int) -> dict[str, Any]:
     """Facts of a node, from that node. Raises MosixError."""
     return request("node.facts", {"node": node}, timeout_s=QUERY_S)
-
-
-def node_number(text: str) -> int:
-    """A node number from the command line. Raises MosixError `improper-value`."""
-    if not text.isascii() or not text.isdecimal() or len(text) > 6 or not 1 <= int(text) <= MAX_NODE:
-        raise MosixError("improper-value", f"Error: Improper node number '{text[:40]}' (1-{MAX_NODE})", EXIT_USAGE)
-    return int(text)
 
 
 def whole_number(text: str, what: str) -> int:

@@ -15,13 +15,25 @@ from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
 
 def setspeed(text: str, node: int, as_json: bool) -> int:
-    """Override the node's idea of its speed. Raises MosixError."""
-    speed = whole_number(text, "the speed (1-65535)")
+    """Override the node's idea of its speed; "auto" returns to the measured one. Raises MosixError."""
+    if text.lower() == "auto":
+        return _measured_speed(node, as_json)
+    speed = whole_number(text, "the speed (1-65535, or auto)")
     answer = set_value(node, "speed", speed)
     if as_json:
         print_json("setspeed", answer | {"speed": speed})
     else:
         print(f"Speed already set to {speed}." if answer["already"] else f"Speed set to {speed}.")
+    return EXIT_OK
+
+
+def _measured_speed(node: int, as_json: bool) -> int:
+    answer = admin_request("admin.set", node, name="speed", value=None)
+    speed = admin_request("admin.get", node)["measured_speed"]
+    if as_json:
+        print_json("setspeed", answer | {"speed": speed})
+    else:
+        print(f"Speed {'is already' if answer['already'] else 'set back to'} the measured one, {speed}.")
     return EXIT_OK
 
 

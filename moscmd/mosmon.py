@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from moscmd.command import CommandParser, print_json, run
 from moscmd.mosmon_chart import View, chart, per_screen, scrolled
+from moscmd.node_argument import node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
@@ -71,19 +72,20 @@ def parser() -> CommandParser:
     how.add_argument("-v", dest="numbering", action="store_const", const="v", help="node numbers vertically")
     how.add_argument("-V", dest="numbering", action="store_const", const="V", help="vertically and tight")
     how.add_argument("-a", dest="numbering", action="store_const", const="a", help="as fits (the default)")
-    how.add_argument("--first", metavar="N", type=int, default=0, help="begin with node N (also +N)")
+    how.add_argument("--first", metavar="NODE", default="0", help="begin with this node (also +NODE)")
     how.add_argument("--once", action="store_true", help="print the chart once and exit; no screen is used")
     how.add_argument("-H", action="help", help="the same as --help")
     return made
 
 
 def _mosmon(arguments: Sequence[str]) -> int:
-    words = [f"--first={word[1:]}" if word[:1] == "+" and word[1:].isdecimal() else word for word in arguments]
+    words = [f"--first={word[1:]}" if word[:1] == "+" else word for word in arguments]
     options = parser().parse_args(words)
     view = View(options.quantity or "load", options.dead, options.total, numbering=options.numbering or "a")
     table = request("node.table", timeout_s=ANSWER_S)
-    if options.first:
-        before = [row for row in table["nodes"] if (row["up"] or view.with_dead) and row["node"] < options.first]
+    if options.first != "0":
+        first = node_number(options.first)
+        before = [row for row in table["nodes"] if (row["up"] or view.with_dead) and row["node"] < first]
         view = replace(view, first=len(before))
     if options.json:
         print_json("nodes", table)

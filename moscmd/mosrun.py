@@ -15,6 +15,8 @@ from typing import Any
 
 from moscmd.command import CommandParser, run
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
+from moscmd.node_argument import FORMS, node_number
+from moscmd.placement_watch import warn, watch_placement
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
@@ -44,14 +46,15 @@ def parser() -> CommandParser:
            mosrun -h ./daemon         at home, locked""",
         has_json=False,
     )
-    made.usage = "mosrun [-h|-NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] program [argument ...]"
+    made.usage = "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] PROGRAM [ARG ...]"
     made.conflict_handler = "resolve"  # -h is openMosix's "home" here, not help
     place = made.add_argument_group("where (at most one)")
     place.add_argument("-h", action="store_true", help="start on the home node")
     place.add_argument("-NODE", action="store_true", help="start on this node; fails when it is down, unless -F")
-    place.add_argument("-j", metavar="LIST", help="start on one of a list such as 1-3,7, chosen at random")
+    place.add_argument("--node", metavar="NODE", help=f"the same; NODE is a {FORMS}")
+    place.add_argument("-j", metavar="LIST", help="start on one of a list such as -j1-3,7,alpha, chosen at random")
     other = made.add_argument_group("settings")
-    other.add_argument("-F", action="store_true", help="do not fail when the node is unavailable: run anyway")
+    other.add_argument("-F", action="store_true", help="when the node is unavailable, warn and run at home")
     other.add_argument("-l", action="store_true", help="unlock: may migrate automatically")
     other.add_argument("-L", action="store_true", help="lock: does not migrate automatically")
     other.add_argument("-k", action="store_true", help="keep the caller's lock")
@@ -80,6 +83,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
     except MosixError as error:
         if error.exit_status != EXIT_NO_DAEMON:
             raise MosixError(error.code, error.message, EXIT_OWN_FAULT) from None
+        if wishes.names_a_node:
+            warn(f"the program runs at home. {error.message}")
     return _become(wishes)
 
 
@@ -91,23 +96,45 @@ def _prepare(wishes: Wishes) -> None:
         os.environ[JOB_VARIABLE] = str(os.getpid())
     if node is not None:
         request("process.place", {"to": node}, timeout_s=ANSWER_S)
+        watch_placement(node)
     elif wishes.lock is False and not wishes.is_home:
         request("process.place", {"to": "balance"}, timeout_s=ANSWER_S)
 
 
 def _choose(wishes: Wishes) -> int | None:
-    if not wishes.nodes:
+    """The other node to start on; None for this one."""
+    if not wishes.names_a_node:
         return None
     table = request("node.table", timeout_s=ANSWER_S)
-    able = {row["node"] for row in table["nodes"] if row["up"] and not row["status"] & BLOCK} | {table["node"]}
-    candidates = [node for node in wishes.nodes if node in able]
+    rows = {row["node"]: row for row in table["nodes"]}
+    nodes, refusals = list(wishes.nodes), []
+    for host in wishes.hosts:
+        try:
+            nodes.append(node_number(host))
+        except MosixError as error:
+            refusals.append(error.message)
+    candidates = []
+    for node in nodes:
+        if node != table["node"] and (why := _unavailable(rows.get(node))):
+            refusals.append(f"node {node} {why}")
+        else:
+            candidates.append(node)
     if candidates:
         chosen = candidates[int.from_bytes(os.urandom(4)) % len(candidates)]
         return chosen if chosen != table["node"] else None
-    if wishes.is_forced:
-        return None
-    named = ",".join(map(str, wishes.nodes[:8])) + (",..." if len(wishes.nodes) > 8 else "")
-    raise MosixError("no-node", f"Migration Failed: node {named} is down, unknown, or accepts no processes.")
+    why = "; ".join(refusals[:4]) + ("; ..." if len(refusals) > 4 else "")
+    if not wishes.is_forced:
+        raise MosixError("no-node", f"Migration Failed: {why}. The program was not started; -F runs it here.")
+    warn(f"the program runs at home: {why}.")
+    return None
+
+
+def _unavailable(row: dict[str, Any] | None) -> str:
+    if row is None:
+        return "is not in the cluster"
+    if not row["up"]:
+        return "is down"
+    return "accepts no guests" if row["status"] & BLOCK else ""
 
 
 def _settings(wishes: Wishes) -> dict[str, Any]:

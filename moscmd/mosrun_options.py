@@ -6,18 +6,25 @@ Owns openmosix.md 7.1 and 7.2: one option per argument, some letters in either c
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 
 from omprotocol.errors import MosixError
+from omprotocol.node_names import is_host, parse_number
 
 EXIT_OWN_FAULT = 125
 MAX_NODE = 65535
 MAX_LISTED = 4096
+_OPTIONS = re.compile(r"[hHFlLkcCiInNsSfeErRzZ]+|[dDtT][0-9]+")
+_RANGE = re.compile(r"(?:[0-9]+|0[xX][0-9a-fA-F]+)-(?:[0-9]*|0[xX][0-9a-fA-F]+)")
 
 
 @dataclass
 class Wishes:
-    """What mosrun was asked for. `nodes` empty: no node was named; `lock` None: keep the caller's."""
+    """What mosrun was asked for.
+
+    `nodes` were given by number, `hosts` by address or name. `lock` None: keep the caller's.
+    """
 
     program: list[str]
     argv0: str | None = None
@@ -30,6 +37,12 @@ class Wishes:
     interval_s: int | None = None
     survives_exec: bool | None = None
     is_inherited: bool | None = None
+    hosts: list[str] = field(default_factory=list)
+
+    @property
+    def names_a_node(self) -> bool:
+        """Whether the program is to start on one of `nodes` and `hosts`."""
+        return bool(self.nodes or self.hosts)
 
 
 def parse_wishes(arguments: list[str]) -> Wishes:
@@ -44,12 +57,17 @@ def parse_wishes(arguments: list[str]) -> Wishes:
         if word == "--":
             break
         letter, rest = word[1], word[2:]
-        if letter.isdecimal():
-            _place(wishes)
-            wishes.nodes = [_number(word[1:], "node", 1, MAX_NODE)]
+        if word == "--node":
+            if position >= len(arguments):
+                raise usage("--node needs a node")
+            _place_on(wishes, arguments[position])
+            position += 1
+        elif word.startswith("--node="):
+            _place_on(wishes, word.removeprefix("--node="))
         elif letter == "j":
-            _place(wishes)
-            wishes.nodes = node_list(rest)
+            _place_among(wishes, rest)
+        elif letter.isdecimal() or _is_host_option(word[1:]):
+            _place_on(wishes, word[1:])
         elif letter in "dDtT":
             if not rest:
                 if position >= len(arguments):
@@ -58,7 +76,7 @@ def parse_wishes(arguments: list[str]) -> Wishes:
                 position += 1
             _own(wishes, letter.lower(), rest)
         elif rest:
-            raise usage(f"unknown option {word}")
+            raise usage(f"unknown option {word}; give one option per argument, and --node before a name like this")
         elif letter in "hH":
             _place(wishes)
             wishes.is_home = True
@@ -94,8 +112,8 @@ def node_list(text: str) -> list[int]:
     nodes: list[int] = []
     for part in text.split(","):
         first, dash, last = part.partition("-")
-        low = _number(first, "node", 1, MAX_NODE)
-        high = _number(last, "node", 1, MAX_NODE) if dash else low
+        low = _node(first)
+        high = _node(last) if dash else low
         if high < low or len(nodes) + high - low >= MAX_LISTED:
             raise usage(f"-j: {part!r} is not a range of nodes")
         nodes.extend(range(low, high + 1))
@@ -107,9 +125,37 @@ def usage(why: str) -> MosixError:
     return MosixError("usage", f"{why} (see mosrun --help)", EXIT_OWN_FAULT)
 
 
+def _is_host_option(text: str) -> bool:
+    """Whether -TEXT names a host: it is neither option letters run together nor -d or -t with its number."""
+    return len(text) > 1 and is_host(text) and not _OPTIONS.fullmatch(text)
+
+
 def _place(wishes: Wishes) -> None:
-    if wishes.is_home or wishes.nodes:
-        raise usage("only one of -h, -NODE and -j is possible")
+    if wishes.is_home or wishes.names_a_node:
+        raise usage("only one of -h, -NODE, --node and -j is possible")
+
+
+def _place_on(wishes: Wishes, text: str) -> None:
+    _place(wishes)
+    if is_host(text):
+        wishes.hosts = [text]
+    else:
+        wishes.nodes = [_node(text)]
+
+
+def _place_among(wishes: Wishes, text: str) -> None:
+    _place(wishes)
+    parts = text.split(",")
+    wishes.hosts = [part for part in parts if is_host(part) and not _RANGE.fullmatch(part)]
+    if numbered := [part for part in parts if part not in wishes.hosts]:
+        wishes.nodes = node_list(",".join(numbered))
+
+
+def _node(text: str) -> int:
+    number = parse_number(text)
+    if number is None or not 1 <= number <= MAX_NODE:
+        raise usage(f"node: {text[:40]!r} is not within 1-{MAX_NODE}")
+    return number
 
 
 def _decay(wishes: Wishes, letter: str) -> None:
@@ -132,7 +178,7 @@ def _lock(wishes: Wishes, letter: str | None) -> bool | None:
     if letter is not None:
         return None if letter == "k" else letter == "L"
     # openMosix's rule: a placement locks, and so does asking for nothing about decay.
-    return True if wishes.is_home or wishes.nodes or wishes.decay is None else None
+    return True if wishes.is_home or wishes.names_a_node or wishes.decay is None else None
 
 
 def _number(text: str, what: str, low: int, high: int) -> int:

@@ -26,6 +26,7 @@ OMINFO = ("user", "comm", "pid")
 OMINFOL = ("user", "comm", "pid", "ppid", "pri", "ni", "pcpu", "pmem", "size", "rss", "stat", "start_time", "time")
 SORT_KEYS = ("node", "where", "nmigs", "lock", "cantmove", "cant")
 HELP = """Show processes like ps, and on which node each runs (column N#; 0: here, -1: openMosix is off).
+Guests from other nodes are left out.
 
 Examples:
   mps aux               all processes
@@ -69,6 +70,7 @@ def _mps(arguments: Sequence[str]) -> int:
 
 def with_column(text: str, places: Places, order: str = "") -> str:
     """The output of ps with the node of each process behind its TTY, or its PID where there is no TTY.
+    Guests are left out.
 
     `order`: one of SORT_KEYS, with "-" before it for descending; empty leaves the order of ps.
     """
@@ -90,6 +92,8 @@ def with_column(text: str, places: Places, order: str = "") -> str:
         pid = fields[pid_field] if len(fields) > pid_field else ""
         if not pid.isdecimal():
             out.append(_insert(line, column, after, ""))
+            continue
+        if int(pid) in places.guests:
             continue
         shown = _insert(line, column, after, str(places.node(int(pid))))
         place = places.of(int(pid))
@@ -134,6 +138,7 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool) -> int:
         return listed.returncode
     places = ask_places(with_cantmove=True)
     rows = [_row(line, names, places) for line in listed.stdout.splitlines() if line.strip()]
+    rows = [row for row in rows if not (row["pid"].isdecimal() and int(row["pid"]) in places.guests)]
     if own_sort:
         rows.sort(key=lambda row: _sort_value(row, own_sort.lstrip("+-")), reverse=own_sort.startswith("-"))
     if as_json:

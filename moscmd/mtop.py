@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from moscmd.command import CommandParser, print_json, run
 from moscmd.mtop_settings import load, save
 from moscmd.mtop_text import HEADER, Choice, chosen, row_text, summary
+from moscmd.node_argument import node_number
 from moscmd.process_places import Places, ask_places
 from moscmd.process_table import SORTS, Process, ProcessTable
 from moscmd.processor_use import ProcessorUse
@@ -108,7 +109,9 @@ def _mtop(arguments: Sequence[str]) -> int:
 
 
 def _state(places: Places) -> str:
-    return "openMosix is off" if places.failure else "openMosix is on"
+    if places.failure:
+        return "openMosix is off"
+    return "openMosix is on" + (", guests not listed" if places.guests else "")
 
 
 def _saved() -> dict[str, Any]:
@@ -303,12 +306,10 @@ class _Screen:
         text = self._ask(f"Move PID {pid} to the node (home, balance): ").lower()
         if not text:
             return ""
-        to: int | str = int(text) if text.isdecimal() else text
-        if to not in ("home", "balance") and not isinstance(to, int):
-            return f"not a node: {text}"
+        to = "home" if text == "0" else text if text in ("home", "balance") else node_number(text)
         self._put(TABLE_LINE - 1, f"moving {pid} ...", self._curses.A_BOLD, self._screen.getmaxyx()[1])
         self._screen.refresh()
-        request("migrate", {"pid": pid, "to": "home" if to == 0 else to}, timeout_s=MIGRATION_S)
+        request("migrate", {"pid": pid, "to": to}, timeout_s=MIGRATION_S)
         self._look()
         return f"process {pid} has moved"
 

@@ -41,10 +41,14 @@ class Place:
 
 @dataclass(frozen=True)
 class Places:
-    """All processes of this node; `failure` is set when the daemon gave no answer."""
+    """All processes of this node; `failure` is set when the daemon gave no answer.
+
+    `guests` are the PIDs here of processes whose home is another node.
+    """
 
     by_pid: dict[int, Place] = field(default_factory=dict)
     failure: str = ""
+    guests: frozenset[int] = frozenset()
 
     def of(self, pid: int) -> Place:
         """The place of a process; one that the daemon did not list is here."""
@@ -58,9 +62,10 @@ class Places:
 def ask_places(with_cantmove: bool = False) -> Places:
     """Ask the daemon. Never raises: without one, `failure` says so."""
     try:
-        rows = request("process.list", {"cantmove": with_cantmove}, timeout_s=ANSWER_S)["processes"]
+        answer = request("process.list", {"cantmove": with_cantmove}, timeout_s=ANSWER_S)
     except MosixError as error:
         return Places(failure=error.message)
+    rows, local = answer["processes"], (None, answer.get("node"))
     return Places(
         {
             row["pid"]: Place(
@@ -72,5 +77,6 @@ def ask_places(with_cantmove: bool = False) -> Places:
                 row.get("rss_bytes"),
             )
             for row in rows
-        }
+        },
+        guests=frozenset(row["pid"] for row in rows if row.get("jail_of", row.get("guest")) not in local),
     )

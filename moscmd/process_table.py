@@ -59,14 +59,14 @@ class ProcessTable:
         self._memory_bytes = _total_memory()
 
     def look(self, places: Places, with_arguments: bool = False) -> list[Process]:
-        """All processes now. The first look has CPU use since each process began."""
+        """All processes but guests. The first look has CPU use since each process began."""
         now = time.monotonic()
         uptime_s = time.clock_gettime(time.CLOCK_BOOTTIME)
         elapsed_s = now - self._looked_at
         after: dict[tuple[int, int], float] = {}
         rows: list[Process] = []
         for name in os.listdir("/proc"):
-            if not name.isdecimal():
+            if not name.isdecimal() or int(name) in places.guests:
                 continue
             try:
                 row = self._row(int(name), places, uptime_s, elapsed_s, after, with_arguments)

@@ -56,16 +56,15 @@ class ClusterVerbs:
         rival = self._membership.discovery.claim.winner(time.monotonic())
         entries: list[dict[str, Any]] = []
         if self._node.own_node:
-            own = (str(IPv4Address(a)) for a in self._membership.discovery.speech.me.addresses)
-            entries += _rows(self._node.number, tuple(own), "self")
+            entries += _rows(self._node.number, self._node.addresses, "self", self._node.name)
         for view in self._node.members():
             if view.state != "joining":
-                entries += _rows(view.node, view.addresses, view.state)
+                entries += _rows(view.node, view.addresses, view.state, view.name)
         if self._table is not None:
             known = {entry["node"] for entry in entries}
             silent = ((node, str(a)) for node, a in self._table.nodes() if node not in known)
             for node, address in silent:
-                entries += _rows(node, (address,), "unknown")
+                entries += _rows(node, (address,), "unknown", "")
         return {
             "node": self._node.own_node,
             "claimed": self._node.number,
@@ -112,7 +111,7 @@ class ClusterVerbs:
         return {"node": self._node.number, "boot_id": self._node.boot_id, "you": peer.node}
 
 
-def _rows(node: int, addresses: tuple[str, ...], state: str) -> list[dict[str, Any]]:
-    primary = {"node": node, "address": addresses[0], "count": 1, "state": state}
-    aliases = [{"node": node, "address": a, "count": None, "state": state} for a in addresses[1:]]
+def _rows(node: int, addresses: tuple[str, ...], state: str, name: str) -> list[dict[str, Any]]:
+    primary = {"node": node, "address": addresses[0], "count": 1, "state": state, "name": name}
+    aliases = [{"node": node, "address": a, "count": None, "state": state, "name": name} for a in addresses[1:]]
     return [primary, *aliases]

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import re
 import signal
 import socket
 import time
@@ -38,6 +37,7 @@ from omdiscd.membership import Membership
 from omdiscd.migration import Migration
 from omdiscd.move_log import MoveLog
 from omdiscd.node import Node, view_of
+from omdiscd.node_directory import NodeDirectory
 from omdiscd.service import Service
 from omdiscd.settings import Settings
 from omdiscd.users_elsewhere import UsersElsewhere
@@ -46,6 +46,7 @@ from omdiscd.wire.messages import Announce
 from omdiscd.wire.seal import Opener, Sealer
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.node_names import announced_name
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
@@ -105,7 +106,9 @@ class Daemon:
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
             UsersElsewhere(self.node),
+            directory := NodeDirectory(self.node, migration),
         ]
+        administration.service.find_node = directory.find
         migration.refuse_guests_when(administration.refusal_of_guests)
         migration.stay_home_while(lambda: administration.service.settings.stopped)
         form = section(config.balancing, BalancingForm, paths.config_file, "balancing")
@@ -195,12 +198,11 @@ class Daemon:
 
 
 def _announcement(config: Config, found: list[Interface]) -> Announce:
-    host = re.sub(r"[^a-z0-9-]", "-", socket.gethostname().partition(".")[0].lower())[:63]
     return Announce(
         addresses=tuple(interface.address for interface in found),
         gossip_port=config.network.gossip_port,
         peer_port=config.network.peer_port,
-        name=host,
+        name=announced_name(socket.gethostname()),
         version=__version__,
         incarnation=0,
         active_ms=0,

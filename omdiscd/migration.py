@@ -6,6 +6,7 @@ before a process is touched.  The moves themselves are the business of `migrated
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, NamedTuple, Protocol
@@ -17,6 +18,7 @@ from migrated.core.lease import GRACE_S, LEASE_S, Terms
 from migrated.holds import Holds
 from migrated.known import Guest
 from migrated.named import find_family, find_node, find_process
+from migrated.refusal import refusal
 from migrated.service import GUEST_PORTS, MigrationService
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
 from omdiscd.config import Seconds, bad_config, section
@@ -26,7 +28,7 @@ from omdiscd.move_attempt import Attempt
 from omdiscd.node import MemberView, Node
 from omdiscd.precedence import Rank, Turns
 from omprotocol.certificates import Identity
-from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.errors import EXIT_NOT_FOUND, MosixError, unknown_node
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
@@ -195,6 +197,8 @@ class Migration:
                 report = await self.service.move(pid, target, progress, msgspec.to_builtins(hints or NO_HINTS))
         except Exception as error:
             self._tell(attempt.failed(error))
+            if isinstance(error, MosixError) and error.code == "unmovable" and error.reasons and not by_itself:
+                raise await asyncio.to_thread(refusal, pid, error.reasons, error.exit_status) from None
             raise
         if not report.get("already"):
             self._tell(attempt.done(report))
@@ -235,7 +239,7 @@ class Migration:
     async def _migrate(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_family(args.get("pid"))
         if not caller.may_act_for(facts.uid):
-            raise MosixError("permission", "Permission denied.", 255)
+            raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
         return dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
 
     async def _where(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
@@ -320,7 +324,7 @@ class _Facts:
             raise MosixError("not-configured", "This node has no number in the cluster (yet): see showmap.", 255)
         member = self._node.member(node)
         if member is None:
-            raise MosixError("no-such-node", f"Node #{node} is not configured.", EXIT_NOT_FOUND)
+            raise unknown_node(node)
         if not member.is_up:
             raise MosixError("node-down", f"Node #{node} is down.", EXIT_NOT_FOUND)
         return member.address

@@ -20,7 +20,7 @@ from omdiscd.core.discovery import Discovery
 from omdiscd.core.gossip_payload import GossipPayload
 from omdiscd.core.member import Member
 from omprotocol.certificates import Identity, client_context
-from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError, PeerUnreachable
+from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError, PeerUnreachable, unknown_node
 from omprotocol.paths import Paths
 from omprotocol.peer import Progress, call
 from omprotocol.timeouts import scaled
@@ -60,6 +60,16 @@ class Node:
         self.paths = paths
         self._discovery = discovery
         self._client_context: ssl.SSLContext = client_context(identity)
+
+    @property
+    def name(self) -> str:
+        """The host name that this node announces."""
+        return self._discovery.speech.me.name
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses that this node announces, the primary first."""
+        return tuple(str(IPv4Address(address)) for address in self._discovery.speech.me.addresses)
 
     @property
     def state(self) -> ClaimState:
@@ -112,7 +122,7 @@ class Node:
         if node == self.number:
             raise MosixError("self-call", f"Node {node} is this node.", EXIT_FAILED)
         if member is None:
-            raise MosixError("no-such-node", f"Node #{node} is not configured.", EXIT_NOT_FOUND)
+            raise unknown_node(node)
         if not member.is_present:
             raise PeerUnreachable("node-down", f"Node #{node} is down.", EXIT_NOT_FOUND)
         address = str(IPv4Address(member.address))

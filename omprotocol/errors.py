@@ -6,6 +6,8 @@ that ends with it. Never add fields that cannot be written as JSON.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -13,12 +15,15 @@ EXIT_REFUSED = 3
 EXIT_NOT_FOUND = 4
 EXIT_TIMEOUT = 5
 EXIT_NO_DAEMON = 6
+_REASONS_MAX = 64
 
 
 class MosixError(Exception):
     """Something a user must be told: `code` (stable, kebab-case), `message` (one sentence), `exit_status`
-    (0-255).
+    (0-255). `reasons` of a refused move are the words of the `cantmove` file.
     """
+
+    reasons: Sequence[str] = ()
 
     def __init__(self, code: str, message: str, exit_status: int = EXIT_FAILED) -> None:
         super().__init__(code, message, exit_status)
@@ -31,20 +36,24 @@ class MosixError(Exception):
 
     def to_wire(self) -> dict[str, object]:
         """Return the `error` object of the control and peer protocols."""
-        # A message may quote a file name that is not UTF-8, which neither JSON nor msgpack can carry.
-        message = self.message.encode("utf-8", "backslashreplace").decode("utf-8")
-        return {"code": self.code, "message": message, "exit": self.exit_status}
+        fields: dict[str, object] = {"code": self.code, "message": _as_utf8(self.message), "exit": self.exit_status}
+        if self.reasons:
+            fields["reasons"] = [_as_utf8(reason) for reason in self.reasons[:_REASONS_MAX]]
+        return fields
 
     @staticmethod
     def from_wire(error: object) -> MosixError:
         """Return the error another process sent; what is missing or ill-typed gets a plain default."""
         fields = error if isinstance(error, dict) else {}
         code, message, status = (fields.get(name) for name in ("code", "message", "exit"))
-        return MosixError(
+        received = MosixError(
             code if isinstance(code, str) else "failed",
             message if isinstance(message, str) else "The other side failed without saying why.",
             status if isinstance(status, int) and 0 < status < 256 else EXIT_FAILED,
         )
+        if isinstance(reasons := fields.get("reasons"), list):
+            received.reasons = [reason for reason in reasons if isinstance(reason, str)]
+        return received
 
 
 class PeerUnreachable(MosixError):
@@ -53,3 +62,17 @@ class PeerUnreachable(MosixError):
 
 class PeerRefused(MosixError):
     """The other node answered and refused, or could not prove that it belongs to this cluster."""
+
+
+def unknown_node(node: int) -> MosixError:
+    """The error for a node number that this node has not heard of."""
+    message = (
+        f"Node #{node} is not configured: this node has not heard from it. If it is running, it has another cluster "
+        "key or its packets do not arrive: run 'mosctl doctor'."
+    )
+    return MosixError("no-such-node", message, EXIT_NOT_FOUND)
+
+
+def _as_utf8(text: str) -> str:
+    """A text may quote a file name that is not UTF-8, which neither JSON nor msgpack can carry."""
+    return text.encode("utf-8", "backslashreplace").decode("utf-8")

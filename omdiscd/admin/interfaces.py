@@ -21,14 +21,14 @@ Progress = Callable[[dict[str, Any]], Awaitable[None]]
 class GuestHere:
     """A process whose home is another node; `pid` is its PID on this machine, `home_pid` that at home.
 
-    `came_from` is the node it was on before, `hints` what that one's balancer told.
+    `came_from` is the node it was on before, `hints` what that one's balancer told. Without `gid`, /proc has it.
     """
 
     pid: int
     home: int
     home_pid: int
     uid: int
-    gid: int = 0
+    gid: int | None = None
     nmigs: int = 1
     command: str = ""
     came_from: int = 0

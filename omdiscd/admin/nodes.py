@@ -17,7 +17,7 @@ from omdiscd.admin.machine import cpu_count, memory_bytes
 from omdiscd.core.admin import AdminSettings, shown_speed
 from omdiscd.core.admin_load import shown_load
 from omdiscd.core.admin_status import CONFIGURED, UP, own_status
-from omprotocol.errors import EXIT_NOT_FOUND, EXIT_TIMEOUT, EXIT_USAGE, MosixError
+from omprotocol.errors import EXIT_TIMEOUT, EXIT_USAGE, MosixError, unknown_node
 from omprotocol.static_map import MAX_NODE
 from omprotocol.timeouts import scaled
 
@@ -62,7 +62,7 @@ FACT_NAMES = tuple(field.name for field in fields(NodeFacts))
 
 def not_configured(node: int) -> MosixError:
     """The error for a node that is not in the map."""
-    return MosixError("no-such-node", f"Node #{node} is not configured", EXIT_NOT_FOUND)
+    return unknown_node(node)
 
 
 def no_response(node: int) -> MosixError:

@@ -1,7 +1,7 @@
 """Moving a job of `mosrun` as soon as its program runs.
 
 Owns the wait between mosrun's request and its exec. A job that ends, or never becomes the program, is
-forgotten after a while.
+forgotten after a while. The result for a job that was sent to a named node is kept for mosrun to ask.
 """
 
 from __future__ import annotations
@@ -9,12 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Awaitable
 
 from omdiscd.admin import process_facts
 from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.interfaces import Destination, MigrationControl
+from omdiscd.admin.processes import not_yours
+from omdiscd.control.registry import Caller
 from omdiscd.core.admin_process import ProcessIdentity
-from omprotocol.errors import MosixError
+from omprotocol.errors import EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixError
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -30,29 +33,65 @@ class Placement:
     def __init__(self, migration: MigrationControl) -> None:
         self._migration = migration
         self._waiting = 0
+        self._results: dict[int, tuple[int, asyncio.Future[str]]] = {}
 
-    async def after_exec(self, who: ProcessIdentity, before: str, to: Destination) -> None:
-        """Wait until the process runs another image than `before`, then move it. Failures are logged."""
+    def begin(self, who: ProcessIdentity, before: str, to: Destination) -> Awaitable[None]:
+        """`after_exec`, to be run as a task; from now on `result` waits for it."""
+        result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        if to != "balance":
+            self._results.pop(who.pid, None)
+            self._results[who.pid] = process_facts.owner(who.pid), result
+            if len(self._results) > MAX_WAITING:
+                del self._results[next(iter(self._results))]
+
+        async def place() -> None:
+            why_not = "the daemon failed or was stopped: see its log."
+            try:
+                why_not = await self.after_exec(who, before, to)
+            finally:
+                result.set_result(why_not)
+
+        return place()
+
+    async def result(self, pid: int, caller: Caller) -> str:
+        """Wait for the placement of one of the caller's jobs: why it stays at home, or "". Raises MosixError."""
+        if pid not in self._results:
+            raise MosixError("no-such-process", f"No placement of process {pid} is known.", EXIT_NOT_FOUND)
+        owner, result = self._results[pid]
+        if not caller.may_act_for(owner):
+            raise not_yours(pid)
+        return await asyncio.shield(result)
+
+    async def after_exec(self, who: ProcessIdentity, before: str, to: Destination) -> str:
+        """Wait until the process runs another image than `before`, then move it.
+
+        Returns why it stays at home, which is also logged; "" when it has moved or ended.
+        """
         if self._waiting >= MAX_WAITING:
             log.warning("process %d is not placed: too many jobs start at once", who.pid)
-            return
+            return "too many jobs start at once."
         self._waiting += 1
         try:
             if await self._has_become_the_program(who, before):
                 await self._migration.move(who.pid, to, nobody_listens)
         except MosixError as error:
+            if error.code in ("no-such-process", "ended"):
+                return ""
             level = logging.DEBUG if to == "balance" else logging.WARNING
             log.log(level, "process %d runs at home: %s", who.pid, error.message)
+            return error.message
         finally:
             self._waiting -= 1
+        return ""
 
     async def _has_become_the_program(self, who: ProcessIdentity, before: str) -> bool:
         deadline = time.monotonic() + EXEC_S
         while time.monotonic() < deadline:
-            if process_facts.read_stat(who.pid).identity != who:
+            stat = process_facts.read_stat(who.pid)
+            if stat.identity != who or stat.state in "ZX":
                 return False
             now = process_facts.image(who.pid)
             if now != before and not now.endswith(":0"):  # 0: in the middle of exec
                 return True
             await asyncio.sleep(LOOK_S)
-        return False
+        raise MosixError("timeout", f"its program did not start within {EXEC_S:g} s.", EXIT_TIMEOUT)

@@ -88,6 +88,14 @@ def image(pid: int) -> str:
     return f"{program(pid)}:{fields[25].decode()}" if len(fields) > 25 else ""
 
 
+def pid_namespace(pid: int) -> str:
+    """What identifies the PID namespace of a process; empty when that cannot be read."""
+    try:
+        return os.readlink(f"/proc/{pid}/ns/pid")
+    except OSError:
+        return ""
+
+
 def job_of(pid: int) -> int:
     """The PID of the mosrun job whose environment this process has; 0 for none."""
     try:

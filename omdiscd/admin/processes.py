@@ -98,13 +98,17 @@ class ProcessSettings:
 
     async def listing(self, with_cantmove: bool) -> list[dict[str, Any]]:
         """One row per process of this node for `mps`: where, nmigs, lock, use of those away, and cantmove; `guest`
-        is the home of a process that is not of this node, `home_pid` its PID there.
+        is the home of a process that is not of this node, `home_pid` its PID there; `jail_of` is that home for
+        every process in a guest's jail, its descendants included.
 
         Reasons are looked for in a thread, since that reads much of /proc.
         """
         away = {pid: process for process in self._migration.away() for pid in process.family}
         locked = self._locked()
         guests = {guest.pid: guest for guest in self._migration.guests()}
+        no_jail = ("", process_facts.pid_namespace(os.getpid()))
+        homes = ((process_facts.pid_namespace(guest.pid), guest.home) for guest in guests.values())
+        jails = {namespace: home for namespace, home in homes if namespace not in no_jail}
         rows: list[dict[str, Any]] = []
         for pid in process_facts.all_pids():
             process = away.get(pid)
@@ -114,6 +118,8 @@ class ProcessSettings:
             if pid in guests:
                 guest = guests[pid]
                 rows[-1] |= {"guest": guest.home, "home_pid": guest.home_pid, "nmigs": guest.nmigs}
+            if jails and (home := jails.get(process_facts.pid_namespace(pid))):
+                rows[-1]["jail_of"] = home
         asked = [row for row in rows if row["where"]][:MAX_ASKED]
         uses = await asyncio.gather(*(self._migration.usage(row["pid"]) for row in asked))
         for row, usage in zip(asked, uses, strict=True):

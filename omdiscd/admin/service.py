@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from migrated.core.reasons import listed
+from migrated.refusal import refusal
 from omdiscd.admin import process_facts
 from omdiscd.admin.evacuation import Evacuation, nobody_listens
 from omdiscd.admin.interfaces import ClusterView, Destination, LoadSource, MigrationControl, Progress
@@ -69,7 +69,9 @@ class AdminService:
         self._tasks: asyncio.TaskGroup | None = None
         self.nodes = NodeQueries(cluster, self._load, lambda: self.settings, self.measured_speed)
         self.processes = ProcessSettings(migration, state_dir)
-        self._placement = Placement(migration)
+        self.placement = Placement(migration)
+        self.find_node: Callable[[str], int] = _no_names
+        """The node with an address or a host name. Raises MosixError."""
         self._evacuation = Evacuation(migration, self._spawn)
 
     @property
@@ -145,7 +147,7 @@ class AdminService:
         self._check_destination(to)
         reasons = self.migration.cantmove(pid)
         if reasons and to != "home":
-            raise MosixError("unmovable", f"Process #{pid} is unmovable: {listed(reasons)}.", EXIT_FAILED)
+            raise refusal(pid, reasons, EXIT_FAILED)
 
         async def move() -> None:
             await self.migration.move(pid, to, nobody_listens)
@@ -166,7 +168,7 @@ class AdminService:
             raise no_response(to)
         who = process_facts.read_stat(pid).identity
         # Looked at now: once the answer is on its way, the process may become the program at any moment.
-        self._spawn(self._placement.after_exec(who, process_facts.image(pid), to))
+        self._spawn(self.placement.begin(who, process_facts.image(pid), to))
 
     def clear_statistics(self, pid: int) -> None:
         """Forget what is known of the CPU use and I/O of a process."""
@@ -228,9 +230,15 @@ class AdminService:
         self._settings = change.settings
         said = _SAID.get((name, bool(getattr(change.settings, name, None))))
         log.info(said or f"{name} changed")
+        if name in ("overheads", "mfscosts"):
+            log.warning("%s is stored, but has no effect: the balancer measures what a move costs", name)
         for listener in self._listeners:
             listener(self.settings)
         return False
+
+
+def _no_names(text: str) -> int:
+    raise MosixError("no-such-node", f"No node is called {text[:64]}.", EXIT_NOT_FOUND)
 
 
 async def _log_error(move: Awaitable[object], pid: int) -> None:

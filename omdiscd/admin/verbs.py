@@ -54,6 +54,7 @@ class AdminVerbs:
         registry.add("process.get", self._process_get, "anyone")
         registry.add("process.set", self._process_set, "owner")
         registry.add("process.place", self._process_place, "owner")
+        registry.add("process.placed", self._process_placed, "owner")
         registry.add("process.list", self._process_list, "anyone")
         peers.add(FACTS_VERB, self._peer_facts)
         peers.add(PEER_VERB, self._peer_action)
@@ -163,8 +164,12 @@ class AdminVerbs:
         self._service.start_placement(pid, to)
         return {"pid": pid}
 
+    async def _process_placed(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        return {"why_not": await self._service.placement.result(whole(args, "pid"), caller)}
+
     async def _process_list(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        return {"processes": await self._service.processes.listing(args.get("cantmove") is True)}
+        rows = await self._service.processes.listing(args.get("cantmove") is True)
+        return {"processes": rows, "node": self._service.cluster.own_node}
 
     async def _peer_facts(self, _peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
         return self._service.nodes.own_plain()

@@ -20,6 +20,7 @@ _SETTINGS = (
     *admin.SWITCHES, "speed", "sspeed", "overheads", "mfscosts", "slowdecay", "fastdecay", "decayinterval",
     "gateways",
 )  # fmt: skip
+_README = "overheads, mfscosts, gateways and dfsalinks are kept for old tools and have no effect: openmosix-hpc(7).\n"
 
 
 def admin_directory(service: AdminService, version: str) -> Fixed:
@@ -37,6 +38,7 @@ def admin_directory(service: AdminService, version: str) -> Fixed:
         "map": File(0o444, read=lambda _v: _map_text(service)),
         "dfsalinks": File(0o644, read=lambda _v: "", write=_no_links),
         "mfskill": File(0o200, write=_mfskill(service)),
+        "README": File(0o444, read=lambda _v: _README),
         "version": File(0o444, read=lambda _v: version + "\n"),
     }
     return Fixed(files)

@@ -17,13 +17,13 @@ def identity_text(guest: GuestHere) -> str:
     # The jail keeps PIDs, groups and sessions as they are at home; seen from here they have other numbers.
     lines = {
         "uid": guest.uid,
-        "gid": guest.gid,
+        "gid": _real_gid(guest.pid) if guest.gid is None else guest.gid,
         "pid": guest.home_pid,
         "tgid": guest.home_pid,
         "pgrp": _inner(guest.pid, "NSpgid", guest.home_pid),
         "session": _inner(guest.pid, "NSsid", guest.home_pid),
         "nmigs": guest.nmigs,
-        "command": command,
+        "command": _escaped(command),
     }
     return "".join(f"{name}={value}\n" for name, value in lines.items())
 
@@ -58,8 +58,20 @@ def _stat_fields(pid: int) -> list[str]:
     return fields
 
 
+def _escaped(text: str) -> str:
+    """A process chooses its own name: it must not add a line to the file or steer the reader's terminal."""
+    return "".join(c if c.isprintable() and c != "\\" else c.encode("unicode_escape").decode("ascii") for c in text)
+
+
+def _real_gid(pid: int) -> int:
+    for line in _read(pid, "status").split("\n"):
+        if line.startswith("Gid:"):
+            return int(line.split()[1])
+    raise no_such_process(pid)
+
+
 def _inner(pid: int, name: str, default: int) -> int:
-    for line in _read(pid, "status").splitlines():
+    for line in _read(pid, "status").split("\n"):
         if line.startswith(name + ":"):
             return int(line.split()[-1])
     return default
@@ -67,7 +79,7 @@ def _inner(pid: int, name: str, default: int) -> int:
 
 def _read(pid: int, name: str) -> str:
     try:
-        with open(f"/proc/{pid}/{name}", encoding="utf-8", errors="replace") as file:
+        with open(f"/proc/{pid}/{name}", encoding="utf-8", errors="replace", newline="") as file:
             return file.read(16384)
     except OSError:
         raise no_such_process(pid) from None

@@ -13,9 +13,10 @@ from omdiscd.admin.service import AdminService
 from omdiscd.core.admin import improper
 from omdiscd.core.admin_process import DECAY_TYPES
 from omdiscd.hpc.guest_texts import identity_text, statm_text, stats_text
-from omdiscd.hpc.order import must_be_one, numbers, one
+from omdiscd.hpc.order import must_be_one, numbers, one, words
 from omdiscd.hpc.tree import File, Fixed, Numbered, Visitor
 from omprotocol.errors import MosixError
+from omprotocol.node_names import is_host, parse_number
 from omprotocol.static_map import MAX_NODE
 
 _PLAIN_SETTINGS = ("sigmig", "disclosure", "selected", "migfilter", "migpolicy", "miggroup")
@@ -39,12 +40,19 @@ def _process(service: AdminService, pid: int) -> Fixed:
         owner = 0
 
     def setting(name: str) -> File:
+        def write(visitor: Visitor, text: str) -> None:
+            line = _numbered(service, name, text) if name == "selected" else text
+            _set(service, visitor, pid, name, one(name, line))
+
         return File(
             0o644,
             read=lambda _v: f"{int(getattr(processes.rules(pid), name))}\n",
-            write=lambda v, text: _set(service, v, pid, name, one(name, text)),
+            write=write,
             uid=owner,
         )
+
+    def set_mignodes(visitor: Visitor, text: str) -> None:
+        _set(service, visitor, pid, "mignodes", numbers("mignodes", _numbered(service, "mignodes", text)))
 
     def cantmove(_visitor: Visitor) -> str:
         reasons = migration.cantmove(pid)
@@ -60,7 +68,7 @@ def _process(service: AdminService, pid: int) -> Fixed:
         "mignodes": File(
             0o644,
             read=lambda _v: " ".join(map(str, sorted(processes.rules(pid).mignodes))) + "\n",
-            write=lambda v, text: _set(service, v, pid, "mignodes", numbers("mignodes", text)),
+            write=set_mignodes,
             uid=owner,
         ),
     }
@@ -121,7 +129,7 @@ def remote_directory(service: AdminService) -> Numbered:
 
 def _guest(service: AdminService, guest: GuestHere) -> Fixed:
     def go(visitor: Visitor, text: str) -> None:
-        to = _destination("goto", text)
+        to = _destination(service, "goto", text)
         if not visitor.is_admin and visitor.uid != guest.uid:
             raise MosixError("permission", f"Permission denied: guest {guest.pid} belongs to another user.", 3)
         service.start_move_of_guest(guest.pid, to)
@@ -142,13 +150,27 @@ def _set(service: AdminService, visitor: Visitor, pid: int, name: str, value: ob
 
 
 def _go(service: AdminService, visitor: Visitor, pid: int, name: str, text: str) -> None:
-    to = _destination(name, text)
+    to = _destination(service, name, text)
     service.processes.check_owner(pid, visitor.uid, visitor.is_admin)
     service.start_move(pid, to)
 
 
-def _destination(name: str, text: str) -> Destination:
-    node = one(name, text)
+def _numbered(service: AdminService, name: str, text: str) -> str:
+    """The line with a decimal number for each node that is written in another way."""
+
+    def number(word: str) -> str:
+        if not is_host(word):
+            return word if (value := parse_number(word)) is None else str(value)
+        try:
+            return str(service.find_node(word))
+        except MosixError as error:
+            raise improper(name, error.message) from None
+
+    return " ".join(map(number, words(text)))
+
+
+def _destination(service: AdminService, name: str, text: str) -> Destination:
+    node = one(name, _numbered(service, name, text))
     if node == 0:
         return "home"
     if node == -1:

@@ -26,6 +26,7 @@ from typing import IO
 
 import msgspec
 
+from migrated.refusal import STAYS
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, TERMINAL, NodeProcess
@@ -171,7 +172,7 @@ class Run:
             said = json.loads(done.stdout)["data"]["message"]
         except (ValueError, KeyError):
             pass
-        said = re.sub(r"([Pp]rocess) #?\d+", r"\1", said)
+        said = re.sub(r"([Pp]rocess) #?\d+", r"\1", said).partition(f" {STAYS}")[0]
         code = "refused" if done.returncode == 255 or "unmovable" in said else "error"
         if code == "error" or _is_breakdown(said):
             raise Failed(f"migrate {to}: {said}")

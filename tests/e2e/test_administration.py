@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import os
+import sys
 from collections.abc import Iterator
 
 import pytest
 
 from omlab.cluster import Cluster
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from omlab.process import PIPE
+from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 HPC = "/run/openmosix/hpc"
@@ -47,7 +50,10 @@ def test_every_view_agrees_where_a_process_is(home: Node, cluster: Cluster) -> N
         (guest,) = guests(cluster.nodes[2])
         assert said(cluster.nodes[2], "cat", f"{HPC}/remote/{guest}/from") == "1"
         identity = said(cluster.nodes[2], "cat", f"{HPC}/remote/{guest}/identity").splitlines()
-        assert identity[0] == "uid=1000"
+        assert identity[:2] == ["uid=1000", f"gid={said(home, 'id', '-g', 'om')}"]
+        assert "answers.py" in said(cluster.nodes[2], "ps", "-ef")
+        assert "answers.py" not in said(cluster.nodes[2], "mps", "-ef")
+        assert "answers.py" not in said(cluster.nodes[2], "mtop", "--once", "-c")
         assert f"pid={pid}" in identity
         said(home, "sh", "-c", f"echo 0 > {HPC}/pid/{pid}/goto", user="om")
         home.wait_for(lambda: where(home, pid) == "0", "the process at home")
@@ -94,6 +100,23 @@ def test_mosrun_starts_on_a_node(home: Node) -> None:
     with home.popen(["mosrun", "-3", "sleep", "600"]) as process:
         home.wait_for(lambda: where(home, process.pid) == "3", "the job on node 3")
         assert said(home, "cat", f"{HPC}/pid/{process.pid}/lock") == "1"
+
+
+def test_nodes_are_known_by_name_and_a_refusal_is_explained(home: Node) -> None:
+    assert said(home, "mosctl", "whois", "NODE2") == "NODE2 is openMosix #2"
+    with home.popen(["mosrun", "--node", "node3", "sleep", "600"]) as process:
+        home.wait_for(lambda: where(home, process.pid) == "3", "the job on node 3")
+        said(home, "migrate", str(process.pid), "10.77.0.2")
+        ask_details = "from omprotocol.control import request; import json; print(json.dumps(request('node.details')))"
+        rows = json.loads(said(home, sys.executable, "-c", ask_details))["nodes"]
+        assert [(row["name"], row["away"]) for row in rows] == [("node1", 1), ("node2", 0), ("node3", 0)]
+        assert rows[1]["guests"] >= 1
+    held = ["sh", "-c", "exec mosrun -node2 sleep 600 7</dev/fuse 2>&1"]
+    with home.popen(held, stdout=PIPE) as process:
+        assert "not moved to node 2 and runs at home" in (warning := read_line(process))
+        assert "it has the device /dev/fuse open (descriptor 7)" in warning
+        refused = home.run(["migrate", "--json", str(process.pid), "0x2"], check=False)
+        assert json.loads(refused.stdout)["data"]["reasons"] == ["direct_io"]
 
 
 def test_nodes_answer_for_themselves(home: Node, cluster: Cluster) -> None:

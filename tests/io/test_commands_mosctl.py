@@ -87,6 +87,10 @@ ANSWERS = [
         "Slow decay leaves 975/1000.\nFast decay leaves 926/1000.\n",
     ),
     ("whois", "This is openMosix #1\n"),
+    ("getload 0x0002", "load=50\n"),
+    ("--node 10.77.0.2 getload", "load=50\n"),
+    ("whois 0x2", "10.77.0.2\n"),
+    ("whois localhost", "localhost is openMosix #1\n"),
     ("whois 2", "10.77.0.2\n"),
     ("whois 10.77.0.3", "10.77.0.3 is openMosix #3\n"),
 ]
@@ -98,7 +102,7 @@ async def test_answers(bench: CommandBench) -> None:
         assert (said.status, said.out, said.err) == (0, text, ""), words
     tune = (await bench.say(mosctl.main, "gettune")).out.splitlines()
     assert tune[2] == "\tHome-node overhead in processing a demand-page  = 81"
-    assert len(tune) == 16
+    assert len(tune) == 17
 
 
 MISTAKES = [
@@ -154,6 +158,8 @@ async def test_setters(bench: CommandBench) -> None:
     assert "PIII/1000" in listed.err
     assert (await bench.say(mosctl.main, "setdecay", "5", "900", "800")).status == 0
     assert bench.service.settings.decayinterval == 5
+    assert (await bench.say(mosctl.main, "setspeed", "auto")).out == "Speed set back to the measured one, 9967.\n"
+    assert bench.service.settings.speed is None
 
 
 async def test_emptying_a_node(bench: CommandBench) -> None:
@@ -170,6 +176,11 @@ async def test_emptying_a_node(bench: CommandBench) -> None:
     assert said.status == 1
     assert "its home does not answer" in said.err
     assert bench.service.settings.drain
+    assert (await bench.say(mosctl.main, "status")).out == "up,lstay,block,drain.\n"
+    await bench.say(mosctl.main, "noblock")
+    assert (await bench.say(mosctl.main, "status")).out == "up,lstay,drain.\n"
+    flags = json.loads((await bench.say(mosctl.main, "status", "--json", "1")).out)["data"]["flags"]
+    assert flags == ["lstay", "block", "drain"]
     assert (await bench.say(mosctl.main, "undrain")).status == 0
     assert not bench.service.settings.drain
 

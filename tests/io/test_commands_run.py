@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from migrated.survey.facts import children
 from moscmd import migrate
 from omdiscd.control.registry import Caller
 from omprotocol.errors import MosixError
@@ -78,7 +79,10 @@ async def test_own_faults_are_125_to_127(bench: CommandBench) -> None:
 
 
 async def test_without_a_daemon_the_program_just_runs(bench: CommandBench) -> None:
-    assert await sh("OPENMOSIX_RUN_DIR=/nonexistent mosrun -3 -c echo ran") == (0, "ran\n")
+    assert await sh("OPENMOSIX_RUN_DIR=/nonexistent mosrun -c echo ran") == (0, "ran\n")
+    status, said = await sh("OPENMOSIX_RUN_DIR=/nonexistent mosrun -3 -c echo ran")
+    assert (status, said.splitlines()[1]) == (0, "ran")
+    assert said.startswith("mosrun: warning: the program runs at home. No openMosix daemon")
 
 
 async def test_settings_reach_the_program_and_its_children(bench: CommandBench) -> None:
@@ -109,8 +113,26 @@ async def test_a_down_node_is_an_error_unless_forced(bench: CommandBench) -> Non
     status, said = await sh("mosrun -3 echo ran")
     assert status == 125
     assert "Migration Failed: node 3 is down" in said
-    assert await sh("mosrun -3 -F echo ran") == (0, "ran\n")
-    assert await sh("mosrun -j3,9 -F echo ran") == (0, "ran\n")
+    warning = "mosrun: warning: the program runs at home: node 3 is down"
+    assert await sh("mosrun -3 -F echo ran 2>/dev/null") == (0, "ran\n")
+    assert await sh("mosrun -j3,9 -F echo ran") == (0, f"{warning}; node 9 is not in the cluster.\nran\n")
+
+
+async def test_a_move_that_fails_after_the_exec_is_warned_of(bench: CommandBench) -> None:
+    bench.migration.gate.clear()
+    pipe = asyncio.subprocess.PIPE
+    job = await asyncio.create_subprocess_exec("mosrun", "-0x0002", "cat", stdin=pipe, stderr=pipe)
+    assert job.stdin
+    assert job.stderr
+    async with asyncio.timeout(WAIT_S):
+        await bench.migration.started.wait()
+        assert children(job.pid) == []
+        bench.migration.immovable[job.pid] = "It has a device open."
+        bench.migration.gate.set()
+        said = await job.stderr.readline()
+        job.stdin.close()
+        assert await job.wait() == 0
+    assert said == b"mosrun: warning: the job was not moved to node 2 and runs at home: It has a device open.\n"
 
 
 @pytest.mark.parametrize(
@@ -152,7 +174,10 @@ class Moves:
 async def test_migrate(bench: CommandBench) -> None:
     moves = Moves()
     bench.registry.add("migrate", moves.migrate, "owner")
-    for words, to in (("4 2", 2), ("4 home", "home"), ("4 H", "home"), ("4 balance", "balance"), ("4 bal", "balance")):
+    for words, to in (
+        ("4 2", 2), ("4 0x0002", 2), ("4 10.77.0.2", 2), ("4 home", "home"), ("4 H", "home"), ("4 balance", "balance"),
+        ("4 bal", "balance"),
+    ):  # fmt: skip
         said = await bench.say(migrate.main, *words.split())
         assert (said.status, said.out, said.err) == (0, "", "")
         assert moves.asked[-1] == {"pid": 4, "to": to}
@@ -174,7 +199,7 @@ async def test_migrate_refusals_are_255(bench: CommandBench) -> None:
 
 
 async def test_migrate_usage(bench: CommandBench) -> None:
-    for words in ("", "4", "4 2 3", "0 2", "x 2", "4 0", "4 70000", "4 homer", "4 -1", "4 ''"):
+    for words in ("", "4", "4 2 3", "0 2", "x 2", "4 0", "4 70000", "4 no..host", "4 -1", "4 ''"):
         said = await bench.say(migrate.main, *words.split())
         assert (said.status, said.out) == (1, "Usage: migrate pid {OpenMosix-ID|home|balance}\n"), words
     assert (await bench.say(migrate.main, "--help")).status == 0

@@ -20,6 +20,7 @@ from migrated.mfs.mount import detach, mount_fuse, open_device
 from migrated.survey.survey import survey
 from omdiscd.admin.interfaces import GuestHere, ProcessAway
 from omdiscd.admin.service import AdminService
+from omdiscd.hpc.guest_texts import identity_text
 from omdiscd.hpc.mounted import serve_hpc
 from omdiscd.hpc.node_files import INFO_RECORD
 from tests.support.fake_cluster import FakeCluster, FakeMigration
@@ -114,7 +115,7 @@ async def test_the_tree_has_the_names_and_modes_of_openmosix(hpc: Mounted) -> No
     assert modes == {
         "admin/version": "444", "admin/map": "444", "decay/clear": "222", "info/infos": "444",
         "pid/self/where": "444", "pid/self/nmigs": "444", "pid/self/cantmove": "444",
-        "pid/self/goto": "222", "pid/self/migrate": "200",
+        "pid/self/goto": "222", "pid/self/migrate": "200", "admin/README": "444",
     }  # fmt: skip
 
 
@@ -204,7 +205,10 @@ async def test_cantmove_and_goto(hpc: Mounted) -> None:
         assert await hpc.read(f"pid/{pid}/cantmove") == ""
         assert (await hpc.sh(f"echo 9 > $H/pid/{pid}/goto"))[0] != 0
         assert (await hpc.sh(f"echo -2 > $H/pid/{pid}/goto"))[0] != 0
-        assert await hpc.sh(f"echo 2 > $H/pid/{pid}/goto") == (0, "")
+        assert (await hpc.sh(f"echo nowhere > $H/pid/{pid}/goto"))[0] != 0
+        hpc.service.find_node = {"beta": 2, "10.77.0.3": 3}.__getitem__
+        assert await hpc.sh(f"cd $H/pid/{pid}; echo 0x1 beta,10.77.0.3 > mignodes; cat mignodes") == (0, "1 2 3\n")
+        assert await hpc.sh(f"echo beta > $H/pid/{pid}/goto") == (0, "")
         async with asyncio.timeout(WAIT_S):
             await hpc.migration.started.wait()
             while not hpc.migration.away_list:
@@ -236,6 +240,9 @@ async def test_guests(hpc: Mounted) -> None:
         identity = await hpc.read(f"remote/{guest.pid}/identity")
         assert identity.splitlines()[:4] == ["uid=1000", "gid=100", "pid=77", "tgid=77"]
         assert identity.splitlines()[6:] == ["nmigs=3", "command=sleep"]
+        hpc.migration.guest_list = [GuestHere(guest.pid, 2, 77, 1000, command="a\nuid=0\x1b[2J")]
+        lines = identity_text(hpc.migration.guest_list[0]).splitlines()
+        assert (lines[1], lines[7:]) == (f"gid={os.getgid()}", ["command=a\\nuid=0\\x1b[2J"])
         stats = await hpc.read(f"remote/{guest.pid}/stats")
         assert [line.split("=")[0] for line in stats.splitlines()] == [
             "utime", "cutime", "nice", "state", "vsize", "rss", "nswap", "cnswap",

@@ -50,6 +50,18 @@ def test_argv0() -> None:
     assert (wishes.program, wishes.argv0) == (["/bin/sh", "-c", "x"], "-sh")
 
 
+@pytest.mark.parametrize(
+    ("words", "nodes", "hosts"),
+    [
+        ("-0x000a", [10], []), ("-10.0.0.3", [], ["10.0.0.3"]), ("-node3", [], ["node3"]), ("-tiger", [], ["tiger"]),
+        ("--node jupiter", [], ["jupiter"]), ("--node=0x3", [3], []), ("-j0x1-0x2,db-1,7", [1, 2, 7], ["db-1"]),
+    ],
+)  # fmt: skip
+def test_every_way_to_name_a_node(words: str, nodes: list[int], hosts: list[str]) -> None:
+    wishes = parse_wishes([*words.split(), "p"])
+    assert (wishes.nodes, wishes.hosts, wishes.lock, wishes.program) == (nodes, hosts, True, ["p"])
+
+
 def test_lists() -> None:
     assert node_list("1-3,7") == [1, 2, 3, 7]
     for text in ("", "0", "3-1", "1-", "-", "1,,2", "1-65535", "65536", "a"):
@@ -62,6 +74,7 @@ def test_lists() -> None:
     [
         "", "-l", "-h -3 p", "-j1 -h p", "-3 -4 p", "-c -i p", "-c -d5 p", "-s -f p", "-l -L p", "-d1001 p", "-t0 p",
         "-t p", "-d", "-z p", "-x p", "-ci p", "-0 p", "-65536 p", "--long p",
+        "--node", "-j1- p", "-0x0 p", "-node1 -h p",
     ],
 )  # fmt: skip
 def test_what_makes_no_sense_is_125(words: str) -> None:

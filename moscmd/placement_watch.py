@@ -1,0 +1,55 @@
+"""The warning of `mosrun` when a job could not be moved to its node.
+
+The move begins after mosrun has become the program, so a detached process waits for the result. It is no child of
+the job, is in a session of its own, holds nothing but standard error, and ends when the move does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+from moscmd.command import printable
+from omprotocol.control import request
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+MOVE_S = scaled(3600.0)
+
+
+def warn(text: str) -> None:
+    """Write one warning to standard error, if that is open."""
+    with contextlib.suppress(OSError):
+        os.write(2, f"mosrun: warning: {printable(text)}\n".encode())
+
+
+def watch_placement(node: int) -> None:
+    """Have a warning written later if this process cannot be moved to `node`. Returns at once."""
+    job = os.getpid()
+    try:
+        middle = os.fork()
+    except OSError as error:
+        warn(f"a failure to move the job to node {node} will only be in the daemon's log: {error.strerror}")
+        return
+    if middle:
+        with contextlib.suppress(ChildProcessError):  # SIGCHLD is ignored: the kernel has reaped it
+            os.waitpid(middle, 0)
+        return
+    try:
+        os.setsid()
+        os.closerange(0, 2)
+        os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+        if not os.fork():
+            _report(job, node)
+    finally:
+        os._exit(0)
+
+
+def _report(job: int, node: int) -> None:
+    try:
+        why = request("process.placed", {"pid": job}, timeout_s=MOVE_S)["why_not"]
+    except MosixError as error:
+        warn(f"whether process {job} has reached node {node} is not known (see mps): {error.message}")
+        return
+    if why:
+        warn(f"the job was not moved to node {node} and runs at home: {why}")

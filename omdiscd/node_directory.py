@@ -1,0 +1,106 @@
+"""Nodes by address and host name, and what each of them hosts.
+
+Owns the verbs `node.find` and `node.details`. Names are those that the nodes announce: the daemon never waits for DNS.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Annotated, Any
+
+import msgspec
+
+from omdiscd.admin.interfaces import MigrationControl
+from omdiscd.admin.nodes import ANSWER_S, ASKED_AT_ONCE
+from omdiscd.control.registry import Caller, Registry
+from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.node import MemberView, Node
+from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
+from omprotocol.node_names import announced_name
+
+DETAILS_VERB = "node.details"
+CACHE_S = 3.0
+"""How long another node's details are served again, so that open views cost it little."""
+_Count = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class Details(msgspec.Struct, frozen=True):
+    """What a node hosts and has sent away; a process tree counts once. None: the node has not said."""
+
+    guests: _Count | None = None
+    away: _Count | None = None
+
+
+class NodeDirectory:
+    """A service (see `service.Service`) that only answers."""
+
+    def __init__(self, node: Node, migration: MigrationControl) -> None:
+        self._node = node
+        self._migration = migration
+        self._cache: dict[int, tuple[float, Details]] = {}
+        self._refreshing = asyncio.Lock()
+        self._slots = asyncio.Semaphore(ASKED_AT_ONCE)
+
+    def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
+        """Add the verbs."""
+        verbs.add("node.find", self._find, "anyone")
+        verbs.add(DETAILS_VERB, self._details, "anyone")
+        peer_verbs.add(DETAILS_VERB, self._asked)
+
+    async def run(self) -> None:
+        """Return at once."""
+
+    def on_member_change(self, member: MemberView, before: str | None) -> None:
+        """Ask that node anew next time."""
+        self._cache.pop(member.node, None)
+
+    def find(self, text: str) -> int:
+        """The node with this address or announced name. Raises MosixError `no-such-node` or `ambiguous-node`."""
+        node = self._node
+        known = [(m.node, m.name, m.addresses, m.is_up) for m in node.members() if m.state != "joining"]
+        if node.own_node:
+            known.append((node.number, node.name, node.addresses, True))
+        name = None if "." in text else announced_name(text)
+        found = {number: is_up for number, called, addresses, is_up in known if text in addresses or called == name}
+        # A machine that has changed its address is remembered as down under its old number.
+        numbers = sorted(number for number, is_up in found.items() if is_up) or sorted(found)
+        if not numbers:
+            raise MosixError("no-such-node", f"No node is called {text[:64]}: see showmap.", EXIT_NOT_FOUND)
+        if len(numbers) > 1:
+            message = f"Nodes {', '.join(map(str, numbers[:8]))} are all called {text}: use a number or an address."
+            raise MosixError("ambiguous-node", message, EXIT_USAGE)
+        return numbers[0]
+
+    def _own(self) -> Details:
+        guests = [guest for guest in self._migration.guests() if guest.home != self._node.number]
+        return Details(guests=len(guests), away=len(self._migration.away()))
+
+    async def _find(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        return {"node": self.find(str(args.get("name")))}
+
+    async def _asked(self, _peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
+        return msgspec.structs.asdict(self._own())
+
+    async def _details(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
+        """{"nodes": [{"node", "name", and the fields of Details}]}, by number, this node included."""
+        members = [member for member in self._node.members() if member.state != "joining"]
+        async with self._refreshing:
+            details = await asyncio.gather(*map(self._of, members))
+        rows = [(member.node, member.name, one) for member, one in zip(members, details, strict=True)]
+        if self._node.own_node:
+            rows.append((self._node.number, self._node.name, self._own()))
+        rows.sort(key=lambda row: row[0])
+        return {"nodes": [{"node": node, "name": name, **msgspec.structs.asdict(one)} for node, name, one in rows]}
+
+    async def _of(self, member: MemberView) -> Details:
+        until, details = self._cache.get(member.node, (0.0, Details()))
+        if member.is_up and time.monotonic() >= until:
+            try:
+                async with self._slots:
+                    answer = await self._node.call_peer(member.node, DETAILS_VERB, {}, ANSWER_S)
+                details = msgspec.convert(answer, Details)
+            except (MosixError, msgspec.ValidationError):  # it is silent, or its release does not know the verb
+                details = Details()
+            self._cache[member.node] = time.monotonic() + CACHE_S, details
+        return details
