@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from moscmd.command import CommandParser, run
 from moscmd.mosctl_extras import config_show, decisions, explain
 from moscmd.mosctl_queries import getdecay, gettune, getyard, query, whois
+from moscmd.mosctl_report import report
 from moscmd.mosctl_request import node_number
 from moscmd.mosctl_setters import setdecay, setspeed, setyard
 from moscmd.mosctl_switches import evacuate, start, switch, undrain
@@ -111,6 +112,10 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     "decisions": Subcommand(
         "", 0, 0, "the balancer's last decisions (--json: with all they were based on, for omsim replay)",
         lambda i: decisions(i.as_json),
+    ),
+    "report": Subcommand(
+        "", 0, 0, "what the cluster has done: moves, failures, CPU hours away, per user and node",
+        lambda i: report(i.node, i.as_json),
     ),
     "config": Subcommand(
         "show", 1, 1, "the configuration in force (--origin: and where each value comes from)",

@@ -18,6 +18,7 @@ from random import SystemRandom
 from typing import Any
 
 from omdiscd import __version__, logs
+from omdiscd.accounting.service import Accounting
 from omdiscd.admin.plugin import Administration
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.balancing.settings import BalancingForm
@@ -120,10 +121,11 @@ class Daemon:
         migration.on_moved(administration.service.processes.has_moved)
         balancing.count_moves_by(lambda: moves.count)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
-        self.services += [balancing, moves, files]
+        self.services += [balancing, moves, files, Accounting(self.node, migration)]
         self._settings = settings
         self._reread = reread
         self._stop = asyncio.Event()
+        self._hangup = asyncio.Event()
         self._is_to_return = False
 
     async def run(self, on_ready: Callable[[], None]) -> bool:
@@ -141,13 +143,14 @@ class Daemon:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
-        loop.add_signal_handler(signal.SIGHUP, self._hang_up)
+        loop.add_signal_handler(signal.SIGHUP, self._hangup.set)
         loop.add_signal_handler(signal.SIGUSR1, _toggle_debug)
         try:
             async with asyncio.TaskGroup() as group:
                 await self._start(group, sockets)
                 on_ready()
                 group.create_task(_feed_watchdog(), name="watchdog")
+                group.create_task(self._reload_on_hangup(), name="reload")
                 await self._stop.wait()
                 notify("RELOADING=1" if self._is_to_return else "STOPPING=1")
                 self.membership.leave()
@@ -178,23 +181,25 @@ class Daemon:
             except Exception:
                 log.exception("daemon.service_failed", extra={"service": type(service).__name__})
 
-    def _reload(self) -> bool:
+    async def _reload(self) -> bool:
         """Read the settings anew; True when they changed, and this life ends. Raises MosixError."""
-        self.control.admin_gid = admin_group_id()
-        if self._reread() == self._settings:
+        self.control.admin_gid = await asyncio.to_thread(admin_group_id)
+        if await asyncio.to_thread(self._reread) == self._settings:  # resolves host names
             return False
-        self._is_to_return = True
+        self._is_to_return = self._is_to_return or not self._stop.is_set()  # SIGTERM may have come meanwhile
         self._stop.set()
         return True
 
-    def _hang_up(self) -> None:
-        try:
-            log.info("daemon.reloaded", extra={"changed": self._reload()})
-        except MosixError as error:
-            log.error("daemon.reload_failed", extra={"error": error.message})
+    async def _reload_on_hangup(self) -> None:
+        while await self._hangup.wait():
+            self._hangup.clear()
+            try:
+                log.info("daemon.reloaded", extra={"changed": await self._reload()})
+            except MosixError as error:
+                log.error("daemon.reload_failed", extra={"error": error.message})
 
     async def _reload_verb(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
-        return {"changed": self._reload()}
+        return {"changed": await self._reload()}
 
 
 def _announcement(config: Config, found: list[Interface]) -> Announce:

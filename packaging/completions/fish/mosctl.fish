@@ -38,6 +38,7 @@ complete -c mosctl -n __fish_use_subcommand -a 'setyard' -d 'set the unit in whi
 complete -c mosctl -n __fish_use_subcommand -a 'setdecay' -d 'decay every INTERVAL s (1-65535); leave SLOW and FAST of 1000, SLOW >= FAST'
 complete -c mosctl -n __fish_use_subcommand -a 'explain' -d 'why a process is where it is, or does not go to NODE'
 complete -c mosctl -n __fish_use_subcommand -a 'decisions' -d 'the balancer'\''s last decisions (--json: with all they were based on, for omsim replay)'
+complete -c mosctl -n __fish_use_subcommand -a 'report' -d 'what the cluster has done: moves, failures, CPU hours away, per user and node'
 complete -c mosctl -n __fish_use_subcommand -a 'config' -d 'the configuration in force (--origin: and where each value comes from)'
 complete -c mosctl -n __fish_use_subcommand -a 'key' -d 'make or check the cluster key'
 complete -c mosctl -n '__fish_seen_subcommand_from getload getspeed status isup getmem getfree getutil whois' -a '(ls /run/openmosix/hpc/nodes 2>/dev/null)'
