@@ -11,15 +11,17 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from moscmd.command import CommandParser, print_json, run
-from moscmd.setpe_daemon import install, is_running, remove, running_map, start_daemon, wait_for_number
-from moscmd.setpe_machine import find_own, resolve
+from moscmd.setpe_daemon import install, is_running, remove, running_map, start_daemon, stop_daemon, wait_for_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
+from omprotocol.map_files import is_boot_link, read_map
 from omprotocol.paths import Paths
 from omprotocol.static_map import MAX_NODE, StaticMap, parse_map, render_map
+from omprotocol.text_files import LIMIT_BYTES, read_stream
+from omprotocol.this_machine import find_own, resolve
 from omprotocol.timeouts import scaled
 
-MAP_LIMIT_BYTES = 1 << 20
+MAP_LIMIT_BYTES = LIMIT_BYTES
 OFF_TEXT = "OpenMosix is currently disabled"
 
 
@@ -38,16 +40,19 @@ def parser() -> CommandParser:
            setpe -r                          show the map in use
            setpe -off                        stop openMosix and forget the map""",
     )
-    made.add_argument("-w", dest="write", action="store_true", help="read a map and use it; own number unchanged")
-    made.add_argument("-W", dest="force", action="store_true", help="the same, though this node gets another number")
-    made.add_argument("-c", dest="check", action="store_true", help="only check; the exit status is the verdict")
+    made.add_argument("-w", dest="write", action="store_true", help="use a map, unless it renumbers this node")
+    made.add_argument("-W", dest="force", action="store_true", help="use a map, even if it renumbers this node")
+    made.add_argument("-c", dest="check", action="store_true", help="only check a map; exit status 0 if it is good")
     made.add_argument("-r", dest="show", action="store_true", help="show the map in use")
-    made.add_argument("-off", dest="off", action="store_true", help="stop openMosix on this node")
+    made.add_argument("-off", dest="off", action="store_true", help="stop the daemon and forget the map")
+    made.add_argument("--keep-map", action="store_true", help="with -off: keep a map that setpe has installed")
     made.add_argument(
         "-f", dest="file", metavar="FILE", help="the map, or where -r writes it; - or none: stdin, stdout"
     )
-    made.add_argument("-p", dest="node", metavar="ID", help="this node's number, where addresses do not tell")
-    made.add_argument("-g", dest="gateways", metavar="N", help="most gateways between two nodes (0-2)")
+    made.add_argument(
+        "-p", dest="node", metavar="ID", help="this node's number, if the map has several of its addresses"
+    )
+    made.add_argument("-g", dest="gateways", metavar="N", help="most gateways between two nodes (0-2); has no effect")
     made.add_argument("-n", dest="network", metavar="inet", choices=("inet",), help="network family; only inet")
     return made
 
@@ -57,13 +62,15 @@ def _setpe(arguments: Sequence[str]) -> int:
     wanted = [options.write or options.force or options.check, options.show, options.off]
     if wanted.count(True) != 1:
         raise MosixError("usage", "exactly one of -w (or -W, -c), -r and -off is needed (see setpe --help)", EXIT_USAGE)
+    if options.keep_map and not options.off:
+        raise MosixError("usage", "--keep-map goes with -off only (see setpe --help)", EXIT_USAGE)
     if options.off:
-        return _off(options.json)
+        return _off(options.keep_map, options.json)
     if options.show:
         return _show(options.file, options.json)
     node = _number(options.node, "-p", 1, MAX_NODE)
     gateways = _number(options.gateways, "-g", 0, 2)
-    table = parse_map(_text(options.file), resolve)
+    table = _read(options.file)
     own, address, interface = find_own(table, node)
     if not options.check:
         _install(table, own, interface, options.force)
@@ -86,7 +93,7 @@ def _install(table: StaticMap, own: int, interface: str, may_renumber: bool) -> 
         )
         raise MosixError("renumber", message, EXIT_FAILED)
     if running is not None and not running.get("is_static", False) and not may_renumber:
-        message = "omdiscd finds the nodes at present. Use -W to change over to the map."
+        message = "The nodes are found by autodiscovery at present. Use -W to change over to the map."
         raise MosixError("discovery", message, EXIT_FAILED)
     restore = install(paths.map_file, render_map(table))
     try:
@@ -100,9 +107,13 @@ def _install(table: StaticMap, own: int, interface: str, may_renumber: bool) -> 
         raise MosixError(error.code, f"{error.message} - configuration restored!", error.exit_status) from None
 
 
-def _off(as_json: bool) -> int:
+def _off(keeps_map: bool, as_json: bool) -> int:
     was_running = is_running()
-    remove(Paths.from_environment())
+    paths = Paths.from_environment()
+    if keeps_map and not is_boot_link(paths.map_file):
+        stop_daemon(paths)
+    else:
+        remove(paths)
     if as_json:
         print_json("setpe", {"off": True, "was_running": was_running})
     return EXIT_OK
@@ -136,11 +147,10 @@ def _show(file: str | None, as_json: bool) -> int:
     return EXIT_OK
 
 
-def _text(file: str | None) -> str:
-    if file in (None, "-"):
-        return sys.stdin.read(MAP_LIMIT_BYTES)
-    with open(str(file), encoding="utf-8", errors="replace") as opened:
-        return opened.read(MAP_LIMIT_BYTES)
+def _read(file: str | None) -> StaticMap:
+    if file is None or file == "-":
+        return parse_map(read_stream(sys.stdin.buffer, "standard input", "bad-map"), resolve, "standard input")
+    return read_map(Path(file))
 
 
 def _write(file: str, text: str) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_TIMEOUT, MosixError
+from omprotocol.map_files import deactivate
 from omprotocol.paths import Paths
 from omprotocol.static_map import MapAlias, StaticMap, map_of
 from omprotocol.timeouts import scaled
@@ -49,13 +50,16 @@ def is_running() -> bool:
 
 def install(path: Path, text: str) -> Callable[[], None]:
     """Put the map in place; returns what puts the old one back. Raises OSError."""
-    before = path.read_bytes() if path.exists() else None
+    target = path.readlink() if path.is_symlink() else None
+    before = path.read_bytes() if path.exists() and target is None else None
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     _replace(path, text.encode("ascii"))
 
     def restore() -> None:
         if before is None:
             path.unlink(missing_ok=True)
+            if target is not None:
+                path.symlink_to(target)
         else:
             _replace(path, before)
 
@@ -75,8 +79,9 @@ def start_daemon(interface: str) -> None:
     except subprocess.TimeoutExpired:
         raise MosixError("timeout", f"omdiscd did not start within {STARTING_S:g} s.", EXIT_TIMEOUT) from None
     if ended.returncode:
-        lines = ended.stderr.strip().splitlines() or ["it says no reason"]
+        lines = ended.stderr.strip().splitlines() or ["it gave no reason"]
         raise MosixError("not-started", f"omdiscd could not be started: {lines[-1]}", EXIT_FAILED)
+    sys.stderr.write(ended.stderr)  # its warnings
 
 
 def wait_for_number(node: int) -> None:
@@ -96,6 +101,12 @@ def wait_for_number(node: int) -> None:
 
 def remove(paths: Paths) -> None:
     """Stop the daemon, wait for its end, and set the map aside as *.off. Raises MosixError."""
+    stop_daemon(paths)
+    deactivate(paths.map_file)
+
+
+def stop_daemon(paths: Paths) -> None:
+    """Stop the daemon and wait for its end. Raises MosixError."""
     pid = _daemon_pid(paths.pid_file)
     if pid is not None:
         os.kill(pid, signal.SIGTERM)
@@ -104,8 +115,6 @@ def remove(paths: Paths) -> None:
             if time.monotonic() > deadline:
                 raise MosixError("timeout", f"omdiscd (pid {pid}) did not end within {STOPPING_S:g} s.", EXIT_TIMEOUT)
             time.sleep(LOOK_S)
-    if paths.map_file.exists():
-        paths.map_file.rename(paths.map_file.with_name(paths.map_file.name + ".off"))
 
 
 def _daemon_pid(path: Path) -> int | None:

@@ -1,20 +1,25 @@
 """The configuration of a node: /etc/openmosix/openmosix.toml as frozen structs.
 
-Owns the form, the bounds and the defaults of every key, and errors that name file and key. A missing file
+Owns the form, the bounds and the defaults of every key, and errors that name file, line and key. A missing file
 means the defaults; an unknown key is an error, so that a misspelt one never goes unnoticed. The sections of
-other rooms are kept as they are and checked by those rooms with `section`.
+other parts of the daemon are kept as they are and checked with `section`.
 """
 
 from __future__ import annotations
 
+import re
 import tomllib
+from collections.abc import Iterator, Sequence
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
 
+from omdiscd.toml_mistakes import line_of, syntax_mistake, value_mistake
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.text_files import UNDECODABLE, place, read_text
 from omprotocol.timeouts import SCALE_MAX, scaled
 
 INTERFACES_MAX = 6
@@ -22,9 +27,13 @@ INTERFACES_MAX = 6
 SEEDS_MAX = 64
 
 Port = Annotated[int, Meta(ge=1, le=65535)]
-Ipv4Text = Annotated[str, Meta(pattern=r"^[0-9]{1,3}(\.[0-9]{1,3}){3}$")]
+Ipv4Text = Annotated[str, Meta(pattern=r"^[0-9]{1,3}(\.[0-9]{1,3}){3}$", description="an IPv4 address in quotes")]
+Label = Annotated[
+    str, Meta(max_length=32, pattern=r"^[A-Za-z0-9._-]*$", description="up to 32 letters, digits and . _ - in quotes")
+]
 Seconds = Annotated[float, Meta(gt=0, le=3600)]
 T = TypeVar("T")
+_HOST_NAME = re.compile(r"(?![0-9.]*$)[\w.-]{1,253}", re.ASCII)
 
 
 class Network(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -32,15 +41,15 @@ class Network(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     interfaces: Annotated[tuple[str, ...], Meta(max_length=INTERFACES_MAX)] = ()
     """Empty: the interface of the default route. Option -i takes precedence."""
-    address: Annotated[str, Meta(pattern=r"^([0-9]{1,3}(\.[0-9]{1,3}){3})?$")] = ""
+    address: str = ""
     """Which address to use where the first interface has several; empty: its first."""
     multicast: bool = True
     multicast_ttl: Annotated[int, Meta(ge=1, le=255)] = 1
     group: Ipv4Text = "239.192.0.1"
-    label: Annotated[str, Meta(max_length=32, pattern=r"^[A-Za-z0-9._-]*$")] = ""
+    label: Label = ""
     """Keeps clusters apart that share a key; nodes of different labels do not see each other."""
-    seeds: Annotated[tuple[Ipv4Text, ...], Meta(max_length=SEEDS_MAX)] = ()
-    """Addresses of nodes to start from in networks without multicast."""
+    seeds: Annotated[tuple[str, ...], Meta(max_length=SEEDS_MAX)] = ()
+    """Addresses or host names of nodes to start from in networks without multicast."""
     discovery_port: Port = 1334
     gossip_port: Port = 5428
     peer_port: Port = 4660
@@ -67,6 +76,12 @@ class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Processes of ordinary users by default, by their owners and by administrators; never the system's own."""
 
 
+class Hpc(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Section [hpc]: whether the hpc tree is mounted."""
+
+    enabled: bool = True
+
+
 class Timeouts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [timeouts]; it takes effect through `omprotocol.timeouts`, when the daemon starts."""
 
@@ -87,30 +102,68 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load_config(path: Path) -> Config:
-    """Read the file; the defaults when there is none. Raises MosixError `bad-config` with file and key.
-    Blocks.
-    """
+    """Read the file; the defaults when there is none. Raises MosixError `bad-config` with file and line. Blocks."""
+    config = section(read_toml(path), Config, path, "")
+    for key, mistake in _wrong_addresses(config.network):
+        raise bad_config(path, f"network.{key}: {mistake}", ("network", key))
+    return config
+
+
+def read_toml(path: Path) -> dict[str, Any]:
+    """The tables of the file, unchecked; none if it is missing. Raises MosixError `bad-config`. Blocks."""
     try:
-        raw = tomllib.loads(path.read_text(encoding="utf-8"))
+        text = read_text(path, "bad-config")
     except FileNotFoundError:
-        return Config()
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise bad_config(path, str(error)) from None
+        return {}
     except OSError as error:
         raise bad_config(path, f"cannot be read: {error.strerror}") from None
-    return section(raw, Config, path, "")
+    try:
+        raw = tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        line, why = syntax_mistake(error, text)
+        raise MosixError("bad-config", place(str(path), line) + why, EXIT_USAGE) from None
+    for name, table in raw.items():
+        for key, value in table.items() if isinstance(table, dict) else ():
+            if UNDECODABLE in str(value):
+                raise bad_config(path, f"{name}.{key} is not UTF-8: save the file as UTF-8", (name, key))
+    return raw
 
 
 def section(raw: dict[str, Any], form: type[T], path: Path, name: str) -> T:
-    """Check one section and return it as `form`. Raises MosixError `bad-config` that names file and key."""
+    """Check one section and return it as `form`. Raises MosixError `bad-config` that names file, line and key."""
     try:
         return msgspec.convert(raw, form, strict=True)
     except msgspec.ValidationError as error:
-        what, _, where = str(error).partition(" - at `$")
-        key = ".".join(part for part in (name, where.strip("`.")) if part)
-        raise bad_config(path, f"{key}: {what}" if key else what) from None
+        keys, why = value_mistake(error, raw, form, name)
+        raise bad_config(path, why, keys) from None
 
 
-def bad_config(path: Path, why: str) -> MosixError:
-    """Return the error for a configuration file that cannot be used."""
-    return MosixError("bad-config", f"{path}: {why}", EXIT_USAGE)
+def bad_config(path: Path, why: str, keys: Sequence[str] = ()) -> MosixError:
+    """The error for a configuration file that cannot be used; `keys` is the path of the key that is to blame."""
+    return MosixError("bad-config", place_of(path, keys) + why, EXIT_USAGE)
+
+
+def place_of(path: Path, keys: Sequence[str]) -> str:
+    """File and line of a key, as the start of a message. Reads the file again."""
+    try:
+        return place(str(path), line_of(read_text(path, "bad-config"), keys) if keys else 0)
+    except (OSError, MosixError):
+        return place(str(path))
+
+
+def _wrong_addresses(network: Network) -> Iterator[tuple[str, str]]:
+    if network.address and not _is_address(network.address):
+        yield "address", f"{network.address[:80]!r} is not an IPv4 address"
+    if not _is_address(network.group) or not IPv4Address(network.group).is_multicast:
+        yield "group", f"{network.group!r} is not a multicast address (224.0.0.0 to 239.255.255.255)"
+    for seed in network.seeds:
+        if not _is_address(seed) and not _HOST_NAME.fullmatch(seed):
+            yield "seeds", f"{seed[:80]!r} is neither an IPv4 address nor a host name"
+
+
+def _is_address(text: str) -> bool:
+    try:
+        IPv4Address(text)
+    except ValueError:
+        return False
+    return True

@@ -19,11 +19,14 @@ from typing import NoReturn
 import uvloop
 
 from omdiscd import __version__, config, logs
+from omdiscd.after_stop import undo_stop
+from omdiscd.boot_map import choose_map, unused_maps
 from omdiscd.daemon import Daemon
 from omdiscd.io.background import to_background
 from omdiscd.io.run_directory import PidFile, make_directory
 from omdiscd.io.sd_notify import notify
 from omdiscd.membership import AddressChanged
+from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
 from omdiscd.settings import Options, Settings, load_config_and_interfaces, load_settings
 from omprotocol import cluster_key
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
@@ -56,16 +59,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
     report: Callable[[str], None] = _report_in_foreground
     try:
         paths = Paths.from_environment()
+        warnings = _settle_map(paths, given.find_map)
+        _warn(warnings)
         load_config_and_interfaces(options, paths)
         for directory in (paths.run_dir, paths.state_dir, paths.etc_dir):
             make_directory(directory)
         _make_missing_key(paths.cluster_key)
         settings = load_settings(options, paths)
+        _warn(settings.warnings)
         if not given.nodaemon:
             PidFile(paths.pid_file).close()  # so that a second daemon is refused before it goes out of sight
             report = to_background()
         logs.start_logging(is_background=not given.nodaemon)
+        if not given.nodaemon:
+            _log_warnings([*warnings, *settings.warnings])
         pid_file = PidFile(paths.pid_file)
+        undo_stop(paths.state_dir)
     except MosixError as error:
         report(error.message + _how_to_change_over(error))
         return EXIT_FAILED
@@ -73,9 +82,34 @@ def main(arguments: Sequence[str] | None = None) -> int:
         report(str(error))
         return EXIT_FAILED
     try:
-        return _serve(settings, paths, lambda: load_settings(options, paths), report)
+        return _serve(settings, paths, lambda: _reread(options, paths), report)
     finally:
         pid_file.close()
+
+
+def _settle_map(paths: Paths, finds_map: bool) -> list[str]:
+    """Choose the map if that is asked for; returns what is to be said about maps. Raises MosixError, OSError."""
+    if not finds_map:
+        return unused_maps(paths.map_file)
+    for directory in (paths.run_dir, paths.etc_dir):
+        make_directory(directory)
+    PidFile(paths.pid_file).close()  # the map of a running daemon is not touched
+    return choose_map(paths, read_openmosix_config(paths.etc_dir / FILE_NAME).wants_discovery)
+
+
+def _reread(options: Options, paths: Paths) -> Settings:
+    settings = load_settings(options, paths)
+    _log_warnings(settings.warnings)
+    return settings
+
+
+def _warn(warnings: Sequence[str]) -> None:
+    sys.stderr.writelines(f"omdiscd: {warning}\n" for warning in warnings)
+
+
+def _log_warnings(warnings: Sequence[str]) -> None:
+    for warning in warnings:
+        log.warning("config.warning", extra={"text": warning})
 
 
 def _serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], report: Callable[[str], None]) -> int:
@@ -104,7 +138,7 @@ def _serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], rep
             return EXIT_FAILED
         except Exception:
             log.exception("daemon.crashed")
-            report("it failed on an error of its own: see its log")
+            report("internal error: the system log has the details")
             return EXIT_FAILED
 
 
@@ -163,7 +197,7 @@ def _parser() -> argparse.ArgumentParser:
         "--interface",
         metavar="IF[,IF...]",
         type=_interface_list,
-        help="one to six interfaces to speak on; without it, that of the default route",
+        help="one to six interfaces to use; default: from the configuration or the map, else that of the default route",
     )
     parser.add_argument(
         "-m",
@@ -174,6 +208,11 @@ def _parser() -> argparse.ArgumentParser:
         help="routers an announcement may pass (1 to 255; 1 stays in the local network)",
     )
     parser.add_argument("-n", "--nodaemon", action="store_true", help="stay in the foreground, log on standard error")
+    parser.add_argument(
+        "--find-map",
+        action="store_true",
+        help="number the nodes by /etc/openmosix.map, /etc/mosix.map or /etc/hpc.map if there is one, as at boot",
+    )
     parser.add_argument("--version", action="version", version=f"omdiscd {__version__}")
     return parser
 
@@ -181,13 +220,13 @@ def _parser() -> argparse.ArgumentParser:
 def _interface_list(text: str) -> tuple[str, ...]:
     names = tuple(text.split(","))
     if not all(names) or len(set(names)) != len(names) or len(names) > config.INTERFACES_MAX:
-        raise argparse.ArgumentTypeError(f"one to {config.INTERFACES_MAX} different interfaces are wanted")
+        raise argparse.ArgumentTypeError(f"one to {config.INTERFACES_MAX} different interfaces are expected")
     return names
 
 
 def _ttl(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= 255:
-        raise argparse.ArgumentTypeError("a TTL of 1 to 255 is wanted")
+        raise argparse.ArgumentTypeError("a TTL of 1 to 255 is expected")
     return int(text)
 
 

@@ -7,7 +7,6 @@ each has the number the map gives it. Without one the number is the low 16 bits 
 from __future__ import annotations
 
 import random
-import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
@@ -17,7 +16,8 @@ from pathlib import Path
 from omdiscd.config import SEEDS_MAX
 from omdiscd.io.interfaces import Interface
 from omprotocol.errors import EXIT_FAILED, MosixError
-from omprotocol.static_map import StaticMap, parse_map
+from omprotocol.map_files import is_boot_link, read_map
+from omprotocol.static_map import StaticMap
 
 
 @dataclass(frozen=True)
@@ -45,9 +45,12 @@ class Numbering:
                 return number, [interface, *(other for other in interfaces if other is not interface)]
         address = IPv4Address(interfaces[0].address)
         if self.table is None:
-            message = f"The address {address} gives node number 0, which is not possible."
+            message = f"The address {address} gives node number 0. Use another address, or number the nodes with setpe."
             raise MosixError("bad-address", message, EXIT_FAILED)
-        message = f"The map is well-formatted, but my IP address ({address}) is not there!"
+        message = (
+            f"{self.table.source}: The map is well-formatted, but my IP address ({address}) is not there! "
+            "Add it, name another interface with -i, or drop the map with setpe -off."
+        )
         raise MosixError("not-in-map", message, EXIT_FAILED)
 
     def seeds(self, own: int) -> tuple[int, ...]:
@@ -63,16 +66,8 @@ class Numbering:
 def load_numbering(path: Path) -> Numbering:
     """Read the map; the rule when there is none. Raises MosixError `bad-map`. Blocks on files and names."""
     try:
-        text = path.read_text(encoding="ascii")
+        return Numbering(read_map(path.readlink() if is_boot_link(path) else path))
     except FileNotFoundError:
         return Numbering()
-    except (OSError, UnicodeDecodeError) as error:
-        raise MosixError("bad-map", f"{path} cannot be read: {error}", EXIT_FAILED) from None
-    return Numbering(parse_map(text, _resolve))
-
-
-def _resolve(name: str) -> str | None:
-    try:
-        return socket.gethostbyname(name)
-    except OSError:
-        return None
+    except OSError as error:
+        raise MosixError("bad-map", f"{path}: cannot be read: {error.strerror}", EXIT_FAILED) from None

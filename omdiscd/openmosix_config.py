@@ -1,38 +1,47 @@
-"""The original's configuration file, /etc/openmosix/openmosix.config, for those who bring theirs along.
+"""The configuration file of the original openMosix, /etc/openmosix/openmosix.config.
 
-Owns reading its variables (openmosix.md 10.2) without running it as the shell script it used to be. What it
-says is applied at every start, as the original's start script did; the native file is openmosix.toml.
+Reads its variables without running it as the shell script it used to be. They are applied at every start, as the
+original start script did; the native file is openmosix.toml.
 """
 
 from __future__ import annotations
 
-import logging
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from omdiscd.config import INTERFACES_MAX
 from omdiscd.core.admin import AdminSettings, change
-from omprotocol.errors import MosixError
-
-log = logging.getLogger(__name__)
+from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.static_map import MAX_NODE
+from omprotocol.text_files import UNDECODABLE, lines_of, place, read_text, suggestion
 
 FILE_NAME = "openmosix.config"
-_LIMIT_BYTES = 1 << 16
-_LINE = re.compile(r"""^\s*(?:export\s+)?([A-Z_][A-Z0-9_]*)=("[^"$`\\]*"|'[^']*'|[^\s"'$`\\;#]*)\s*(?:#.*)?$""")
+VARIABLES = (
+    "AUTODISC", "AUTODISCIF", "MYOMID", "MOSGATES", "NODESPEED", "OVERHEADS", "MFSCOSTS", "MIGRATE", "BLOCK", "MFS",
+)  # fmt: skip
+_WITHOUT_EFFECT = ("OVERHEADS", "MFSCOSTS")
+_LINE = re.compile(r"""\s*(?:export\s+)?(\w+)=("[^"$`\\]*"|'[^']*'|[^\s"'$`\\;#]*)\s*(?:;\s*)?(?:#.*)?""")
 _YES_NO = {"yes": True, "no": False, "1": True, "0": False}
 
 
 @dataclass(frozen=True)
 class OpenmosixConfig:
-    """Variables that were set, by name; `settings` are those that are settings of the node."""
+    """The variables that are set and valid, by name; `settings` are those that are settings of the node.
+
+    `warnings` name every line that is ignored or has no effect.
+    """
 
     variables: dict[str, str] = field(default_factory=dict)
     settings: dict[str, object] = field(default_factory=dict)
+    warnings: tuple[str, ...] = field(default=(), compare=False)
+    places: dict[str, str] = field(default_factory=dict, compare=False)
+    """File and line of each variable, as the start of a message."""
 
     @property
     def interfaces(self) -> tuple[str, ...]:
         """AUTODISCIF: the interfaces to discover nodes on; empty when unset."""
-        return tuple(filter(None, self.variables.get("AUTODISCIF", "").replace(",", " ").split()))
+        return _interfaces(self.variables.get("AUTODISCIF", ""))
 
     @property
     def wants_discovery(self) -> bool:
@@ -43,42 +52,38 @@ class OpenmosixConfig:
     def own_node(self) -> int | None:
         """MYOMID: this node's number in the map; None when unset."""
         text = self.variables.get("MYOMID", "")
-        return int(text) if text.isdecimal() and 1 <= int(text) <= 65535 else None
+        return int(text) if text else None
 
 
 def read_openmosix_config(path: Path) -> OpenmosixConfig:
-    """Read the file; nothing set when there is none. Lines and values that make no sense are logged.
-    Blocks.
-    """
+    """Read the file; nothing is set when there is none. Raises MosixError `bad-config` if it cannot be read. Blocks."""
     try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            text = file.read(_LIMIT_BYTES)
+        return parse_openmosix_config(read_text(path, "bad-config"), str(path))
     except FileNotFoundError:
         return OpenmosixConfig()
     except OSError as error:
-        log.warning("%s cannot be read: %s", path, error.strerror)
-        return OpenmosixConfig()
-    return parse_openmosix_config(text, str(path))
+        raise MosixError("bad-config", f"{path}: cannot be read: {error.strerror}", EXIT_FAILED) from None
 
 
 def parse_openmosix_config(text: str, name: str = FILE_NAME) -> OpenmosixConfig:
-    """Read the variables; what makes no sense is logged and left out."""
+    """Read the variables. A line that is wrong is ignored, with a warning."""
     variables: dict[str, str] = {}
-    for number, line in enumerate(text.splitlines(), 1):
+    places: dict[str, str] = {}
+    warnings: list[str] = []
+    for number, line in enumerate(lines_of(text), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
-        found = _LINE.match(line)
-        if found is None:
-            log.warning("%s line %d is not NAME=value and was left out", name, number)
-            continue
-        variables[found.group(1)] = found.group(2).strip("\"'")
-    settings: dict[str, object] = {}
-    for variable, value in variables.items():
+        where = place(name, number)
         try:
-            settings |= _settings_of(variable, value)
+            variable, value = _assignment(line)
         except (ValueError, MosixError) as error:
-            log.warning("%s: %s=%s was left out: %s", name, variable, value[:80], error)
-    return OpenmosixConfig(variables, settings)
+            warnings.append(f"{where}{line.strip()[:80]!r} is ignored: {error}")
+            continue
+        variables[variable], places[variable] = value, where
+        if value and variable in _WITHOUT_EFFECT:
+            warnings.append(f"{where}{variable} has no effect: the balancer measures what a move costs")
+    settings = {key: one for variable, value in variables.items() for key, one in _settings_of(variable, value).items()}
+    return OpenmosixConfig(variables, settings, tuple(warnings), places)
 
 
 def apply_to(settings: AdminSettings, config: OpenmosixConfig) -> AdminSettings:
@@ -88,11 +93,32 @@ def apply_to(settings: AdminSettings, config: OpenmosixConfig) -> AdminSettings:
     return settings
 
 
+def _assignment(line: str) -> tuple[str, str]:
+    """Variable and value of a line. Raises ValueError or MosixError with the reason if it is not valid."""
+    found = _LINE.fullmatch(line)
+    if found is None:
+        raise ValueError("expected NAME=value: no blanks around =, quotes around a value with blanks, no shell code")
+    variable, value = found[1], found[2].strip("\"'").strip()
+    if variable not in VARIABLES:
+        raise ValueError(f"unknown variable; {suggestion(variable, VARIABLES)}")
+    if UNDECODABLE in value:
+        raise ValueError("the value is not UTF-8")
+    _settings_of(variable, value)
+    return variable, value
+
+
 def _settings_of(variable: str, value: str) -> dict[str, object]:
+    """Check a value, and return the settings of the node that it stands for, if any."""
     if not value:
         return {}
     wanted: dict[str, object] = {}
     match variable:
+        case "AUTODISC":
+            _yes(value)
+        case "AUTODISCIF" if len(_interfaces(value)) > INTERFACES_MAX:
+            raise ValueError(f"at most {INTERFACES_MAX} interfaces are possible")
+        case "MYOMID" if not 1 <= _number(value) <= MAX_NODE:
+            raise ValueError(f"a node number is 1 to {MAX_NODE}")
         case "MIGRATE":
             wanted = {"lstay": not _yes(value)}
         case "BLOCK":
@@ -100,19 +126,29 @@ def _settings_of(variable: str, value: str) -> dict[str, object]:
         case "MFS":
             wanted = {"nomfs": not _yes(value)}
         case "NODESPEED":
-            wanted = {"speed": int(value)}
+            wanted = {"speed": _number(value)}
         case "MOSGATES":
-            wanted = {"gateways": int(value)}
+            wanted = {"gateways": _number(value)}
         case "OVERHEADS":
-            wanted = {"overheads": [int(word) for word in value.split()]}
+            wanted = {"overheads": [_number(word) for word in value.split()]}
         case "MFSCOSTS":
-            wanted = {"mfscosts": [int(word) for word in value.split()]}
+            wanted = {"mfscosts": [_number(word) for word in value.split()]}
     for name, checked in wanted.items():
         change(AdminSettings(), name, checked)
     return wanted
 
 
+def _interfaces(value: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(value.replace(",", " ").split()))
+
+
+def _number(value: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,12}", value):
+        raise ValueError("expected a whole number")
+    return int(value)
+
+
 def _yes(value: str) -> bool:
     if value.lower() not in _YES_NO:
-        raise ValueError("yes or no is expected")
+        raise ValueError("expected yes or no (or 1 or 0)")
     return _YES_NO[value.lower()]

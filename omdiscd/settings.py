@@ -1,21 +1,30 @@
-"""Everything a life of the daemon is made from: configuration, key, interfaces, numbering.
+"""Everything that the daemon is started with: configuration, key, interfaces, numbering.
 
-Owns reading them together, at the start and at every reload, so that a reload with a mistake in it changes
+They are read and checked together, at the start and at every reload, so that a reload with a mistake in it changes
 nothing.
 """
 
 from __future__ import annotations
 
+import contextlib
+import socket
 from dataclasses import dataclass, field
+from ipaddress import IPv4Address
 
 import msgspec
 
-from omdiscd.config import INTERFACES_MAX, Config, load_config
+from omdiscd.balancing.settings import BalancingForm
+from omdiscd.cluster_files import FilesForm
+from omdiscd.config import Config, Hpc, Network, bad_config, load_config, place_of, section
 from omdiscd.io.interfaces import default_interface
+from omdiscd.migration import MigrationForm
 from omdiscd.numbering import Numbering, load_numbering
-from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
+from omdiscd.openmosix_config import FILE_NAME, OpenmosixConfig, read_openmosix_config
 from omprotocol import cluster_key
+from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
+from omprotocol.static_map import StaticMap, refuse_loopback
+from omprotocol.this_machine import find_own, own_addresses, resolve
 
 
 @dataclass(frozen=True)
@@ -28,28 +37,104 @@ class Options:
 
 @dataclass(frozen=True)
 class Settings:
-    """One consistent set. `interfaces` are names, the primary first."""
+    """One consistent set. `interfaces` are names, the primary first. The seeds in `config` are addresses."""
 
     config: Config
     interfaces: tuple[str, ...]
     numbering: Numbering
     key: bytes = field(repr=False)
+    warnings: tuple[str, ...] = field(default=(), compare=False)
+    """What is wrong in the files without keeping the daemon from running, for the administrator."""
 
 
 def load_config_and_interfaces(options: Options, paths: Paths) -> tuple[Config, tuple[str, ...]]:
     """Read the configuration and put the options over it. Raises MosixError."""
-    config = load_config(paths.config_file)
-    network = config.network
-    if options.multicast_ttl is not None:
-        network = msgspec.structs.replace(network, multicast_ttl=options.multicast_ttl)
-    interfaces = options.interfaces or network.interfaces
-    if not interfaces:
-        original = read_openmosix_config(paths.etc_dir / FILE_NAME)
-        interfaces = original.interfaces[:INTERFACES_MAX] or (default_interface(),)
-    return msgspec.structs.replace(config, network=network), interfaces
+    return _load(options, paths, [])[:2]
 
 
 def load_settings(options: Options, paths: Paths) -> Settings:
-    """Read everything anew. Raises MosixError with the file and what is wrong with it. Blocks on files."""
-    config, interfaces = load_config_and_interfaces(options, paths)
-    return Settings(config, interfaces, load_numbering(paths.map_file), cluster_key.load(paths.cluster_key))
+    """Read everything anew. Raises MosixError with file, line and cause. Blocks on files and host names."""
+    warnings: list[str] = []
+    config, interfaces, numbering = _load(options, paths, warnings)
+    network = msgspec.structs.replace(config.network, seeds=_seed_addresses(config.network, paths, warnings))
+    config = msgspec.structs.replace(config, network=network)
+    return Settings(config, interfaces, numbering, cluster_key.load(paths.cluster_key), tuple(warnings))
+
+
+def _load(options: Options, paths: Paths, warnings: list[str]) -> tuple[Config, tuple[str, ...], Numbering]:
+    config = load_config(paths.config_file)
+    _check_sections(config, paths)
+    network = config.network
+    if options.multicast_ttl is not None:
+        config = msgspec.structs.replace(
+            config, network=msgspec.structs.replace(network, multicast_ttl=options.multicast_ttl)
+        )
+    original = read_openmosix_config(paths.etc_dir / FILE_NAME)
+    warnings += original.warnings
+    numbering = load_numbering(paths.map_file)
+    interfaces = options.interfaces or network.interfaces or original.interfaces
+    if numbering.table is not None and not network.address:
+        try:
+            refuse_loopback(numbering.table)
+        except MosixError as error:
+            warnings.append(error.message)
+        if not options.interfaces:
+            interfaces = _interfaces_in_map(numbering.table, interfaces, original, warnings)
+    return config, interfaces or (default_interface(),), numbering
+
+
+def _check_sections(config: Config, paths: Paths) -> None:
+    """Check the sections that belong to other parts of the daemon, before those parts are made."""
+    path = paths.config_file
+    section(config.balancing, BalancingForm, path, "balancing")
+    section(config.mfs, FilesForm, path, "mfs")
+    section(config.hpc, Hpc, path, "hpc")
+    migration = section(config.migration, MigrationForm, path, "migration")
+    if migration.first_port > migration.last_port:
+        why = f"migration.first_port ({migration.first_port}) is above last_port ({migration.last_port})"
+        raise bad_config(path, why, ("migration", "first_port" if "first_port" in config.migration else "last_port"))
+
+
+def _interfaces_in_map(
+    table: StaticMap, configured: tuple[str, ...], original: OpenmosixConfig, warnings: list[str]
+) -> tuple[str, ...]:
+    """The interface that MYOMID stands for; else the `configured` ones if the map has them; else any that it has."""
+    if original.own_node is not None:
+        try:
+            name = find_own(table, original.own_node)[2]
+            return tuple(dict.fromkeys((name, *configured))) if name in configured else (name,)
+        except MosixError as error:
+            warnings.append(f"{original.places['MYOMID']}MYOMID={original.own_node} is ignored: {error.message}")
+    listed = [
+        name.partition(":")[0]
+        for name, address in own_addresses()
+        if table.node_at(address) is not None and not address.is_loopback
+    ]
+    preferred = configured
+    with contextlib.suppress(MosixError):  # a node with a map needs no default route
+        preferred = configured or (default_interface(),)
+    if not listed or set(listed) & set(preferred):
+        return preferred
+    if configured:
+        warnings.append(f"Using {listed[0]} instead of {', '.join(configured)}: only its address is in {table.source}.")
+    return (listed[0],)
+
+
+def _seed_addresses(network: Network, paths: Paths, warnings: list[str]) -> tuple[str, ...]:
+    """A name that does not resolve is only a warning: a machine that is gone must not keep the others from booting."""
+    found = []
+    own_name = socket.gethostname().partition(".")[0]
+    for seed in network.seeds:
+        address = resolve(seed)
+        if address is None:
+            why = "the host name is not known"
+        elif address == seed or network.address.startswith("127.") or not IPv4Address(address).is_loopback:
+            found.append(address)
+            continue
+        elif seed.partition(".")[0] == own_name:
+            continue  # one list of seeds serves all nodes
+        else:
+            why = f"it resolves to {address}, which is this machine"
+        where = place_of(paths.config_file, ("network", "seeds"))
+        warnings.append(f"{where}the seed {seed!r} is ignored: {why}. Correct it here or in /etc/hosts, then restart.")
+    return tuple(found)

@@ -11,10 +11,11 @@ import itertools
 import re
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 
 from omprotocol.errors import MosixError
+from omprotocol.text_files import UNDECODABLE, lines_of, place
 
 MAX_NODE = 65535
 MAX_ENTRIES = 256
@@ -26,7 +27,8 @@ _RECORD = struct.Struct("<iHH4s8xi")
 
 Resolve = Callable[[str], str | None]
 _NUMBER = re.compile(r"-?[0-9]{1,10}", re.ASCII)
-_DOTTED = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}", re.ASCII)
+_DOTTED = re.compile(r"[0-9.]+", re.ASCII)
+"""Meant as an address. The resolver would read 10.0.1 as 10.0.0.1, and 010 as 8."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,7 @@ class MapRange:
     first: int
     address: IPv4Address
     count: int
+    line: int = field(default=0, compare=False)
 
     @property
     def last(self) -> int:
@@ -52,14 +55,16 @@ class MapAlias:
 
     node: int
     address: IPv4Address
+    line: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class StaticMap:
-    """A checked map. Never empty; ranges and aliases in the order of the file."""
+    """A checked map. Never empty; ranges and aliases in the order of the file, whose name is `source`."""
 
     ranges: tuple[MapRange, ...]
     aliases: tuple[MapAlias, ...] = ()
+    source: str = field(default="", compare=False)
 
     def address_of(self, node: int) -> IPv4Address | None:
         """The primary address of a node, or None."""
@@ -89,65 +94,64 @@ class StaticMap:
         return sum(entry.count for entry in self.ranges)
 
 
-def bad_map(message: str) -> MosixError:
-    """The error for a table that is refused as a whole."""
-    return MosixError("bad-map", message, 1)
+def bad_map(message: str, source: str = "", line: int = 0) -> MosixError:
+    """The error for a map that is refused as a whole."""
+    return MosixError("bad-map", place(source, line) + message, 1)
 
 
-def parse_map(text: str, resolve: Resolve) -> StaticMap:
-    """Read and check a map. Raises MosixError `bad-map` that names the line or the conflicting entries."""
+def parse_map(text: str, resolve: Resolve, source: str = "") -> StaticMap:
+    """Read and check a map. Raises MosixError `bad-map` that names the file `source`, the line and the cause."""
     ranges: list[MapRange] = []
     aliases: list[MapAlias] = []
-    for line in text.splitlines():
-        fields = line.split()
-        if not fields or fields[0].startswith("#"):
+    for number, line in enumerate(lines_of(text), 1):
+        content = line.partition("#")[0].strip()
+        if not content:
             continue
         if len(ranges) + len(aliases) >= MAX_ENTRIES:
-            raise bad_map(f"Table size too big (max {MAX_ENTRIES} entries)")
-        entry = _entry(line, fields, resolve)
+            raise bad_map(f"Table size too big (max {MAX_ENTRIES} entries): join nodes into ranges", source, number)
+        try:
+            entry = _entry(content, number, resolve)
+        except ValueError as error:
+            raise bad_map(str(error), source, number) from None
         if isinstance(entry, MapAlias):
             aliases.append(entry)
         else:
             ranges.append(entry)
-    return check_map(StaticMap(tuple(ranges), tuple(aliases)))
+    return check_map(StaticMap(tuple(ranges), tuple(aliases), source))
 
 
 def check_map(table: StaticMap) -> StaticMap:
     """The same map when it is consistent. Raises MosixError `bad-map` otherwise."""
     if not table.ranges:
-        raise bad_map("The table is empty: at least one line with a node, its address and a count is needed")
-    for entry in table.ranges:
-        if entry.first <= 0:
-            raise bad_map(f"Node number {entry.first} is not possible: node numbers begin at 1")
-        if entry.last > MAX_NODE:
-            raise bad_map(f"Node number {entry.last} is above the maximum, {MAX_NODE}")
-        if entry.count <= 0:
-            raise bad_map(f"Count {entry.count} of node {entry.first} is not possible")
-        if int(entry.address) + entry.count - 1 > _LAST_ADDRESS:
-            raise bad_map(f"IP addresses wrap around in the range of node {entry.first}")
-    _refuse_overlaps(table)
-    seen: dict[IPv4Address, int] = {}
-    for alias in table.aliases:
-        if table.address_of(alias.node) is None:
-            raise bad_map(f"Alias {alias.address} is for node {alias.node}, which is not in the table")
-        if any(entry.address <= alias.address <= entry.last_address for entry in table.ranges):
-            raise bad_map(f"Alias {alias.address} of node {alias.node} lies inside a range of the table")
-        if alias.address in seen:
-            raise bad_map(f"Two aliases, of nodes {seen[alias.address]} and {alias.node}, are both {alias.address}")
-        seen[alias.address] = alias.node
+        raise bad_map("The map is empty: it needs a line such as 1 192.168.0.1 5", table.source)
+    for line, mistake in itertools.chain(_wrong_ranges(table), _overlaps(table), _wrong_aliases(table)):
+        raise bad_map(mistake, table.source, line)
     return table
+
+
+def refuse_loopback(table: StaticMap) -> None:
+    """Raise MosixError `bad-map` if a node is listed at an address by which no other machine can reach it."""
+    for entry in table.ranges:
+        address = entry.address
+        if address.is_loopback or address.is_multicast or address.is_unspecified:
+            kind = "a loopback address" if address.is_loopback else "not the address of a machine"
+            message = (
+                f"Node {entry.first} is at {address}, which is {kind}: other nodes cannot reach it there. "
+                "Write its network address here, or correct its host name in /etc/hosts"
+            )
+            raise bad_map(message, table.source, entry.line)
 
 
 def own_node(table: StaticMap, own: IPv4Address) -> int:
     """The number of the node at `own`. Raises MosixError `bad-map` when it is 0.0.0.0 or not listed."""
     if int(own) == 0:
-        raise bad_map("My own IP address is 0.0.0.0: give the host name its real address in /etc/hosts")
+        raise bad_map("My own IP address is 0.0.0.0: give the host name its real address in /etc/hosts", table.source)
     node = table.node_at(own)
     if node is None:
-        hint = ""
+        hint = ": add this machine to the map"
         if own.is_loopback:
-            hint = "; give the host name its real address in /etc/hosts, or name the node with -p"
-        raise bad_map(f"The table is well-formatted, but my IP address ({own}) is not there{hint}")
+            hint += ", and give its host name its real address in /etc/hosts"
+        raise bad_map(f"The table is well-formatted, but my IP address ({own}) is not there{hint}", table.source)
     return node
 
 
@@ -177,7 +181,7 @@ def unpack_map(data: bytes) -> StaticMap:
         if count == 0:
             aliases.append(MapAlias(first, IPv4Address(packed)))
         else:
-            ranges.append(_range(f"{first} {IPv4Address(packed)} {count}", first, IPv4Address(packed), count))
+            ranges.append(MapRange(first, IPv4Address(packed), count))
     return check_map(StaticMap(tuple(ranges), tuple(aliases)))
 
 
@@ -193,45 +197,60 @@ def map_of(nodes: list[tuple[int, IPv4Address]]) -> StaticMap | None:
     return StaticMap(tuple(ranges)) if ranges else None
 
 
-def _entry(line: str, fields: list[str], resolve: Resolve) -> MapRange | MapAlias:
-    shown = line.strip()[:MAX_LINE_CHARACTERS]
-    if len(line) > MAX_LINE_CHARACTERS or len(fields) != 3 or not _NUMBER.fullmatch(fields[0]):
-        raise bad_map(f"Bad Table Input: {shown}")
-    first = int(fields[0])
-    is_alias = fields[2].lower() == "alias"
-    if not is_alias and not _NUMBER.fullmatch(fields[2]):
-        raise bad_map(f"Bad Table Input: {shown}")
-    count = 0 if is_alias else int(fields[2])
-    if count < 0:
-        raise bad_map(f"Negative count {count} in: {shown}")
-    address = _address(fields[1], resolve, shown)
-    if count == 0:
-        return MapAlias(first, address)
-    return _range(shown, first, address, count)
-
-
-def _range(shown: str, first: int, address: IPv4Address, count: int) -> MapRange:
-    if count < 0:
-        raise bad_map(f"Negative count {count} in: {shown}")
-    return MapRange(first, address, count)
-
-
-def _address(host: str, resolve: Resolve, shown: str) -> IPv4Address:
+def _entry(content: str, line: int, resolve: Resolve) -> MapRange | MapAlias:
+    """Raises ValueError with the cause."""
+    fields = content.split()
+    bad_input = f"Bad Table Input: {content[:80]}"
+    if UNDECODABLE in content:
+        raise ValueError(f"{bad_input} (it has a character that is not UTF-8 outside a comment)")
+    if len(content) > MAX_LINE_CHARACTERS or len(fields) != 3:
+        raise ValueError(f"{bad_input} (expected three fields with blanks between: node number, address, count)")
+    first, host, count = fields[0], fields[1], "0" if fields[2].lower() == "alias" else fields[2]
+    if not _NUMBER.fullmatch(first):
+        raise ValueError(f"{bad_input} (the first field must be a node number in decimal)")
+    if not _NUMBER.fullmatch(count):
+        raise ValueError(f"{bad_input} (the third field must be a count of nodes, or the word alias)")
+    if int(count) < 0:
+        raise ValueError(f"Negative count {count}: the third field is how many nodes the range has")
     dotted = host if _DOTTED.fullmatch(host) else resolve(host)
     if dotted is None:
-        raise bad_map(f"Host {host!r} is not known (put it into /etc/hosts) in: {shown}")
+        raise ValueError(f"Host {host[:80]!r} is not known: correct the name, or put it into /etc/hosts")
     try:
-        return IPv4Address(dotted)
+        address = IPv4Address(dotted)
     except ValueError:
-        raise bad_map(f"Bad Table Input: {shown}") from None
+        raise ValueError(f"{bad_input} ({dotted[:40]} is not four numbers 0-255 without leading zeros)") from None
+    return MapRange(int(first), address, int(count), line) if int(count) else MapAlias(int(first), address, line)
 
 
-def _refuse_overlaps(table: StaticMap) -> None:
-    by_node = sorted(table.ranges, key=lambda entry: entry.first)
-    for before, after in itertools.pairwise(by_node):
-        if after.first <= before.last:
-            raise bad_map(f"Conflicting node numbers: node {after.first} is listed twice")
-    by_address = sorted(table.ranges, key=lambda entry: entry.address)
-    for before, after in itertools.pairwise(by_address):
-        if after.address <= before.last_address:
-            raise bad_map(f"Conflicting IP ranges: {after.address} is listed twice")
+def _wrong_ranges(table: StaticMap) -> Iterator[tuple[int, str]]:
+    for entry in table.ranges:
+        if entry.first <= 0:
+            yield entry.line, f"Node number {entry.first} is not possible: node numbers begin at 1"
+        if entry.last > MAX_NODE:
+            yield entry.line, f"Node number {entry.last} is above the maximum, {MAX_NODE}"
+        if entry.count <= 0:
+            yield entry.line, f"Count {entry.count} of node {entry.first} is not possible"
+        if int(entry.address) + entry.count - 1 > _LAST_ADDRESS:
+            yield entry.line, f"IP addresses wrap around in the range of node {entry.first}"
+
+
+def _overlaps(table: StaticMap) -> Iterator[tuple[int, str]]:
+    for earlier, later in itertools.combinations(table.ranges, 2):
+        also = f" (also in line {earlier.line})" if earlier.line else ""
+        if (node := max(earlier.first, later.first)) <= min(earlier.last, later.last):
+            yield later.line, f"Conflicting node numbers: node {node} is listed twice{also}"
+        address = max(earlier.address, later.address)
+        if int(address) < min(int(earlier.address) + earlier.count, int(later.address) + later.count):
+            yield later.line, f"Conflicting IP ranges: {address} is listed twice{also}"
+
+
+def _wrong_aliases(table: StaticMap) -> Iterator[tuple[int, str]]:
+    seen: dict[IPv4Address, int] = {}
+    for alias in table.aliases:
+        if table.address_of(alias.node) is None:
+            yield alias.line, f"Alias {alias.address} is for node {alias.node}, which is not in the table"
+        if any(entry.address <= alias.address <= entry.last_address for entry in table.ranges):
+            yield alias.line, f"Alias {alias.address} of node {alias.node} lies inside a range of the table"
+        if alias.address in seen:
+            yield alias.line, f"Two aliases, of nodes {seen[alias.address]} and {alias.node}, are both {alias.address}"
+        seen[alias.address] = alias.node

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tomllib
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from omdiscd.admin.service import AdminService
-from omdiscd.config import Config
+from omdiscd.config import Config, read_toml
 from omdiscd.control.registry import Caller
 from omdiscd.core.admin import to_plain
 from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
+from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 
 
@@ -55,7 +55,7 @@ class ConfigVerbs:
 
 def _keys_in(path: Path) -> set[str]:
     try:
-        raw = tomllib.loads(path.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+        raw = read_toml(path)
+    except MosixError:
         return set()
     return {f"{section}.{key}" for section, fields in raw.items() if isinstance(fields, dict) for key in fields}

@@ -185,7 +185,7 @@ def test_a_key_is_made_at_the_first_start(one: OneDaemon) -> None:
     [
         ("[network]\nmulticast_ttl = 300\n", ["network.multicast_ttl", "<= 255"]),
         ("[network]\nintefaces = []\n", ["network", "intefaces"]),
-        ("[membership]\nperiod_s = 'fast'\n", ["membership.period_s", "float"]),
+        ("[membership]\nperiod_s = 'fast'\n", ["line 2", "membership.period_s", "a number"]),
         ("what?\n", ["openmosix.toml"]),
     ],
 )

@@ -78,12 +78,14 @@ say setpe -off
     assert after(lines, "setpe -c -f map") == ["[0]"]
     assert "my IP address" in after(lines, "setpe -c -f foreign")[0]
     assert after(lines, "setpe -c -f foreign")[-1] == "[1]"
-    assert after(lines, "setpe -c -f bad") == ["setpe: Bad Table Input: nonsense", "[1]"]
+    assert after(lines, "setpe -c -f bad")[0].startswith("setpe: bad, line 1: Bad Table Input: nonsense (")
+    assert after(lines, "setpe -c -f bad")[-1] == "[1]"
     assert "192.168.0.3" in after(lines, "setpe -c -p 3 -f map")[0]
     assert after(lines, "setpe -c -f missing") == ["setpe: No such file or directory (missing)", "[1]"]
     for usage in ("setpe", "setpe -w -r", "setpe -w -g 3 -f map"):
         assert after(lines, usage)[-1] == "[2]"
-    assert after(lines, "setpe -w -f map") == ["[0]"]
+    assert "made a new cluster key" in after(lines, "setpe -w -f map")[0]
+    assert after(lines, "setpe -w -f map")[1:] == ["[0]"]
     assert after(lines, "mosctl whois") == ["This is openMosix #2", "[0]"]
     assert after(lines, "setpe -r") == [
         "This is OpenMosix node #2",
@@ -124,9 +126,13 @@ echo "1 192.168.0.1 5" > mosix.map
 say $I start; say $I start; say $I status
 mosctl block; say $I restart; say mosctl status; mosctl noblock; mosctl lstay
 say $I stop; say $I stop; say $I status; say $I start; say mosctl getload; say mosctl stat; $I stop
-echo "1 10.0.0.1 5" > mosix.map; echo AUTODISCIF=eth1 > etc/openmosix.config
+say omdiscd -i eth1; until_up; say mosctl status 2; mosctl nolstay
+echo "11 192.168.0.1 5" | setpe -W; say $I reload; say mosctl whois; setpe -off
+echo "1 10.0.0.1 5" > mosix.map; printf '\\357\\273\\277AUTODISCIF=eth1\\r\\n' > etc/openmosix.config
 say $I start; until_up; $I stop
-say $D start; say $D status; say $D start; say $D restart; say $D stop; say $D status; say $D nonsense
+cp $D /run/script; as_user() { setpriv --reuid 65534 --regid 65534 --clear-groups "$@"; }
+say $D start; say as_user sh /run/script status; say $D status; say $D start
+say $D restart; say $D stop; say $D status; say $D nonsense
 """,
     )
     openmosix, omdiscd = str(ROOT / "init.d/openmosix"), str(ROOT / "init.d/omdiscd")
@@ -146,6 +152,12 @@ say $D start; say $D status; say $D start; say $D restart; say $D stop; say $D s
     assert after(lines, f"{openmosix} status", 2) == ["OpenMosix is currently disabled", "[3]"]
     assert after(lines, f"{openmosix} start", 2)[-1] == "[0]"
     assert after(lines, "mosctl stat") == ["up,lstay.", "[0]"]
+    by_hand = after(lines, "omdiscd -i eth1")
+    assert f"The map {tmp_path}/mosix.map is not used" in by_hand[0]
+    assert after(lines, "mosctl status 2") == ["up,lstay.", "[0]"], "block was the stop's, lstay the administrator's"
+    assert after(lines, f"{openmosix} reload")[-1] == "[0]"
+    assert after(lines, "mosctl whois") == ["This is openMosix #12", "[0]"]
+    assert after(lines, "as_user sh /run/script status") == after(lines, f"{omdiscd} status", 1)
     discovered = after(lines, f"{openmosix} start", 3)
     assert any("falling back to autodiscovery" in line for line in discovered)
     assert discovered[-1] == "[0]"
@@ -167,6 +179,13 @@ def test_lsb_headers_and_chkconfig_lines() -> None:
         header = text[text.index("### BEGIN INIT INFO") : text.index("### END INIT INFO")]
         for keyword in ("Provides", "Required-Start", "Required-Stop", "Default-Start", "Default-Stop"):
             assert f"# {keyword}:" in header
+
+
+@pytest.mark.parametrize("path", SHELL_SCRIPTS)
+def test_scripts_have_help(path: Path) -> None:
+    shown = subprocess.run([path, "--help"], check=True, timeout=WAIT_S, capture_output=True, text=True)
+    assert shown.stdout.startswith("Usage: ")
+    assert path.name in shown.stdout.splitlines()[0]
 
 
 @pytest.mark.parametrize("path", SHELL_SCRIPTS)

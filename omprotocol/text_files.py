@@ -1,0 +1,57 @@
+"""Reads configuration files however an editor has saved them, and names the place of a mistake in one."""
+
+from __future__ import annotations
+
+import codecs
+import difflib
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import BinaryIO
+
+from omprotocol.errors import EXIT_FAILED, MosixError
+
+LIMIT_BYTES = 1 << 20
+UNDECODABLE = "\ufffd"
+"""Stands for bytes that are not UTF-8. Harmless in a comment; a parser must refuse it elsewhere."""
+
+
+def read_text(path: Path, code: str) -> str:
+    """The text of a file, as `read_stream` gives it. Raises OSError too. Blocks."""
+    with open(path, "rb") as file:
+        return read_stream(file, str(path), code)
+
+
+def read_stream(file: BinaryIO, name: str, code: str) -> str:
+    """The text, without byte order marks and with "\\n" as the line end.
+
+    Raises MosixError `code` for more than LIMIT_BYTES, and for what is not text.
+    """
+    data = file.read(LIMIT_BYTES + 1)
+    if len(data) > LIMIT_BYTES:
+        raise MosixError(code, f"{name}: the file is too big: the limit is {LIMIT_BYTES >> 20} MiB", EXIT_FAILED)
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    text = "\n".join(lines_of(data.decode("utf-16" if is_utf16 else "utf-8", errors="replace")))
+    if "\0" in text:
+        line = text.count("\n", 0, text.index("\0")) + 1
+        raise MosixError(code, f"{place(name, line)}this is not plain text: save the file as UTF-8", EXIT_FAILED)
+    return text
+
+
+def lines_of(text: str) -> list[str]:
+    """The lines as an editor counts them; `str.splitlines` would also end a comment at a form feed, for example."""
+    lines = re.split(r"\r*\n|\r", text.removesuffix("\x1a"))  # DOS editors end a file with Ctrl-Z
+    return [line.removeprefix("\ufeff") for line in lines]
+
+
+def place(name: str, line: int = 0) -> str:
+    """The start of a message about a file, such as "/etc/mosix.map, line 3: ". Unknown parts are left out."""
+    where = ", ".join(part for part in (name, f"line {line}" if line else "") if part)
+    return f"{where}: " if where else ""
+
+
+def suggestion(word: str, known: Iterable[str]) -> str:
+    """A hint for a misspelt word: the nearest of the `known` ones, or else all of them."""
+    by_lower_case = {name.lower(): name for name in known}
+    near = difflib.get_close_matches(word.lower(), by_lower_case, n=1)
+    return f"did you mean {by_lower_case[near[0]]}?" if near else f"known are {', '.join(by_lower_case.values())}"

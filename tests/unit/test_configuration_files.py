@@ -1,0 +1,140 @@
+"""Map, openmosix.config and openmosix.toml as editors save them, and what is said about mistakes in them."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from omdiscd import settings
+from omdiscd.config import load_config
+from omdiscd.openmosix_config import parse_openmosix_config, read_openmosix_config
+from omdiscd.settings import Options, load_config_and_interfaces, load_settings
+from omprotocol import cluster_key
+from omprotocol.errors import MosixError
+from omprotocol.map_files import read_map
+from omprotocol.paths import Paths
+from omprotocol.text_files import LIMIT_BYTES
+from omprotocol.this_machine import find_own
+
+FILES = [
+    (read_map, "1 10.77.0.1 3\n2 10.0.0.2 alias\n"),
+    (read_openmosix_config, 'AUTODISC=1\nAUTODISCIF="eth1 eth2"\nBLOCK=yes\n'),
+    (load_config, '[network]\nmulticast_ttl = 2\nseeds = ["node1"]\n'),
+]
+WAYS_TO_SAVE: dict[str, Callable[[str], bytes]] = {
+    "bom": lambda text: codecs.BOM_UTF8 + text.encode(),
+    "crlf": lambda text: text.replace("\n", "\r\n").encode(),
+    "cr": lambda text: text.replace("\n", "\r").encode(),
+    "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    "trailing comments": lambda text: text.replace("\n", "  # rack A\n").encode(),
+    "latin-1 comments": lambda text: text.replace("\n", "\t# B\xfcro \x85 more\n").encode("latin-1"),
+    "unicode line separator": lambda text: ("# one\u2028two\n" + text).encode(),
+    "no last newline": lambda text: text.rstrip().encode(),
+}
+
+
+@pytest.fixture
+def paths(tmp_path: Path) -> Paths:
+    return Paths(tmp_path, tmp_path, tmp_path)
+
+
+@pytest.mark.parametrize("way", WAYS_TO_SAVE)
+@pytest.mark.parametrize(("read", "text"), FILES, ids=["map", "config", "toml"])
+def test_the_way_of_saving_changes_nothing(tmp_path: Path, read: Callable[[Path], object], text: str, way: str) -> None:
+    (tmp_path / "plain").write_text(text)
+    (tmp_path / "saved").write_bytes(WAYS_TO_SAVE[way](text))
+    assert read(tmp_path / "saved") == read(tmp_path / "plain")
+    assert getattr(read(tmp_path / "saved"), "warnings", ()) == ()
+
+
+@pytest.mark.parametrize(("read", "text"), FILES, ids=["map", "config", "toml"])
+def test_a_file_that_is_too_big_is_refused(tmp_path: Path, read: Callable[[Path], object], text: str) -> None:
+    (tmp_path / "big").write_text(text + "#\n" * (LIMIT_BYTES // 2))
+    with pytest.raises(MosixError, match="big: the file is too big"):
+        read(tmp_path / "big")
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (b"[hpc]\nenable = false\n", "line 2: unknown key 'enable' in [hpc]; did you mean enabled?"),
+        (b"[hpc]\nenabled = true\n[mfs]\nenabled = 'no'", 'line 4: mfs.enabled must be true or false, not "no"'),
+        (b"# policy = 1\n[balancing]\npolicy = 'fast'", 'line 3: balancing.policy must be one of "mosix", '),
+        (b"\nmigration = { lease = 3 }", "line 2: unknown key 'lease' in [migration]; did you mean lease_s?"),
+        (b"[migration]\nlast_port = 2", "line 2: migration.first_port (4661) is above last_port (2)"),
+        (b"\n[Network]\n", "line 2: unknown section [Network]; did you mean network?"),
+        (b"[network.more]\n", "line 1: unknown key 'more' in [network]"),
+        (b"[[network]]\n", "line 1: network must be a section"),
+        (b"seeds = []\n", "line 1: the key 'seeds' must stand below the heading of its section"),
+        (b"[network]\nseeds = ['10.77.0.999']", "line 2: network.seeds: '10.77.0.999' is neither"),
+        (b"[network]\nseeds = ['a, b']", "line 2: network.seeds: 'a, b' is neither"),
+        (b"[network]\nseeds = [1]", "line 2: network.seeds must be a list"),
+        (b"[network]\naddress = '10.0.0.256'", "line 2: network.address: '10.0.0.256' is not an IPv4 address"),
+        (b"[network]\ngroup = '10.0.0.1'", "line 2: network.group: '10.0.0.1' is not a multicast address"),
+        (b"[network]\nlabel = 'a b'", "line 2: network.label must be up to 32 letters"),
+        (b"[network]\ninterfaces = [eth1]", "line 2: not valid TOML (Invalid value); text needs straight quotes"),
+        (b"[network]\ninterfaces = ['eth1'\n", "line 2: not valid TOML"),
+        (b"[mfs]\nmount_point = '/B\xfcro'", "line 2: mfs.mount_point is not UTF-8"),
+        (b"[mfs]\nmount_point = 'mfs'", "line 2: mfs.mount_point must be an absolute path"),
+        (b"[mfs]\n\0\0", "line 2: this is not plain text"),
+    ],
+)
+def test_a_mistake_in_the_toml_file_gets_file_line_and_cause(paths: Paths, text: bytes, said: str) -> None:
+    paths.config_file.write_bytes(text)
+    with pytest.raises(MosixError) as refused:
+        load_config_and_interfaces(Options(("lo",)), paths)
+    assert refused.value.message.startswith(f"{paths.config_file}, {said}")
+
+
+def test_seeds_may_be_host_names(paths: Paths, monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts = {"n1": "10.77.0.1", "10.77.0.2": "10.77.0.2", "localhost": "127.0.0.1"}
+    monkeypatch.setattr(settings, "resolve", hosts.get)
+    cluster_key.make(paths.cluster_key)
+    paths.config_file.write_text("[network]\nseeds = ['n1', 'gone', '10.77.0.2', 'localhost']\n")
+    loaded = load_settings(Options(("lo",)), paths)
+    assert loaded.config.network.seeds == ("10.77.0.1", "10.77.0.2")
+    assert "line 2: the seed 'gone' is ignored" in loaded.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("BLOK=yes", "unknown variable; did you mean BLOCK?"),
+        ("block=yes", "unknown variable; did you mean BLOCK?"),
+        ("BLOCK = yes", "no blanks around ="),
+        ("AUTODISC=maybe", "expected yes or no"),
+        ("MYOMID=0", "a node number is 1 to 65535"),
+        ("NODESPEED=fast", "expected a whole number"),
+        ("AUTODISCIF=a,b,c,d,e,f,g", "at most 6 interfaces"),
+    ],
+)
+def test_a_wrong_line_of_the_original_file_is_ignored_with_a_warning(line: str, cause: str) -> None:
+    config = parse_openmosix_config(f"# first\n{line}\nMFS=no\n", "the-file")
+    (warning,) = config.warnings
+    assert warning.startswith(f"the-file, line 2: {line!r} is ignored: ")
+    assert cause in warning
+    assert config.variables == {"MFS": "no"}
+
+
+def test_the_cost_parameters_are_said_to_have_no_effect() -> None:
+    assert "line 1: MFSCOSTS has no effect" in parse_openmosix_config("MFSCOSTS='1 2 3 4 5 6'").warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("#\n1 10.0.0.1\n", "line 2: Bad Table Input: 1 10.0.0.1 (expected three fields"),
+        ("1 10.0.1 3\n", "line 1: Bad Table Input: 1 10.0.1 3 (10.0.1 is not four numbers"),
+        ("5 10.0.0.1 3\n\n1 10.1.0.1 5\n", "line 3: Conflicting node numbers: node 5 is listed twice (also in line 1)"),
+        ("1 10.0.0.1 3\n9 10.1.0.1 alias\n", "line 2: Alias 10.1.0.1 is for node 9"),
+        ("3 10.77.0.3 1\n1 127.0.1.1 1\n", "line 2: Node 1 is at 127.0.1.1, which is a loopback address"),
+    ],
+)
+def test_a_mistake_in_a_map_gets_file_line_and_cause(paths: Paths, text: str, said: str) -> None:
+    paths.map_file.write_text(text)
+    with pytest.raises(MosixError) as refused:
+        find_own(read_map(paths.map_file), None)
+    assert refused.value.message.startswith(f"{paths.map_file}, {said}")
