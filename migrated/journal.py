@@ -15,8 +15,11 @@ from typing import Any
 import msgspec
 
 from migrated.core.ledger import State
+from migrated.records import UnreadableRecord, read_record
 from migrated.survey.waits import Wait
 
+VERSION = 1
+"""Of a record.  Raise it with a change that an older release would misread; a new field with a default is none."""
 _SUFFIX = ".json"
 
 
@@ -51,6 +54,7 @@ class Record(msgspec.Struct):
     waits: list[Wait] = []
     moves: int = 0
     ending: Ending | None = None
+    version: int = VERSION
 
 
 class Journal:
@@ -89,17 +93,32 @@ class Journal:
     def read(self, pid: int) -> Record | None:
         """The record of `pid`, or None when there is none or it is unreadable."""
         try:
-            return msgspec.json.decode((self.directory / f"{pid}{_SUFFIX}").read_bytes(), type=Record)
-        except (OSError, msgspec.DecodeError):
+            return self._read(pid)
+        except UnreadableRecord:
             return None
 
     def records(self) -> list[Record]:
-        """Every readable record, by PID.  A torn or foreign file is skipped: it was never a decision."""
+        """Every readable record, by PID."""
+        found = (self.read(pid) for pid in self._pids())
+        return [record for record in found if record is not None]
+
+    def unreadable(self) -> dict[int, str]:
+        """What is wrong with each of the other records, by PID."""
+        found = {}
+        for pid in self._pids():
+            try:
+                self._read(pid)
+            except UnreadableRecord as error:
+                found[pid] = str(error)
+        return found
+
+    def _read(self, pid: int) -> Record | None:
+        return read_record(self.directory / f"{pid}{_SUFFIX}", Record, VERSION)
+
+    def _pids(self) -> list[int]:
         if not self.directory.is_dir():
             return []
-        pids = sorted(int(path.stem) for path in self.directory.glob(f"*{_SUFFIX}") if path.stem.isdigit())
-        found = (self.read(pid) for pid in pids)
-        return [record for record in found if record is not None]
+        return sorted(int(path.stem) for path in self.directory.glob(f"*{_SUFFIX}") if path.stem.isdigit())
 
     def _sync_directory(self) -> None:
         descriptor = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

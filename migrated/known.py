@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 from typing import Any
@@ -9,8 +10,11 @@ from typing import Any
 import msgspec
 
 from migrated.core.hints import Hints
+from migrated.records import UnreadableRecord, read_record
 from migrated.shim.guest_spec import GuestSpec
 from migrated.survey.facts import ProcessVanished, read_facts
+
+GUEST_FILE_VERSION = 1
 
 
 class Away(msgspec.Struct, frozen=True):
@@ -55,6 +59,7 @@ class _GuestFile(msgspec.Struct):
     host_pid: int = 0
     came_from: int = 0
     hints: Hints = Hints()
+    version: int = GUEST_FILE_VERSION
 
 
 def members_told(told: dict[str, Any]) -> dict[int, int]:
@@ -81,27 +86,29 @@ def known_guests(run_dir: Path) -> list[Guest]:
         names = os.listdir(run_dir / "guests")
     except FileNotFoundError:
         return []
-    for path in (run_dir / "guests" / name / "guest.json" for name in names):
-        try:
-            entry = msgspec.json.decode(path.read_bytes(), type=_GuestFile)
-            alive = read_facts(entry.shim_pid).start_ticks == entry.shim_start_ticks
-        except (OSError, msgspec.DecodeError, ProcessVanished):
-            continue
-        if alive:
-            found.append(
-                Guest(
-                    migration_id=path.parent.name,
-                    pid=entry.pid,
-                    home=entry.home,
-                    uid=entry.uid,
-                    command=entry.command,
-                    shim_pid=entry.shim_pid,
-                    host_pid=entry.host_pid,
-                    came_from=entry.came_from,
-                    hints=entry.hints,
-                )
-            )
+    for name in names:
+        with contextlib.suppress(UnreadableRecord):  # `leftovers` reports it
+            if (guest := read_guest(run_dir / "guests" / name)) is not None:
+                found.append(guest)
     return sorted(found, key=lambda guest: (guest.home, guest.pid))
+
+
+def read_guest(directory: Path) -> Guest | None:
+    """The guest of that directory; None when it has no record, or its shim has ended.  Raises UnreadableRecord."""
+    entry = read_record(directory / "guest.json", _GuestFile, GUEST_FILE_VERSION)
+    if entry is None or not _is_alive(entry.shim_pid, entry.shim_start_ticks):
+        return None
+    return Guest(
+        migration_id=directory.name,
+        pid=entry.pid,
+        home=entry.home,
+        uid=entry.uid,
+        command=entry.command,
+        shim_pid=entry.shim_pid,
+        host_pid=entry.host_pid,
+        came_from=entry.came_from,
+        hints=entry.hints,
+    )
 
 
 def write_guest(directory: Path, spec: GuestSpec, shim_pid: int, host_pid: int) -> None:

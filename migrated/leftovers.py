@@ -14,7 +14,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from migrated.jail import guest_cgroup
-from migrated.known import known_guests
+from migrated.known import read_guest
+from migrated.records import UnreadableRecord
 from migrated.recovery import clear_work_dir
 from migrated.shim.claim import is_free
 from migrated.shim.guest_main import NEVER_RAN, RAN
@@ -48,13 +49,27 @@ def guest_names(run_dir: Path) -> set[str]:
 def sweep_guests(run_dir: Path, names: Iterable[str], *, unborn: bool = False) -> None:
     """Remove those guests of `names` whose shim is gone; one that has not yet said who it is only when `unborn`.
 
-    `names` is older than the look for who lives: a guest that arrives meanwhile is not taken for one left behind.
+    Only a record that can be read shows that a shim is gone.  A guest with any other is reported, and runs on.
     """
-    alive = {guest.migration_id for guest in known_guests(run_dir)}
     for name in names:
         directory = run_dir / "guests" / name
-        if name not in alive and (unborn or (directory / "guest.json").exists()):
-            forget_guest(directory)
+        try:
+            if _is_left_behind(directory, unborn=unborn):
+                forget_guest(directory)
+        except UnreadableRecord as error:
+            advice = "the guest is left running but is not listed here; `mosctl bring` on its home node takes it home"
+            _log.error("guest.record_unreadable", extra={"why": str(error), "advice": advice})
+
+
+def _is_left_behind(directory: Path, *, unborn: bool) -> bool:
+    """Raises UnreadableRecord."""
+    record = directory / "guest.json"
+    has_run = (directory / "ran").exists()  # the record is written before that
+    if record.exists():
+        return read_guest(directory) is None
+    if has_run:
+        raise UnreadableRecord(record, "it is missing")
+    return unborn
 
 
 def sweep_away(run_dir: Path, known: set[int]) -> None:

@@ -1,4 +1,4 @@
-"""The journal: durable, whole, and silent about what it cannot read."""
+"""The journal: durable, whole, and plain about what it cannot read."""
 
 from __future__ import annotations
 
@@ -50,7 +50,12 @@ def test_torn_and_foreign_files_are_no_decisions(tmp_path: Path) -> None:
     (tmp_path / "7.json").write_bytes(b"")
     (tmp_path / "x.json").write_bytes(whole)
     (tmp_path / ".8.99").write_bytes(whole)
+    (tmp_path / "9.json").write_bytes(whole.replace(b'"version":1', b'"version":99'))
     assert [record.pid for record in journal.records()] == [5]
+    unreadable = journal.unreadable()
+    assert list(unreadable) == [6, 7, 9]
+    assert unreadable[6] == f"{tmp_path}/6.json cannot be read: Input data was truncated"
+    assert unreadable[9] == f"{tmp_path}/9.json cannot be read: it has version 99, from a newer release"
 
 
 def test_a_place_that_is_none_is_an_error_when_writing_only(tmp_path: Path) -> None:

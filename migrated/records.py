@@ -1,0 +1,39 @@
+"""Reading the versioned JSON records that outlive a daemon: the journal's and those of guests."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+FIRST_VERSION: Final = 1
+"""That of release 0.1.0, whose records name none."""
+_Record = TypeVar("_Record")
+
+
+class UnreadableRecord(Exception):
+    """The file exists, but says nothing that this release can use.  It is no evidence that its process has ended."""
+
+    def __init__(self, path: Path, why: str) -> None:
+        super().__init__(f"{path} cannot be read: {why}")
+
+
+class _Versioned(msgspec.Struct):
+    version: int = FIRST_VERSION
+
+
+def read_record(path: Path, form: type[_Record], newest_version: int) -> _Record | None:
+    """The record in that file; None when there is no such file.  Raises UnreadableRecord."""
+    try:
+        raw = path.read_bytes()
+        version = msgspec.json.decode(raw, type=_Versioned).version
+        if version > newest_version:
+            raise UnreadableRecord(path, f"it has version {version}, from a newer release")
+        return msgspec.json.decode(raw, type=form)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise UnreadableRecord(path, error.strerror or str(error)) from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise UnreadableRecord(path, str(error)) from None
