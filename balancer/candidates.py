@@ -54,6 +54,8 @@ def pair_reason(
     """
     if process.allowed is not None and peer.node not in process.allowed:
         return "not among the nodes its user allowed"
+    if peer.incompatible and peer.node != process.home:
+        return peer.incompatible
     size = process.rss_bytes + process.soon_bytes
     if not fits(size, peer.mem_free, peer.mem_total) and not (paging and size <= peer.mem_total):
         return "too little memory free"

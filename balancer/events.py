@@ -71,9 +71,10 @@ class VectorReceived(msgspec.Struct, frozen=True, gc=False):
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
-    """All living members but this node."""
+    """All living members but this node, and the reason for each that cannot take the processes of this node."""
 
     members: tuple[int, ...]
+    incompatible: dict[int, str] = {}
 
 
 class LeaseAsked(msgspec.Struct, frozen=True, gc=False):

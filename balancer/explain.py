@@ -81,7 +81,8 @@ def _process_line(process: ProcessFacts, view: View) -> str:
 def _peer_line(peer: PeerFacts) -> str:
     if not peer.cpus:
         return f"Node {peer.node}: distrusted: it {peer.distrust}; heard {peer.age_s:.1f} s ago."
-    note = f"; distrusted: {peer.distrust}" if peer.distrust else f"; {peer.refuses}" if peer.refuses else ""
+    refusal = peer.refuses or peer.incompatible
+    note = f"; distrusted: {peer.distrust}" if peer.distrust else f"; {refusal}" if refusal else ""
     return (
         f"Node {peer.node}: load {peer.load:.2f} on {peer.cpus:g} CPUs of speed {peer.speed:.2f}, "
         f"{peer.mem_free / 1e6:.0f} MB free, heard {peer.age_s:.1f} s ago{note}."

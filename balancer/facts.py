@@ -44,6 +44,7 @@ class PeerFacts(msgspec.Struct, frozen=True, gc=False):
     age_s: float
     refuses: str = ""  # why it takes nobody: "blocked", "draining"
     distrust: str = ""  # why its entry is not believed
+    incompatible: str = ""  # why it takes nothing from here but its own processes
 
 
 class ProcessFacts(msgspec.Struct, frozen=True, gc=False):

@@ -150,7 +150,7 @@ class BalancerCore:
         )
         return View(
             own,
-            self.peers.facts(self.gossip, self.trust, now, also),
+            self.peers.facts(self.gossip, self.trust, now, also, {process.home for process in processes}),
             processes,
             self.move_cost,
             settings.policy,
@@ -291,6 +291,7 @@ class BalancerCore:
             self.trust.came_back(node, now)
         self.members = tuple(node for node in event.members if node != self.node)
         self.peers.living = frozenset(self.members)
+        self.peers.incompatible = event.incompatible
         self._lost = ((self._lost | gone) - set(self.members)) if len(self._lost) < MAX_LOST else gone
         return self.departures.lost(gone, now)
 

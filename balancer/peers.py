@@ -4,6 +4,8 @@ what it distrusts.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import msgspec
 
 from balancer.facts import PeerFacts
@@ -24,6 +26,7 @@ class PeerBook:
         self.told: dict[int, tuple[float, float]] = {}  # node -> load it told us itself (or we worked out), when
         self.floors: dict[int, float] = {}  # node -> load that our own processes alone make there
         self.living: frozenset[int] = frozenset()
+        self.incompatible: dict[int, str] = {}  # node -> why it cannot take the processes of this node
 
     def tell(self, node: int, load: float, now: float) -> None:
         """Take a load that is newer than any gossip heard so far; absurd ones are ignored."""
@@ -45,8 +48,13 @@ class PeerBook:
                 del self.told[node]
         return max(load, self.floors.get(node, 0.0)) if self.floors else load
 
-    def facts(self, gossip: Gossip, trust: TrustBook, now: float, also: int = 0) -> tuple[PeerFacts, ...]:
-        """The living members heard of last, and `also`; the ones not believed with the reason why."""
+    def facts(
+        self, gossip: Gossip, trust: TrustBook, now: float, also: int = 0, homes: Collection[int] = ()
+    ) -> tuple[PeerFacts, ...]:
+        """The living members heard of last, and `also`; the ones not believed with the reason why.
+
+        An incompatible member refuses all processes, unless it is among the `homes` of those here.
+        """
         living, corrected = self.living, self.told or self.floors
         peers: list[PeerFacts] = []
         known = gossip.newest(MAX_IN_VIEW)
@@ -57,7 +65,8 @@ class PeerBook:
             if node not in living:
                 continue
             flags = entry.flags
-            refuses = ""
+            incompatible = self.incompatible.get(node, "")
+            refuses = "" if node in homes else incompatible
             if flags & (BLOCK | DRAINING):
                 refuses = "takes no guests (block)" if flags & BLOCK else "is being emptied"
             load = self._load(node, entry, born) if corrected else entry.load
@@ -69,7 +78,19 @@ class PeerBook:
             age_s = max(0.0, now - born)
             distrust = trust.reason(node, now)
             peers.append(
-                PeerFacts(node, load, exported, speed, cpus, entry.mem_total, entry.mem_free, age_s, refuses, distrust)
+                PeerFacts(
+                    node,
+                    load,
+                    exported,
+                    speed,
+                    cpus,
+                    entry.mem_total,
+                    entry.mem_free,
+                    age_s,
+                    refuses,
+                    distrust,
+                    incompatible,
+                )
             )
         return tuple(peers + self._absurd(gossip, peers, now) if gossip.absurd else peers)
 

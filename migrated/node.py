@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from migrated.core.compatibility import Profile
 from migrated.core.lease import Terms
 from migrated.shim.home_state import HomeSpec
 from migrated.survey.facts import ProcessFacts
@@ -34,6 +35,17 @@ class Node(Protocol):
     def identity(self) -> Identity:
         """This node's certificate."""
 
+    @property
+    def profile(self) -> Profile:
+        """What this node announces of itself."""
+
+    @property
+    def waived(self) -> tuple[str, ...]:
+        """Processor features in which the hosts of this node's processes may differ from it."""
+
+    def obstacle_to(self, node: int) -> str:
+        """Why no process of this node may run on that one, by what it has announced; empty when they may."""
+
     def address_of(self, node: int) -> str:
         """The address of a live node.  Raises MosixError when it is unknown or down."""
 
@@ -50,4 +62,6 @@ def home_spec(node: Node, terms: Terms, facts: ProcessFacts) -> HomeSpec:
         lease_s=terms.lease_s,
         grace_s=terms.grace_s,
         carry_cpu_time=terms.carry_cpu_time,
+        profile=node.profile,
+        waived=node.waived,
     )

@@ -18,6 +18,8 @@ from typing import Any
 
 import msgspec
 
+from migrated.admission import Incompatible, admit
+from migrated.core.compatibility import PROTOCOL
 from migrated.core.lease import Terms, certain_after_s
 from migrated.core.ledger import Recovery, State, recovery
 from migrated.journal import Journal, Record
@@ -33,7 +35,7 @@ from migrated.shim.fault_points import fault_point
 from migrated.shim.guest_main import NEVER_RAN, RAN
 from migrated.shim.guest_spec import GuestSpec
 from migrated.shim.home_state import Destination, HomeSpec
-from migrated.shim_client import Progress, Sequel, ShimOver, ask_shim
+from migrated.shim_client import Progress, Sequel, ShimOver, ShimStatus, ask_shim
 from migrated.survey.facts import ProcessFacts, ProcessVanished, boot_id, children, descendants, read_facts
 from migrated.survey.patience import has_ended_for
 from migrated.survey.survey import survey
@@ -73,6 +75,8 @@ class MigrationService:
         self._moves: dict[tuple[int, int], int] = {}
         self._starting: set[int] = set()
         self._shim_of: dict[int, object] = {}
+        self._adopted_protocols: dict[int, int] = {}
+        self._unreadable_shims: set[int] = set()
         self._outcomes: dict[int, str] = {}
         self._righting: set[int] = set()
         self._terms = terms or Terms()
@@ -87,11 +91,13 @@ class MigrationService:
             async with asyncio.TaskGroup() as group:
                 self._background = group
                 records = self._journal.records()
-                answered = await asyncio.gather(*(self._adopt(record) for record in records))
+                unreadable = self._journal.unreadable()
+                answered = await asyncio.gather(*(self._adopt(record.pid, record.start_ticks) for record in records))
                 for record, adopted in zip(records, answered, strict=True):
                     if not adopted:
                         group.create_task(self._put_right(record), name=f"put right {record.pid}")
-                sweep_away(self._node.paths.run_dir, {record.pid for record in records})
+                await asyncio.gather(*(self._adopt_without_record(pid, why) for pid, why in unreadable.items()))
+                sweep_away(self._node.paths.run_dir, {record.pid for record in records} | unreadable.keys())
                 group.create_task(self._sweep_guests(), name="sweep guests")
                 group.create_task(self._terminals.run(), name="terminal care")
                 await asyncio.Event().wait()
@@ -142,17 +148,24 @@ class MigrationService:
             return {"pid": pid, "origin": to, "target": to, "already": True}
         address = self._node.address if going_home else self._node.address_of(to)
         destination = Destination(node=to, address=address, port=self._node.peer_port)
+        if pid in self._away and not going_home and self._away[pid].node == to:
+            return {"pid": pid, "origin": to, "target": to, "already": True}
+        if not going_home and (why := self._node.obstacle_to(to) or self._shim_obstacle(pid)):
+            raise Incompatible(pid, to, why)
         op, hints = "home" if going_home else "move", hints or {}
         request = {"op": op, "destination": msgspec.to_builtins(destination), "hints": hints}
         if pid in self._away:
-            if not going_home and self._away[pid].node == to:
-                return {"pid": pid, "origin": to, "target": to, "already": True}
             return await self._ask_shim(pid, facts, request, progress, to)
         await self._gather(pid, progress)
         spec = home_spec(self._node, self._terms, facts)
         async with contextlib.nullcontext() if children(pid) else booked_ahead(spec, facts, hints, destination) as told:
             await self._start_home_shim(spec, facts)
             return await self._ask_shim(pid, facts, request, progress, to, told)
+
+    def _shim_obstacle(self, pid: int) -> str:
+        if pid not in self._away or self._adopted_protocols.get(pid, PROTOCOL) == PROTOCOL:
+            return ""
+        return f"it left under another release of openMosix and can only come home (`migrate {pid} home`)"
 
     async def _gather(self, head: int, progress: Progress) -> None:
         """Bring home those descendants that are away by themselves: the family moves as one.  Raises MosixError."""
@@ -180,6 +193,7 @@ class MigrationService:
             raise MosixError("blocked", refusal, 255)
         if len(self.guests()) >= MAX_GUESTS:
             raise MosixError("full", f"Node {self._node.number} has {MAX_GUESTS} guests and takes no more.", 255)
+        await admit(offer, home, self._node.number, self._node.profile)
         paths = self._node.paths
         own = {
             "home": home,
@@ -204,7 +218,7 @@ class MigrationService:
         await fault_point(paths.run_dir, "guest-offered")
         line = await self.shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
         ports: dict[str, Any] = json.loads(line)
-        return ports
+        return ports | {"protocol": spec.protocol}
 
     def fate(self, migration_id: str) -> str:
         """What became of a migration to this node (see `Fate`): running and pending are not its end."""
@@ -226,6 +240,7 @@ class MigrationService:
         if pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         self._starting.add(pid)
+        self._adopted_protocols.pop(pid, None)
         shim = self._shim_of[pid] = object()
         try:
             await self.shims.start("home", msgspec.json.encode(spec), lambda: self._shim_ended(pid, shim))
@@ -312,40 +327,52 @@ class MigrationService:
             ending = asyncio.to_thread(forget_guest, directory)
             self._background.create_task(ending, name=f"end of guest {directory.name}")
 
-    async def _adopt(self, record: Record) -> bool:
-        """Take over a process that an earlier daemon left away; False when its shim does not answer."""
-        try:
-            status = await self.status(record.pid)
-        except (MosixError, TimeoutError, OSError, ValueError):
+    async def _adopt(self, pid: int, start_ticks: int) -> bool:
+        """Take over a process that an earlier daemon left away; False when its shim gives no usable answer."""
+        if (status := await self._shim_status(pid)) is None:
             return False
-        self._know(record, status)
-        shim = self._shim_of[record.pid] = object()
-        if status["state"] != State.AWAY and self._background is not None:
-            self._background.create_task(self._follow(record, shim), name=f"follow {record.pid}")
-        self.shims.watch(int(status["shim_pid"]), lambda: self._shim_ended(record.pid, shim))
-        _log.info("process.adopted", extra={"pid": record.pid, "node": status["node"]})
+        self._know(pid, start_ticks, status)
+        shim = self._shim_of[pid] = object()
+        if status.state != State.AWAY and self._background is not None:
+            self._background.create_task(self._follow(pid, start_ticks, shim), name=f"follow {pid}")
+        self.shims.watch(status.shim_pid, lambda: self._shim_ended(pid, shim))
+        _log.info("process.adopted", extra={"pid": pid, "node": status.node})
         return True
 
-    def _know(self, record: Record, status: dict[str, Any]) -> None:
-        pid, moves = record.pid, int(status["moves"])
-        self._away[pid] = Away(
-            pid=pid,
-            start_ticks=record.start_ticks,
-            node=int(status["node"]),
-            uid=record.uid,
-            moves=moves,
-            members=members_told(status),
-        )
-        self._moves[(pid, record.start_ticks)] = moves
+    async def _adopt_without_record(self, pid: int, why: str) -> None:
+        """A living shim knows all that its record says.  Without either, nothing is done to the process."""
+        advice = "the process has ended; remove the file"
+        with contextlib.suppress(ProcessVanished):
+            if await self._adopt(pid, read_facts(pid).start_ticks):
+                advice = "the process runs on and can be moved as usual"
+            else:
+                advice = "no shim answers, and the process is left as it is; check it, then remove the file"
+        _log.error("journal.record_unreadable", extra={"pid": pid, "why": why, "advice": advice})
 
-    async def _follow(self, record: Record, shim: object) -> None:
+    async def _shim_status(self, pid: int) -> ShimStatus | None:
+        try:
+            return msgspec.convert(await self.status(pid), ShimStatus, str_keys=True)
+        except msgspec.ValidationError as error:
+            if pid not in self._unreadable_shims:
+                self._unreadable_shims.add(pid)
+                advice = "its shim is of a newer release; the process runs on, but this daemon cannot move it"
+                _log.error("shim.status_unreadable", extra={"pid": pid, "why": str(error), "advice": advice})
+        except (MosixError, TimeoutError, OSError, ValueError) as error:
+            _log.debug("shim.no_status", extra={"pid": pid, "why": str(error)})
+        return None
+
+    def _know(self, pid: int, start_ticks: int, status: ShimStatus) -> None:
+        self._away[pid] = Away(pid, start_ticks, status.node, status.uid, status.moves, status.members)
+        self._moves[(pid, start_ticks)] = status.moves
+        self._adopted_protocols[pid] = status.protocol
+
+    async def _follow(self, pid: int, start_ticks: int, shim: object) -> None:
         """A move that an earlier daemon began: find out where it ends."""
-        while self._shim_of.get(record.pid) is shim:
-            with contextlib.suppress(MosixError, TimeoutError, OSError, ValueError):
-                status = await self.status(record.pid)
-                if self._shim_of.get(record.pid) is shim:
-                    self._know(record, status)
-                if status["state"] == State.AWAY:
+        while self._shim_of.get(pid) is shim:
+            if (status := await self._shim_status(pid)) is not None:
+                if self._shim_of.get(pid) is shim:
+                    self._know(pid, start_ticks, status)
+                if status.state == State.AWAY:
                     return
             await asyncio.sleep(_RETRY_S)
 
@@ -359,7 +386,7 @@ class MigrationService:
 
     async def _recover(self, record: Record) -> None:
         while not is_free(self._work_dir(record.pid)):
-            if await self._adopt(record):
+            if await self._adopt(record.pid, record.start_ticks):
                 return
             await asyncio.sleep(_RETRY_S)
         current = self._journal.read(record.pid)

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core.compatibility import FIRST_PROTOCOL
 from omprotocol.errors import MosixError
 
 _LINE_BYTES = 1 << 20
@@ -34,6 +35,18 @@ class Answer(msgspec.Struct):
         if self.result is None:
             raise MosixError.from_wire(self.error)
         return self.result
+
+
+class ShimStatus(msgspec.Struct):
+    """What a daemon needs to adopt a shim.  Shims outlive upgrades and downgrades, so these fields never change."""
+
+    state: str
+    node: int
+    uid: int
+    moves: int
+    members: dict[int, int]
+    shim_pid: int
+    protocol: int = FIRST_PROTOCOL
 
 
 class ShimOver(MosixError):

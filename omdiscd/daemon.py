@@ -17,6 +17,8 @@ from ipaddress import IPv4Address
 from random import SystemRandom
 from typing import Any
 
+from migrated.core.compatibility import Profile, encode_profile
+from migrated.own_profile import examine
 from omdiscd import __version__, logs
 from omdiscd.accounting.service import Accounting
 from omdiscd.admin.plugin import Administration
@@ -74,12 +76,15 @@ class Daemon:
         if not found:
             raise _no_address(settings.interfaces)
         number, found = settings.numbering.own(found)
+        profile, problems = examine()
+        for problem in problems:
+            log.error("node.cannot_migrate", extra={"why": problem})
         boot_id = os.urandom(BOOT_ID_BYTES)
         known = (*(int(IPv4Address(seed)) for seed in network.seeds), *settings.numbering.seeds(number))
         self.discovery = Discovery(
             number,
             boot_id,
-            _announcement(config, found),
+            _announcement(config, found, profile),
             settings.numbering.number_of,
             SystemRandom(),
             time.monotonic(),
@@ -182,9 +187,11 @@ class Daemon:
                 log.exception("daemon.service_failed", extra={"service": type(service).__name__})
 
     async def _reload(self) -> bool:
-        """Read the settings anew; True when they changed, and this life ends. Raises MosixError."""
+        """Read settings and profile anew; True when they changed, and this life ends. Raises MosixError."""
         self.control.admin_gid = await asyncio.to_thread(admin_group_id)
-        if await asyncio.to_thread(self._reread) == self._settings:  # resolves host names
+        settings = await asyncio.to_thread(self._reread)  # resolves host names
+        profile, _ = await asyncio.to_thread(examine)
+        if settings == self._settings and profile == self.node.profile_of(self.node.number):
             return False
         self._is_to_return = self._is_to_return or not self._stop.is_set()  # SIGTERM may have come meanwhile
         self._stop.set()
@@ -202,7 +209,7 @@ class Daemon:
         return {"changed": await self._reload()}
 
 
-def _announcement(config: Config, found: list[Interface]) -> Announce:
+def _announcement(config: Config, found: list[Interface], profile: Profile) -> Announce:
     return Announce(
         addresses=tuple(interface.address for interface in found),
         gossip_port=config.network.gossip_port,
@@ -211,6 +218,7 @@ def _announcement(config: Config, found: list[Interface]) -> Announce:
         version=__version__,
         incarnation=0,
         active_ms=0,
+        profile=encode_profile(profile),
     )
 
 

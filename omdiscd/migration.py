@@ -13,8 +13,10 @@ from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 
+from migrated.core.compatibility import Profile, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, Terms
+from migrated.core.processor import WAIVABLE
 from migrated.holds import Holds
 from migrated.known import Guest
 from migrated.named import find_family, find_node, find_process
@@ -66,7 +68,8 @@ class Advisor(Protocol):
 class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [migration]: how long a guest of ours may run without a word from here, and is held after that; the
     TCP ports on which guests are received here, and whether processes of root are among them; whether those of
-    this node are told the CPU time that they have used elsewhere.
+    this node are told the CPU time that they have used elsewhere; the processor features in which their hosts
+    may differ from this node.
     """
 
     lease_s: Seconds = scaled(LEASE_S)
@@ -75,6 +78,11 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     last_port: Port = GUEST_PORTS[1]
     accept_root: bool = True
     carry_cpu_time: bool = True
+    waive_cpu_features: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        if unknown := [name for name in self.waive_cpu_features if name not in WAIVABLE]:
+            raise ValueError(f"waive_cpu_features: {', '.join(unknown)} is no processor feature that can be waived")
 
 
 class Migration:
@@ -88,12 +96,14 @@ class Migration:
         self._moved: list[Moved] = []
         self._attempted: list[Callable[[Attempt], None]] = []
         self._turns = Turns()
+        self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
         if form.first_port > form.last_port:
             raise bad_config(node.paths.config_file, "migration: first_port is above last_port")
         terms, ports = Terms(form.lease_s, form.grace_s, form.carry_cpu_time), (form.first_port, form.last_port)
         self._accepts_root = form.accept_root
-        self.service = MigrationService(_Facts(node), self._veto, terms, ports)
+        self._facts = _Facts(node, form.waive_cpu_features)
+        self.service = MigrationService(self._facts, self._veto, terms, ports)
         self.holds = Holds(node.paths.run_dir, self.service.shims)
 
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
@@ -138,7 +148,15 @@ class Migration:
         await self.service.run()
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it: a guest whose home is silent is the guest shim's business."""
+        """Log a node that joins but cannot take processes of this one.  A silent home is the guest shim's business."""
+        is_new = self._boot_ids.get(member.node) != member.boot_id
+        self._boot_ids[member.node] = member.boot_id
+        if is_new and not self._facts.profile.problem and (why := self.obstacle_to(member.node)):
+            log.warning("node.incompatible", extra={"node": member.node, "why": why})
+
+    def obstacle_to(self, node: int) -> str:
+        """Why no process of this node may run on that one, by what it has announced; empty when they may."""
+        return self._facts.obstacle_to(node)
 
     def guests(self) -> Sequence[GuestHere]:
         """Guests on this node now."""
@@ -290,8 +308,10 @@ class Migration:
 class _Facts:
     """The node as `migrated.service` wants to see it."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, waived: tuple[str, ...]) -> None:
         self._node = node
+        self.waived = waived
+        self.profile = node.profile_of(node.number) or Profile()
 
     @property
     def number(self) -> int:
@@ -317,6 +337,11 @@ class _Facts:
     def identity(self) -> Identity:
         """This node's certificate."""
         return self._node.identity
+
+    def obstacle_to(self, node: int) -> str:
+        """Why no process of this node may run on that one; empty when they may, or the node is not known."""
+        theirs = self._node.profile_of(node)
+        return obstacle(self.number, self.profile, node, theirs, self.waived) if theirs is not None else ""
 
     def address_of(self, node: int) -> str:
         """The address of a live node.  Raises MosixError when it is unknown or down."""

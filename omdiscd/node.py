@@ -14,6 +14,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
+from migrated.core.compatibility import Profile, decode_profile
 from omdiscd.config import Config
 from omdiscd.core.claim import ClaimState
 from omdiscd.core.discovery import Discovery
@@ -99,6 +100,13 @@ class Node:
         """Return number and address of all nodes that hold a number, this one included, the dead too."""
         known = [(view.node, view.address) for view in self.members() if view.state != "joining"]
         return sorted([*known, (self.own_node, self.address)]) if self.own_node else known
+
+    def profile_of(self, node: int) -> Profile | None:
+        """Return what a node, this one included, has announced about migration; None when it is not known."""
+        if node == self.number:
+            return decode_profile(self._discovery.speech.me.profile)
+        member = self._discovery.roster.get(node)
+        return decode_profile(member.profile) if member is not None else None
 
     def is_up(self, node: int) -> bool:
         """Whether the node counts as up."""

@@ -1,8 +1,8 @@
 """Rules of every test run: what is skipped and why, and that nothing is left behind.
 
-A test marked root, fuse, criu, lab or browser is skipped with the reason when the machine cannot do it; with
-OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a browser is missing. At the end the run is
-searched for leaks.
+A test marked root, fuse, criu, lab, browser or history is skipped with the reason when the machine cannot do it; with
+OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a browser or the git history is missing. At
+the end the run is searched for leaks.
 """
 
 import os

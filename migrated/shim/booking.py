@@ -14,10 +14,12 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from migrated.admission import Incompatible, account_name
+from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, protocol_obstacle
 from migrated.shim.home_state import Destination, HomeSpec
 from migrated.shim.link import connect
 from migrated.shim.messages import Hello, Refuse
-from migrated.survey.facts import ProcessFacts
+from migrated.survey.facts import ProcessFacts, ProcessVanished, descendants, read_facts
 from omprotocol.errors import MosixError
 from omprotocol.peer import call
 from omprotocol.timeouts import scaled
@@ -65,8 +67,12 @@ async def book(
 
     Raises MosixError as the node refuses, PeerUnreachable, PeerRefused.
     """
-    hello = Hello(migration_id=secrets.token_hex(16), token=secrets.token_hex(16))
+    hello = Hello(migration_id=secrets.token_hex(16), token=secrets.token_hex(16), protocol=PROTOCOL)
     offer = {
+        "protocol": PROTOCOL,
+        "profile": msgspec.to_builtins(home.profile),
+        "waived": home.waived,
+        "users": await asyncio.to_thread(_users, facts),
         "migration_id": hello.migration_id,
         "token": hello.token,
         "root": root,
@@ -81,10 +87,22 @@ async def book(
     }
     where = destination.address, destination.port, home.identity, destination.node
     answer = await call(*where, "guest-offer", offer, timeout_s=OFFER_TIMEOUT_S)
+    if answer.get("protocol") != PROTOCOL:  # a node of FIRST_PROTOCOL accepts any offer
+        why = protocol_obstacle(home.node, PROTOCOL, destination.node, FIRST_PROTOCOL)
+        raise Incompatible(facts.pid, destination.node, why)
     try:
         return Booking(destination, hello, msgspec.convert(answer, Ports), root, streamed)
     except msgspec.ValidationError:
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
+
+
+def _users(facts: ProcessFacts) -> list[tuple[int, str]]:
+    """Every user id of the process and its descendants, with its name.  May block on the name service."""
+    uids = set(facts.uids)
+    for pid in descendants(facts.pid):
+        with contextlib.suppress(ProcessVanished):
+            uids.update(read_facts(pid).uids)
+    return [(uid, account_name(uid)) for uid in sorted(uids)]
 
 
 @contextlib.asynccontextmanager

@@ -108,7 +108,7 @@ class Departing:
         until_asleep(self._jail.family())
         attributes = read_attributes(self._jail.family())  # who is stopped is not seen so just after the dump
         local, remote_end = socket.socketpair()
-        hello = Hello(migration_id=order.migration_id, token=order.token)
+        hello = Hello(migration_id=order.migration_id, token=order.token, protocol=self._spec.protocol)
 
         def carry() -> int:
             remote = dial(order.address, order.port, identity, order.node, hello)

@@ -59,7 +59,7 @@ def main() -> int:
     identity = spec.identity
     listeners = {name: _listen(spec.address, spec.ports) for name in ("control", "pages", "files")}
     answer_daemon(json.dumps({name: listener.getsockname()[1] for name, listener in listeners.items()}))
-    hello = Hello(migration_id=spec.migration_id, token=spec.token)
+    hello = Hello(migration_id=spec.migration_id, token=spec.token, protocol=spec.protocol)
     server_context(identity)  # made before the forks, which then have it too
     fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
     memory: Memory

@@ -14,6 +14,7 @@ import msgspec
 
 from migrated.cluster_files.identical import fingerprints, identical
 from migrated.cluster_files.mounted import mounted_here
+from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import Hints
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.jail.parents_names import read_names
@@ -62,6 +63,7 @@ class GuestSpec(msgspec.Struct):
     run_dir: str
     state_dir: str
     identity: Identity
+    protocol: int = FIRST_PROTOCOL
     hints: Hints = Hints()
     silence_s: float = LEASE_S + GRACE_S
     """How long home may owe the guest an answer about its files without a sign of life: lease and grace time."""

@@ -12,6 +12,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 
+from migrated.core.compatibility import PROTOCOL
 from migrated.core.deleted import DELETED
 from migrated.criu.dump import DumpRequest, run_dump
 from migrated.criu.images import images_of
@@ -140,7 +141,7 @@ async def dump_with_memory(shim: HomeState, residence: Residence, request: DumpR
 def _stream_pages(shim: HomeState, residence: Residence, local: socket.socket) -> Child:
     """Fork the process that carries CRIU's page stream from `local` to the guest's node; closes `local` here."""
     destination = residence.destination
-    hello = Hello(migration_id=residence.migration_id, token=residence.token)
+    hello = Hello(migration_id=residence.migration_id, token=residence.token, protocol=PROTOCOL)
 
     def carry() -> int:
         fault_point_blocking(shim.spec.run_dir, "home-pages")

@@ -19,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core.compatibility import PROTOCOL
 from migrated.core.ledger import State
 from migrated.criu.error import PASSING_FAILURES
 from migrated.shim.away_life import AwayLife
@@ -304,6 +305,7 @@ class HomeShim:
             "run_delay_s": shim.run_delay_s,
             "member_uses": {str(pid): use for pid, use in shim.member_uses.items()},
             "shim_pid": os.getpid(),
+            "protocol": PROTOCOL,
         }
 
     def _whereabouts(self) -> str:

@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.addresses import Addresses
+from migrated.core.compatibility import Profile
 from migrated.core.halt import Halt
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.ledger import State, advance, recovery
@@ -69,6 +70,8 @@ class HomeSpec(msgspec.Struct):
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
     carry_cpu_time: bool = True
+    profile: Profile = Profile()
+    waived: tuple[str, ...] = ()
 
 
 class Destination(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.addresses import Addresses
+from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.cpu_time import NO_TIME, Times, Used
 from migrated.core.devices import KnownDevices
 from migrated.deputy.semaphores import Undo
@@ -38,15 +39,16 @@ class BadMessage(MosixError):
         super().__init__("bad-message", f"The other shim sent an unreadable message: {why}.")
 
 
-class Message(msgspec.Struct, tag=True, tag_field="t"):
-    """Base of all messages; the tag is the class name."""
+class Message(msgspec.Struct, tag_field="t"):
+    """Base of all messages.  A tag is part of the protocol: it stays when its class is renamed."""
 
 
-class Hello(Message):
-    """First message of every connection: which migration, and the secret of the offer."""
+class Hello(Message, tag="Hello"):
+    """First message of every connection: which migration, the secret of the offer, and the protocol agreed in it."""
 
     migration_id: str
     token: str
+    protocol: int = FIRST_PROTOCOL
 
 
 class TerminalState(msgspec.Struct):
@@ -69,14 +71,14 @@ class OwnTerminal(msgspec.Struct):
     input: bytes
 
 
-class Images(Message):
+class Images(Message, tag="Images"):
     """Images of the process, or parts of them, by name.  With the last of them: restore all up to the gate."""
 
     images: dict[str, bytes]
     are_complete: bool = True
 
 
-class Prepare(Message):
+class Prepare(Message, tag="Prepare"):
     """Make a jail for this process, while home dumps it.  `members`: descendants with deputies of their own;
     `attributes`: by thread, what no image holds (see migrated.jail.attributes); `undo`: by process, on semaphores;
     `file_systems`: kinds by mount point; `devices`: None for a family that does not walk through directories;
@@ -101,7 +103,7 @@ class Prepare(Message):
     used: dict[int, Used] = {}
 
 
-class Go(Message):
+class Go(Message, tag="Go"):
     """The journal has decided: let the body run, under leases of `lease_s` and held for `grace_s` after one."""
 
     epoch: int
@@ -109,15 +111,15 @@ class Go(Message):
     grace_s: float
 
 
-class Refuse(Message):
+class Refuse(Message, tag="Refuse"):
     """The move is called off: kill the copy, it never ran."""
 
 
-class Finish(Message):
+class Finish(Message, tag="Finish"):
     """The body has another place now (or its original was killed): kill it without reporting its end."""
 
 
-class Signal(Message):
+class Signal(Message, tag="Signal"):
     """A signal that reached the original at home; `info` is the kernel's 128-byte siginfo.
 
     `pid`: the descendant whose original it reached, 0 for the process itself.  `group`: it is for the whole process
@@ -132,18 +134,18 @@ class Signal(Message):
     turn: int = 0
 
 
-class Orphaned(Message):
+class Orphaned(Message, tag="Orphaned"):
     """The parent of the original has died: the body gets another one, too."""
 
 
-class Data(Message):
+class Data(Message, tag="Data"):
     """Bytes of a relay, either way."""
 
     relay: int
     data: bytes
 
 
-class Taken(Message):
+class Taken(Message, tag="Taken"):
     """So many bytes of a relay were written to their destination: the sender may read on.
 
     A negative count: so many of another sender's are still to be written before its own.
@@ -153,7 +155,7 @@ class Taken(Message):
     count: int
 
 
-class OffsetMoved(Message):
+class OffsetMoved(Message, tag="OffsetMoved"):
     """The file that was descriptor `fd` at departure has this offset here; `as_told`: since the other side said so."""
 
     fd: int
@@ -161,19 +163,19 @@ class OffsetMoved(Message):
     as_told: bool = False
 
 
-class EndOfInput(Message):
+class EndOfInput(Message, tag="EndOfInput"):
     """The source of a relay is at its end."""
 
     relay: int
 
 
-class Broken(Message):
+class Broken(Message, tag="Broken"):
     """The destination of a relay has no reader any more."""
 
     relay: int
 
 
-class TerminalSet(Message):
+class TerminalSet(Message, tag="TerminalSet"):
     """The home terminal changed: its size, its modes, or whether the body's group is in the foreground."""
 
     size: list[int] | None = None
@@ -181,40 +183,40 @@ class TerminalSet(Message):
     foreground: bool | None = None
 
 
-class ModesChanged(Message):
+class ModesChanged(Message, tag="ModesChanged"):
     """The body changed the modes of its terminal."""
 
     terminal: TerminalState
 
 
-class LeaseAsked(Message):
+class LeaseAsked(Message, tag="LeaseAsked"):
     """The guest shim asks to go on; home answers with the same number.  Number 0 is a sign of life, unanswered."""
 
     number: int
 
 
-class LeaseGranted(Message):
+class LeaseGranted(Message, tag="LeaseGranted"):
     """Home still wants this epoch to run; `changes`: what somebody at home has set anew, by PID."""
 
     number: int
     changes: dict[int, Settings] = {}
 
 
-class AtGate(Message):
+class AtGate(Message, tag="AtGate"):
     """The copy is complete and has not executed one instruction."""
 
 
-class Running(Message):
+class Running(Message, tag="Running"):
     """The copy runs."""
 
 
-class Failed(Message):
+class Failed(Message, tag="Failed"):
     """What was asked for could not be done; the body is as it was before."""
 
     why: str
 
 
-class BodyEnded(Message):
+class BodyEnded(Message, tag="BodyEnded"):
     """The body's life is over: `how` is exit, signal or core.  Offsets of its files by descriptor key.
 
     `orphans`: descendants that live on at the guest's node, whose relays and files stay until the last has ended.
@@ -228,31 +230,31 @@ class BodyEnded(Message):
     used: Times = NO_TIME
 
 
-class MemberGone(Message):
+class MemberGone(Message, tag="MemberGone"):
     """A descendant with a deputy of its own has ended and was waited for by its parent."""
 
     pid: int
 
 
-class MemberStopped(Message):
+class MemberStopped(Message, tag="MemberStopped"):
     """A descendant with a deputy of its own was stopped, or goes on."""
 
     pid: int
     stopped: bool
 
 
-class BodyStopped(Message):
+class BodyStopped(Message, tag="BodyStopped"):
     """The body was stopped by this signal, after the SIGCONT of this `turn`."""
 
     signo: int
     turn: int = 0
 
 
-class BodyContinued(Message):
+class BodyContinued(Message, tag="BodyContinued"):
     """The body goes on."""
 
 
-class Usage(Message):
+class Usage(Message, tag="Usage"):
     """Use on the host: seconds of CPU, resident bytes, seconds of waiting for a CPU; the first two of each member."""
 
     cpu_s: float
@@ -261,11 +263,11 @@ class Usage(Message):
     members: dict[int, tuple[float, int]] = {}
 
 
-class Capture(Message):
+class Capture(Message, tag="Capture"):
     """Stop the body and send all of it home, for refilling the original in place."""
 
 
-class Captured(Message):
+class Captured(Message, tag="Captured"):
     """The body's state (the deputy room's own encoding), unread input by relay, offsets by descriptor, and what
     the body's descriptors show for each relay.  `members`: the states of its living descendants; `zombies`: PID and
     wait status of those that have ended and were not waited for; `filled_pipes`: links of pipes that hold bytes;
@@ -300,11 +302,11 @@ class Captured(Message):
     options: dict[str, list[Option]] = msgspec.field(default_factory=dict)
 
 
-class WantPages(Message):
+class WantPages(Message, tag="WantPages"):
     """The captured body's memory, please."""
 
 
-class Pages(Message):
+class Pages(Message, tag="Pages"):
     """Part of the memory of the body, or of its descendant `pid`."""
 
     address: int
@@ -312,19 +314,19 @@ class Pages(Message):
     pid: int = 0
 
 
-class PagesEnd(Message):
+class PagesEnd(Message, tag="PagesEnd"):
     """All of the memory was sent."""
 
 
-class Resume(Message):
+class Resume(Message, tag="Resume"):
     """Coming home (or going on) failed: let the body run on where it is."""
 
 
-class Resumed(Message):
+class Resumed(Message, tag="Resumed"):
     """The body runs on; whatever was answered to orders before that one has been sent."""
 
 
-class SendOn(Message):
+class SendOn(Message, tag="SendOn"):
     """Freeze and dump the body, its pages to the named place, its images in the answer."""
 
     address: str
@@ -334,7 +336,7 @@ class SendOn(Message):
     token: str
 
 
-class Dumped(Message):
+class Dumped(Message, tag="Dumped"):
     """The body is dumped and frozen, and its Images were sent.  `keys`: CRIU's names of the relays there; `offsets`: of
     every open descriptor; `personality`: see personality(2); `datagrams`: as for Captured; `inside`: as in Addresses;
     `devices`, `used`: as for Prepare.

@@ -8,25 +8,25 @@ from migrated.core.addresses import BoundSocket, UnacceptedCall
 from migrated.core.packets import Address
 
 
-class Bound(msgspec.Struct, tag=True, tag_field="t"):
+class Bound(msgspec.Struct, tag="Bound", tag_field="t"):
     """All places where the body listens now."""
 
     sockets: list[BoundSocket]
 
 
-class Frame(msgspec.Struct, tag=True, tag_field="t"):
+class Frame(msgspec.Struct, tag="Frame", tag_field="t"):
     """A packet of the body's network, either way (`migrated.core.packets`)."""
 
     data: bytes
 
 
-class NotAccepted(msgspec.Struct, tag=True, tag_field="t"):
+class NotAccepted(msgspec.Struct, tag="NotAccepted", tag_field="t"):
     """A call that the body, which is about to go on elsewhere, has not accepted."""
 
     call: UnacceptedCall
 
 
-class InputThere(msgspec.Struct, tag=True, tag_field="t"):
+class InputThere(msgspec.Struct, tag="InputThere", tag_field="t"):
     """Home: there is something for a connection (TCP), or a call for a server (`remote` has port 0), that processes at
     home have as well.  It is not taken before it is wanted.
     """
@@ -35,7 +35,7 @@ class InputThere(msgspec.Struct, tag=True, tag_field="t"):
     remote: Address
 
 
-class InputAsked(msgspec.Struct, tag=True, tag_field="t"):
+class InputAsked(msgspec.Struct, tag="InputAsked", tag_field="t"):
     """The guest: somebody waits for so many bytes of it, or for a call."""
 
     local: Address
@@ -43,7 +43,7 @@ class InputAsked(msgspec.Struct, tag=True, tag_field="t"):
     count: int
 
 
-class PortAsked(msgspec.Struct, tag=True, tag_field="t"):
+class PortAsked(msgspec.Struct, tag="PortAsked", tag_field="t"):
     """The guest: which port is free at home, for TCP (6) or UDP (17)?  `number`: made up by the guest."""
 
     number: int
@@ -51,7 +51,7 @@ class PortAsked(msgspec.Struct, tag=True, tag_field="t"):
     is_6: bool
 
 
-class PortTried(msgspec.Struct, tag=True, tag_field="t"):
+class PortTried(msgspec.Struct, tag="PortTried", tag_field="t"):
     """The guest: has another program this address?  `options`: those of `user.SHARING` that the body's socket has."""
 
     number: int
@@ -60,7 +60,7 @@ class PortTried(msgspec.Struct, tag=True, tag_field="t"):
     options: list[tuple[int, int]]
 
 
-class PortFound(msgspec.Struct, tag=True, tag_field="t"):
+class PortFound(msgspec.Struct, tag="PortFound", tag_field="t"):
     """Home, to either: this one is free; 0 when it has none."""
 
     number: int

@@ -22,7 +22,7 @@ _ARGUMENTS = slice(45, 49)
 """Where arguments and environment lie, among the fields of /proc/PID/stat after the name."""
 
 
-class Named(msgspec.Struct, tag=True, tag_field="t"):
+class Named(msgspec.Struct, tag="Named", tag_field="t"):
     """The guest: the body of `pid` has these names; told at its arrival, too."""
 
     pid: int

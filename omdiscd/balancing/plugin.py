@@ -80,6 +80,7 @@ class Balancing:
         self._delivery = Delivery()
         self._capacity = Capacity()
         self._away = AwayWatch(migration)
+        self._obstacles: dict[int, str] = {}
         self._count_moves: Callable[[], int] = lambda: 0
         incarnation = int(time.time()) & 0xFFFFFFFF
         self.core = BalancerCore(node.number, self._settings(), SystemRandom().getrandbits(63), incarnation)
@@ -140,7 +141,8 @@ class Balancing:
     def on_member_change(self, member: MemberView, before: str | None) -> None:
         """Tell the core who is there."""
         alive = tuple(view.node for view in self._node.members() if view.is_up and view.state != "joining")
-        self._feed(MembersChanged(alive))
+        self._obstacles[member.node] = self._migration.obstacle_to(member.node)
+        self._feed(MembersChanged(alive, {node: why for node in alive if (why := self._obstacles.get(node))}))
 
     def count_moves_by(self, count: Callable[[], int]) -> None:
         """Spread the number that `count` gives with the load."""

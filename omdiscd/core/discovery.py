@@ -222,6 +222,7 @@ class Discovery:
             peer_port=announce.peer_port,
             name=announce.name,
             version=announce.version,
+            profile=announce.profile,
             incarnation=announce.incarnation,
             state=MemberState.ALIVE if announce.active_ms else MemberState.JOINING,
             heard_at=now,

@@ -89,6 +89,8 @@ class Member:
     window: ReplayWindow
     probe: Probe | None = None
     suspicion: Suspicion | None = None
+    profile: bytes = b""
+    """As announced; it does not change during one start of a daemon."""
 
     @property
     def address(self) -> int:

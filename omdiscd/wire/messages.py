@@ -18,6 +18,7 @@ DIGEST_MAX = 27
 
 PAYLOAD_LIMIT_BYTES = 1300
 """Room for load in a pulse or in gossip."""
+PROFILE_LIMIT_BYTES = 1000
 
 NodeNumber = Annotated[int, Meta(ge=1, le=65535)]
 Port = Annotated[int, Meta(ge=1, le=65535)]
@@ -32,7 +33,10 @@ Version = Annotated[str, Meta(max_length=24, pattern=r"^[A-Za-z0-9.+-]*$")]
 
 
 class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
-    """I am here. `active_ms`: how long the sender has held its node number; 0 while it asks for it."""
+    """I am here. `active_ms`: how long the sender has held its node number; 0 while it asks for it.
+
+    `profile`: what the sender's processes need of a host (`migrated.core.compatibility`); release 0.1.0 sends none.
+    """
 
     addresses: Annotated[tuple[Ipv4, ...], Meta(min_length=1, max_length=ADDRESSES_MAX)]
     gossip_port: Port
@@ -42,6 +46,7 @@ class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
     incarnation: Incarnation
     active_ms: Milliseconds
     is_joining: bool = False
+    profile: Annotated[bytes, Meta(max_length=PROFILE_LIMIT_BYTES)] = b""
 
 
 class Leave(msgspec.Struct, array_like=True, tag=2, frozen=True):

@@ -1,6 +1,6 @@
 """What this machine can do, asked once per run.
 
-Owns the questions behind the markers (root, fuse, criu, lab, browser): each answers with None (can) or with
+Owns the questions behind the markers (root, fuse, criu, lab, browser, history): each answers with None (can) or with
 the reason why not, which becomes the text of the skip. Never leaves anything behind.
 """
 
@@ -13,6 +13,7 @@ import subprocess
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[2]
+FIRST_RELEASE = "d6686b3"
 CRIU_MINIMUM = (4, 1)
 # unshare(2) flags: mount, UTS, IPC, PID and network namespaces, as a virtual node has them.
 _NODE_NAMESPACES = 0x00020000 | 0x04000000 | 0x08000000 | 0x20000000 | 0x40000000
@@ -75,12 +76,21 @@ def missing_browser() -> str | None:
     return None
 
 
+def missing_history() -> str | None:
+    """Reason when the checkout does not have the commit of the first release."""
+    if shutil.which("git") is None:
+        return "needs git"
+    asked = subprocess.run(["git", "-C", CHECKOUT, "cat-file", "-e", FIRST_RELEASE], capture_output=True, check=False)
+    return None if asked.returncode == 0 else f"needs a clone that has commit {FIRST_RELEASE}"
+
+
 MARKERS = {
     "root": missing_root,
     "fuse": missing_fuse,
     "lab": missing_lab,
     "criu": missing_criu,
     "browser": missing_browser,
+    "history": missing_history,
 }
-MAY_BE_MISSING = frozenset({"browser"})
-"""What set-up installs where it can, and no run fails for."""
+MAY_BE_MISSING = frozenset({"browser", "history"})
+"""What set-up cannot always provide, and no run fails for."""

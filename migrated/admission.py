@@ -1,0 +1,74 @@
+"""Whether this node may take the process of an offer: protocol, CRIU, processor and user accounts.
+
+All of it is decided before a guest shim is started, and so before the process is frozen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pwd
+from typing import Annotated, Any
+
+import msgspec
+
+from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, Profile, obstacle, protocol_obstacle
+from omprotocol.errors import MosixError
+
+USERS_MAX = 64
+_Uid = Annotated[int, msgspec.Meta(ge=0, lt=2**32)]
+
+
+class _Conditions(msgspec.Struct):
+    """The part of an offer that is judged here.  `users`: each user id of the process, with its name at home."""
+
+    profile: Profile
+    waived: tuple[str, ...]
+    users: Annotated[tuple[tuple[_Uid, str], ...], msgspec.Meta(max_length=USERS_MAX)]
+
+
+class Incompatible(MosixError):
+    """The process may not run on that node; it was not touched."""
+
+    def __init__(self, pid: object, node: int, why: str) -> None:
+        super().__init__("incompatible", f"Process {pid} cannot move to node {node} and stays where it is: {why}.", 255)
+
+
+async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> None:
+    """Return when `node`, which has the profile `own`, may take what `home` offers.  Raises MosixError otherwise."""
+    protocol = offer.get("protocol", FIRST_PROTOCOL)
+    if not isinstance(protocol, int):
+        raise MosixError("bad-request", "The offer names no valid protocol.", 255)
+    if protocol == FIRST_PROTOCOL and home == node:
+        return  # a process that left before the upgrade comes home
+    if protocol != PROTOCOL:
+        raise Incompatible(offer.get("pid"), node, protocol_obstacle(home, protocol, node, PROTOCOL))
+    try:
+        conditions = msgspec.convert(offer, _Conditions)
+    except msgspec.ValidationError as error:
+        raise MosixError("bad-request", f"The offer is not valid: {error}.", 255) from None
+    why = obstacle(home, conditions.profile, node, own, conditions.waived)
+    if not why and home != node:
+        why = await asyncio.to_thread(_account_conflict, conditions.users, home, node)
+    if why:
+        raise Incompatible(offer.get("pid"), node, why)
+
+
+def account_name(uid: int) -> str:
+    """The account that has this uid now, or "".  Not cached, as accounts change; may block on the name service."""
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return ""
+
+
+def _account_conflict(users: tuple[tuple[int, str], ...], home: int, node: int) -> str:
+    """A guest keeps its user ids, so the local owner of such an id could signal it and read its home's files."""
+    for uid, name in users:
+        local_name = account_name(uid)
+        if local_name not in (name, ""):
+            at_home = f"is {name}" if name else "has no name"
+            return (
+                f"uid {uid} {at_home} on node {home} but is {local_name} on node {node}; "
+                "give each user the same uid on all nodes"
+            )
+    return ""

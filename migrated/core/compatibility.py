@@ -1,0 +1,103 @@
+"""What a node tells the others about itself, and whether a process may move between two such nodes.  Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from migrated.core.processor import Processor, lacking, misplaced
+
+PROTOCOL: Final = 2
+"""The version of all that two nodes exchange for a move: offer, shim messages, memory stream and the guest's MFS.
+
+Raise it with every change that a node of the previous release would misread or ignore to a job's harm.
+"""
+FIRST_PROTOCOL: Final = 1
+"""That of release 0.1.0, which names no version.  Its home shims outlive an upgrade and bring their processes home
+through a guest shim of this release, so messages may gain fields with defaults but not change otherwise.
+"""
+PROBLEM_CHARACTERS: Final = 160
+"""A profile travels in a datagram."""
+
+
+class Profile(msgspec.Struct, frozen=True):
+    """Of a node with another `protocol` nothing else is known.
+
+    `criu`: its version, () without one.  `problem`: why no process can move to or from this node, or empty.
+    """
+
+    protocol: int = FIRST_PROTOCOL
+    criu: tuple[int, ...] = ()
+    processor: Processor = Processor("0")
+    problem: str = ""
+
+
+class _Versioned(msgspec.Struct):
+    protocol: int
+
+
+def encode_profile(profile: Profile) -> bytes:
+    """The profile as a node announces it."""
+    return msgspec.msgpack.encode(profile)
+
+
+def decode_profile(announced: bytes) -> Profile:
+    """The profile that a node has announced; that of FIRST_PROTOCOL for none, of protocol 0 for an unreadable one."""
+    if not announced:
+        return Profile()
+    try:
+        protocol = msgspec.msgpack.decode(announced, type=_Versioned).protocol
+        return msgspec.msgpack.decode(announced, type=Profile) if protocol == PROTOCOL else Profile(protocol)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return Profile(0)
+
+
+def obstacle(home_node: int, home: Profile, host_node: int, host: Profile, waived: Collection[str] = ()) -> str:
+    """Why no process of node `home_node` may run on `host_node`, with the remedy; empty when nothing speaks against it.
+
+    `waived`: the processor features whose absence the administrator of the home node accepts.
+    """
+    if home.protocol != host.protocol:
+        return protocol_obstacle(home_node, home.protocol, host_node, host.protocol)
+    for node, profile in ((home_node, home), (host_node, host)):
+        if profile.problem:
+            return f"node {node} cannot migrate processes: {profile.problem}"
+    # CRIU 4.1 restores shared memory from the images of 4.2 as zeros, and reports success.
+    if home.criu[:2] != host.criu[:2]:
+        return (
+            f"node {home_node} has CRIU {dotted(home.criu)} and node {host_node} has CRIU {dotted(host.criu)}, "
+            "whose images are not compatible; install the same version on both"
+        )
+    return _processor_obstacle(home_node, home.processor, host_node, host.processor, waived)
+
+
+def protocol_obstacle(home_node: int, home_protocol: int, host_node: int, host_protocol: int) -> str:
+    """The words for two nodes of different protocols."""
+    older = home_node if home_protocol < host_protocol else host_node
+    return (
+        f"node {home_node} speaks migration protocol {home_protocol} and node {host_node} protocol {host_protocol}; "
+        f"upgrade openMosix on node {older}"
+    )
+
+
+def dotted(version: tuple[int, ...]) -> str:
+    """A version as people write it."""
+    return ".".join(map(str, version))
+
+
+def _processor_obstacle(
+    home_node: int, home: Processor, host_node: int, host: Processor, waived: Collection[str]
+) -> str:
+    remedy = "see waive_cpu_features in openmosix.toml(5)"
+    if missing := lacking(host, home, waived):
+        return f"the processor of node {host_node} lacks {', '.join(missing)}; {remedy}"
+    if missing := lacking(home, host, waived):
+        return (
+            f"the processor of node {home_node} lacks {', '.join(missing)}, "
+            f"which a program could begin to use on node {host_node} and then not come home; {remedy}"
+        )
+    if names := misplaced(home, host):
+        return f"the processors of nodes {home_node} and {host_node} differ in the XSAVE layout of {', '.join(names)}"
+    return ""

@@ -1,0 +1,186 @@
+"""Nodes of different releases, processors, CRIU versions and accounts: a process moves, or is refused in words."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from omdiscd import __version__
+from omlab.cluster import Cluster
+from omlab.node import DAEMON_LOG, Node
+from omlab.process import NodeProcess
+from omprotocol import control
+from omprotocol.paths import Paths
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, start
+from tests.support.first_release import start_first_release
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+
+# One machine has one processor and one CRIU, so a daemon is started that announces others.
+DAEMON_WITH_PROFILE = """
+import sys, msgspec, omdiscd.daemon, omdiscd.main
+from migrated.core.processor import Processor
+own, _ = omdiscd.daemon.examine()
+without_popcnt = Processor.with_features(set(own.processor.features) - {"popcnt"}, own.processor.xsave)
+omdiscd.daemon.examine = lambda: (msgspec.structs.replace(own, %s), [])
+sys.exit(omdiscd.main.main())
+"""
+
+
+@pytest.fixture
+def nodes(run_label: str) -> Iterator[list[Node]]:
+    with Cluster(2, name=f"{run_label}-unequal", start_daemon=False) as made:
+        for node in made.nodes.values():
+            configure(node)
+            node.path_of("/tmp/answers.py").write_bytes((PROGRAMS / "answers.py").read_bytes())
+        yield list(made.nodes.values())
+        print(made.logs())
+
+
+def configure(node: Node, more: str = "") -> None:
+    node.path_of("/etc/openmosix/openmosix.toml").write_text(f"[mfs]\nidentical = []\n{more}")
+
+
+def request(node: Node, verb: str) -> dict:
+    return control.request(verb, {}, paths=Paths(run_dir=node.path_of("/run/openmosix")))
+
+
+def meet(*both: Node) -> None:
+    """Wait until each knows the other's present daemon."""
+
+    def knows(node: Node, other: Node) -> bool:
+        boot_id = request(other, "status")["boot_id"]
+        return any(one["boot_id"] == boot_id and one["is_up"] for one in request(node, "status")["members"])
+
+    both[0].wait_for(lambda: knows(*both) and knows(*both[::-1]), "the other node")
+
+
+def stop(daemon: NodeProcess) -> None:
+    with daemon:
+        daemon.send_signal(signal.SIGTERM)
+        assert daemon.wait() == 0
+
+
+def job(node: Node) -> NodeProcess:
+    return start(node, PYTHON, "/tmp/answers.py", user="om")
+
+
+def refusal(node: Node, process: NodeProcess, to: int) -> str:
+    """What `migrate` says; the process must be unharmed."""
+    done = node.run(["migrate", str(process.pid), str(to)], user="om", check=False)
+    assert done.returncode == 255
+    assert len(done.stderr.splitlines()) == 1
+    assert ask(process, "check") == "ok"
+    return done.stderr
+
+
+def away(node: Node) -> dict[int, int]:
+    return {entry["pid"]: entry["node"] for entry in request(node, "away")["away"]}
+
+
+def truncate(path: Path) -> None:
+    path.write_bytes(path.read_bytes()[:40])
+
+
+@pytest.mark.history
+def test_jobs_of_the_first_release_survive_a_rolling_upgrade_and_come_home(nodes: list[Node]) -> None:
+    home, host = nodes
+    with start_first_release(home) as old_home, start_first_release(host) as old_host:
+        meet(home, host)
+        home.run(["mosctl", "stay"])
+        with job(home) as single, job(home) as parent, job(home) as local, job(host) as hosts_own:
+            for process in (single, parent):
+                migrate(home, process, 2, "om")
+            assert ask(parent, "child") == "started"  # with a child born away it comes home behind its deputy
+
+            stop(old_home)
+            home.start_daemon()
+            meet(home, host)
+            assert [one["version"] for one in request(host, "status")["members"]] == [__version__]
+            assert "stay" in home.run(["mosctl", "status"]).stdout
+            assert "upgrade openMosix on node 2" in refusal(home, local, 2)
+            assert "upgrade openMosix on node 2" in refusal(host, hosts_own, 1)
+
+            stop(old_host)
+            host.start_daemon()
+            meet(home, host)
+            assert away(home) == {single.pid: 2, parent.pid: 2}
+            assert len(request(host, "guests")["guests"]) == 2
+            for process in (single, parent):
+                migrate(home, process, "home", "om")
+                assert ask(process, "check") == "ok"
+            assert away(home) == {}
+            assert ask(parent, "child-says hello") == "hello"
+            assert "left under another release" in refusal(home, parent, 2)
+            assert ask(parent, "child-ends") == "4"
+            for process in (single, parent):
+                migrate(home, process, "home", "om")
+                migrate(home, process, 2, "om")
+                assert ask(process, "exit 5") == ""
+                assert process.wait() == 5
+
+
+def test_damaged_records_are_reported_and_the_job_lives(nodes: list[Node]) -> None:
+    home, host = nodes
+    for node in nodes:
+        node.start_daemon(wait=False)
+    meet(home, host)
+    with job(home) as process:
+        passwd = host.path_of("/etc/passwd")
+        accounts = passwd.read_text()
+        passwd.write_text(accounts.replace("\nom:", "\nbob:"))
+        assert "uid 1000 is om on node 1 but is bob on node 2" in refusal(home, process, 2)
+        passwd.write_text(accounts)
+
+        migrate(home, process, 2, "om")
+        for node in nodes:
+            node.kill_daemon()
+        truncate(home.path_of(f"/var/lib/openmosix/journal/{process.pid}.json"))
+        truncate(next(host.path_of("/run/openmosix/guests").glob("*/guest.json")))
+        for node in nodes:
+            node.start_daemon(wait=False)
+        meet(home, host)
+        home.wait_for(lambda: f"journal.record_unreadable pid={process.pid}" in home.log(), "the report")
+        host.wait_for(lambda: "guest.record_unreadable" in host.log(), "the report")
+        assert ask(process, "check") == "ok"
+        assert away(home) == {process.pid: 2}
+        migrate(home, process, "home", "om")
+        assert ask(process, "exit 5") == ""
+        assert process.wait() == 5
+
+
+def start_daemon_with(node: Node, changes: str) -> NodeProcess:
+    argv = [sys.executable, "-c", DAEMON_WITH_PROFILE % changes, "-n", "-i", "eth1"]
+    return node.popen(argv, stdout=DAEMON_LOG, stderr=DAEMON_LOG)
+
+
+def test_another_processor_is_refused_in_both_directions_unless_waived(nodes: list[Node]) -> None:
+    rich, poor = nodes
+    rich.start_daemon(wait=False)
+    with start_daemon_with(poor, "processor=without_popcnt"), job(rich) as of_rich, job(poor) as of_poor:
+        meet(rich, poor)
+        assert "the processor of node 2 lacks popcnt" in refusal(rich, of_rich, 2)
+        assert "the processor of node 2 lacks popcnt" in refusal(poor, of_poor, 1)
+        assert "node.incompatible node=2" in rich.log()
+        rich.wait_for(lambda: "lacks popcnt" in rich.run(["mosctl", "explain", str(of_rich.pid)]).stdout, "the reason")
+
+        configure(rich, '[migration]\nwaive_cpu_features = ["popcnt"]\n')
+        rich.kill_daemon(signal.SIGTERM)
+        rich.start_daemon()
+        meet(rich, poor)
+        migrate(rich, of_rich, 2, "om")
+        poor.run(["mosctl", "expel"])
+        assert away(rich) == {}
+        assert ask(of_rich, "check") == "ok"
+
+
+def test_another_criu_is_refused(nodes: list[Node]) -> None:
+    home, host = nodes
+    home.start_daemon(wait=False)
+    with start_daemon_with(host, "criu=(4, 0, 1)"), job(home) as process:
+        meet(home, host)
+        assert "node 2 has CRIU 4.0.1, whose images are not compatible" in refusal(home, process, 2)

@@ -1,0 +1,41 @@
+"""Running the daemon of the first release, taken from the git history, in a virtual node."""
+
+import functools
+import site
+import subprocess
+import sys
+from pathlib import Path
+
+from omlab.node import DAEMON_LOG, Node
+from omlab.process import NodeProcess
+from tests.support.capabilities import CHECKOUT, FIRST_RELEASE
+
+_PLACE = "/var/tmp/first-release"
+_PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer")
+
+
+@functools.cache
+def _archive() -> bytes:
+    return subprocess.check_output(["git", "-C", CHECKOUT, "archive", FIRST_RELEASE, *_PACKAGES])
+
+
+def start_first_release(node: Node) -> NodeProcess:
+    """Start its omdiscd, in an environment of its own that borrows the libraries and the CRIU of this checkout."""
+    place = node.path_of(_PLACE)
+    packages = place / f"lib/python{sys.version_info[0]}.{sys.version_info[1]}/site-packages"
+    packages.mkdir(parents=True)
+    subprocess.run(["tar", "-x", "-C", packages], input=_archive(), check=True)
+    (packages / "libraries.pth").write_text(site.getsitepackages()[0] + "\n")
+    interpreter = Path(sys.executable).resolve()
+    (place / "pyvenv.cfg").write_text(f"home = {interpreter.parent}\n")
+    (place / "bin").mkdir()
+    (place / "bin/python").symlink_to(interpreter)
+    program = "import sys, omdiscd.main; sys.exit(omdiscd.main.main())"
+    daemon = node.popen(
+        [f"{_PLACE}/bin/python", "-I", "-c", program, "-n", "-i", "eth1"],
+        environment={"OPENMOSIX_CRIU_DIR": str(CHECKOUT / ".criu")},
+        stdout=DAEMON_LOG,
+        stderr=DAEMON_LOG,
+    )
+    node.wait_for_daemon()
+    return daemon
