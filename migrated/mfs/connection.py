@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.buffers import buffer
+from migrated.kernel_features import FuseFeature, is_switched_off
 from migrated.mfs import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.chronicle import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.foretelling import foretell, tell_directory
@@ -49,6 +50,10 @@ FLAGS: Final = (
     | InitFlag.DIRECT_IO_ALLOW_MMAP
 )
 """What the operations here can do, whoever agrees with the kernel about it."""
+_OPTIONAL: Final = {
+    FuseFeature.EXPIRE_ONLY: InitFlag.HAS_EXPIRE_ONLY,
+    FuseFeature.DIRECT_IO_MMAP: InitFlag.DIRECT_IO_ALLOW_MMAP,
+}
 _SLACK_BYTES: Final = 64 << 10
 """Room for the head of a request or reply around its data, and for the longest xattr."""
 REQUESTS_AHEAD: Final = 4
@@ -249,8 +254,13 @@ class Connection:
             flags |= InitFlag.POSIX_LOCKS | InitFlag.FLOCK_LOCKS
         if options.posix_acl:
             flags |= InitFlag.POSIX_ACL
+        offer = parse_init(body)
+        for feature, flag in _OPTIONAL.items():
+            if is_switched_off(feature):
+                offer = offer._replace(flags=offer.flags & ~flag.value)
+        self.session.promises.expiry.has_expire_only = bool(offer.flags & InitFlag.HAS_EXPIRE_ONLY)
         agreement = agree(
-            parse_init(body),
+            offer,
             InitChoice(
                 flags,
                 max_write=options.max_write,

@@ -99,9 +99,10 @@ def notification(code: int, body: Buffer = b"") -> bytes:
     return REPLY_HEADER.pack(REPLY_HEADER_BYTES + len(body), code, 0) + bytes(body)
 
 
-def ask_for_name(directory: int, name: bytes) -> bytes:
+def ask_for_name(directory: int, name: bytes, *, expire_only: bool = True) -> bytes:
     """The message that makes the kernel look a name up again; it may have to wait for the directory."""
-    return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), _EXPIRE_ONLY) + name + b"\0")
+    flags = _EXPIRE_ONLY if expire_only else 0
+    return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), flags) + name + b"\0")
 
 
 def forget_pages(node_id: int) -> bytes:

@@ -15,7 +15,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from migrated.mfs.fuse_wire import ask_for_attributes, ask_for_name
+from migrated.mfs.fuse_wire import ask_for_attributes
+from migrated.mfs.name_expiry import NameExpiry
 from migrated.mfs.node import Node
 from migrated.mfs.nodes import NodeTable
 
@@ -63,6 +64,7 @@ class Promises:
 
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
         self.are_of_use = 0 < period_s < PROMISED_S
+        self.expiry = NameExpiry(nodes)
         self._nodes = nodes
         self._period_s = period_s
         self._given: dict[Slot, _Promise | None] = {}
@@ -148,7 +150,7 @@ class Promises:
         except OSError:  # the kernel will ask, and hear why
             status = None
         if status is None or not promise.node.is_like(status):
-            self._news += ask_for_name(directory, name)
+            self._news += self.expiry.message(directory, name, promise.node.id)
             self._withdraw_facts(promise)
             return False
         if _facts(status) != promise.facts:

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from typing import Final
 
 from migrated.mfs import syscalls
-from migrated.mfs.fuse_wire import ask_for_attributes, ask_for_name, forget_pages
+from migrated.mfs.fuse_wire import ask_for_attributes, forget_pages
 from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.node import Node
 from migrated.mfs.promises import Promises
@@ -141,7 +141,7 @@ class Watch:
             if mask & (MOVED | CREATE | DELETE):
                 self._news += ask_for_attributes(directory)
                 if node_id is not None:
-                    self._news += ask_for_name(directory, name) + ask_for_attributes(node_id)
+                    self._news += self._promises.expiry.message(directory, name, node_id) + ask_for_attributes(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 self._news += ask_for_attributes(node_id)
         if self.order is not None:
