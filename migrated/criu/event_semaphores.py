@@ -13,6 +13,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from migrated import kernel_features
+from migrated.jail.kernel import copy_descriptor
+
 from .images import (
     fields,
     images_of,
@@ -72,6 +75,38 @@ def make_semaphores(images_dir: str) -> dict[str, int]:
     return made
 
 
+def counts_as_semaphore(pid: int, fd: int) -> bool:
+    """Whether this eventfd of a process that stands still is a semaphore.  Raises OSError."""
+    words = Path(f"/proc/{pid}/fdinfo/{fd}").read_text().split()
+    if kernel_features.has(kernel_features.Feature.EVENTFD_SEMAPHORE_INFO):
+        return words[words.index("eventfd-semaphore:") + 1] == "1"
+    counter = copy_descriptor(pid, fd)
+    try:
+        return _reads_one_at_a_time(counter, int(words[words.index("eventfd-count:") + 1], 16))
+    finally:
+        os.close(counter)
+
+
+def _reads_one_at_a_time(counter: int, count: int) -> bool:
+    """Find it out by reading, for which the count must be 2 or more; that is put back afterwards."""
+    added = 2 if count < 2 else 0
+    if added:
+        os.eventfd_write(counter, added)
+    taken = _take(counter)
+    if taken < added:
+        _take(counter)
+    elif taken > added:
+        os.eventfd_write(counter, taken - added)
+    return taken == 1
+
+
+def _take(counter: int) -> int:
+    """Read without blocking, whatever the flags of the open file are."""
+    value = bytearray(8)
+    os.preadv(counter, [value], -1, os.RWF_NOWAIT)
+    return int.from_bytes(value, "little")
+
+
 def _files(images_dir: str) -> Path:
     return Path(images_dir, "files.img")
 
@@ -96,8 +131,7 @@ def _semaphores_of(images_dir: str, pid: int) -> Iterator[int]:
     for numbers in map(numbers_of, read_entries(str(table))):
         if numbers[_FD_KIND] == _COUNTER_KIND:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed
-                described = Path(f"/proc/{pid}/fdinfo/{numbers[_FD_NUMBER]}").read_text().split()
-                if "eventfd-semaphore:" in described and described[described.index("eventfd-semaphore:") + 1] == "1":
+                if counts_as_semaphore(pid, numbers[_FD_NUMBER]):
                     yield numbers[_FD_ID]
 
 

@@ -1,6 +1,6 @@
 """Reading the descriptors, limits and other facts of a process from /proc.
 
-Only reads. Numbers of RLIMIT_ and their lines from proc(5) and asm-generic/resource.h.
+Leaves the process as it is. Numbers of RLIMIT_ and their lines from proc(5) and asm-generic/resource.h.
 """
 
 from __future__ import annotations
@@ -9,9 +9,11 @@ import os
 import stat
 from collections.abc import Mapping
 
+from migrated.criu.event_semaphores import counts_as_semaphore
 from migrated.criu.timer_descriptors import SAME_CLOCKS
 from migrated.deputy.body_state import BodyState, OpenFile
 from migrated.deputy.error import ProcessGone
+from migrated.deputy.event_kinds import COUNTER
 from migrated.deputy.mappings import read_text
 from migrated.deputy.own_view import read_own_links
 from migrated.deputy.ptrace import own_call
@@ -40,12 +42,12 @@ _LIMITS = (
     "Max realtime timeout",
 )
 _INFINITY = (1 << 64) - 1
-_DETAILS = ("tfd:", "eventfd-count:", "eventfd-semaphore:", "sigmask:", "inotify ", "clockid:", "NSpid:")
+_DETAILS = ("tfd:", "eventfd-count:", "sigmask:", "inotify ", "clockid:", "NSpid:")
 _INOTIFY_EVENTS = 0xFFF
 
 
 def read_open_files(pid: int) -> list[OpenFile]:
-    """All descriptors in ascending order. Raises ProcessGone."""
+    """All descriptors of a process that stands still, in ascending order. Raises ProcessGone, OSError."""
     try:
         numbers = sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
     except (FileNotFoundError, ProcessLookupError) as error:
@@ -62,6 +64,8 @@ def read_open_files(pid: int) -> list[OpenFile]:
         fields = dict(line.split(":", 1) for line in info.splitlines() if ":" in line)
         _, twin = first_of((pid, fd), firsts.setdefault(link, []))
         details = sorted(detail_of(line) for line in info.splitlines() if line.startswith(_DETAILS))
+        if link == COUNTER:
+            details.append(f"eventfd-semaphore: {counts_as_semaphore(pid, fd):d}")
         flags, offset = int(fields["flags"], 8), int(fields["pos"])
         timer = read_timer_descriptor(fields)
         found.append(OpenFile(fd, link, _kind(mode, link), flags, offset, twin, details, mode.st_ino, timer))

@@ -3,8 +3,11 @@
 import os
 from pathlib import Path
 
-from migrated.criu.event_semaphores import make_semaphores, mark_semaphores
+import pytest
+
+from migrated.criu.event_semaphores import counts_as_semaphore, make_semaphores, mark_semaphores
 from migrated.criu.images import read_entries
+from migrated.kernel_features import SWITCH_DIRECTORY, Feature
 from tests.unit.test_criu_images import field, image, task
 
 REGULAR, COUNTER = 1, 6
@@ -53,3 +56,19 @@ def test_only_semaphores_are_made_here(tmp_path: Path) -> None:
 def test_images_without_files_have_none(tmp_path: Path) -> None:
     mark_semaphores(str(tmp_path))
     assert make_semaphores(str(tmp_path)) == {}
+
+
+@pytest.mark.parametrize("count", [0, 1, 2, 7, 2**64 - 2])
+@pytest.mark.parametrize("flags", [0, os.EFD_SEMAPHORE])
+def test_the_kind_is_found_without_fdinfo_and_the_count_stays(
+    flags: int, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OPENMOSIX_RUN_DIR", str(tmp_path))
+    (tmp_path / SWITCH_DIRECTORY).mkdir()
+    (tmp_path / SWITCH_DIRECTORY / Feature.EVENTFD_SEMAPHORE_INFO.value).touch()
+    with open(os.eventfd(0, flags), "rb") as file:
+        os.eventfd_write(file.fileno(), count)
+        described = Path(f"/proc/self/fdinfo/{file.fileno()}")
+        before = described.read_text()
+        assert counts_as_semaphore(os.getpid(), file.fileno()) == bool(flags)
+        assert described.read_text() == before
