@@ -9,6 +9,7 @@ calls.  No file is changed.  All of it is ordinary memory: it moves with the pro
 from __future__ import annotations
 
 import ctypes
+import errno
 import functools
 import os
 import re
@@ -17,8 +18,10 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.cputime.amend import AFTER_CALL_OFFSET, CODE, GET_CLOCK_OFFSET
-from migrated.deputy.mappings import Mapping, read_layout, vdso_of
+from migrated.deputy.mappings import Mapping, read_layout
 from migrated.deputy.ptrace import SYSCALL_INSTRUCTION, Tracee
+from migrated.deputy.vdso import linked_vdso, read_vdso
+from migrated.deputy.vdso_image import CLOCK_GETTIME, entry_points
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
 
 Read = Callable[[int, int], bytes]
@@ -60,6 +63,8 @@ def hook(tracee: Tracee, mappings: list[Mapping]) -> int | None:
     code = _code(mappings)
     if code is None or not tracee.is_64_bit or not (sites := _sites(code, tracee.read)):
         return None
+    vdso_address, vdso = linked_vdso(tracee.tid, mappings)
+    clock = struct.pack("=Q", vdso_address + clock_offset(vdso))
     page = _place(mappings, code)
     try:
         tracee.prepare()
@@ -67,9 +72,6 @@ def hook(tracee: Tracee, mappings: list[Mapping]) -> int | None:
         tracee.call(Call.MPROTECT, page, PAGE_BYTES, _READ_EXECUTE)
     finally:
         tracee.put_back()
-    vdso = vdso_of(mappings)
-    assert vdso is not None  # or it could not have been prepared
-    clock = struct.pack("=Q", vdso.start + clock_offset())
     content = _MARK + clock + CODE
     changes = dict.fromkeys(_pointers(mappings, tracee.read, clock), struct.pack("=Q", page + GET_CLOCK_OFFSET))
     for site, number in sites:
@@ -149,11 +151,9 @@ def _relative(operation: bytes, at: int, target: int) -> bytes:
     return operation + struct.pack("=i", target - at - 5)
 
 
-@functools.cache
-def clock_offset() -> int:
-    """Where clock_gettime is in the vdso of this kernel.  Raises OSError without one."""
-    own = vdso_of(read_layout(os.getpid()))
-    address = ctypes.cast(ctypes.CDLL("linux-vdso.so.1")["__vdso_clock_gettime"], ctypes.c_void_p).value
-    assert own is not None
-    assert address is not None
-    return address - own.start
+def clock_offset(vdso: bytes | None = None) -> int:
+    """Where clock_gettime is in this vdso, by default in that of this kernel.  Raises OSError if it is none."""
+    offset = entry_points(read_vdso(os.getpid(), read_layout(os.getpid())) if vdso is None else vdso).get(CLOCK_GETTIME)
+    if offset is None:
+        raise OSError(errno.ENOEXEC, "the vdso has no clock_gettime")
+    return offset

@@ -106,7 +106,8 @@ class Kin(msgspec.Struct, array_like=True):
 class BodyState(msgspec.Struct):
     """A stopped process without its memory.  `filters`: how many seccomp filters its threads have at most;
     `confined`: what it has shut itself off from; `ceilings`: hard limits of its node, by RLIMIT_ number; `kin`: for
-    the head of a family, of all of that by PID, also of those that have ended; `stop_signal`: what has stopped it.
+    the head of a family, of all of that by PID, also of those that have ended; `stop_signal`: what has stopped it;
+    `vdso`: the content of the mapping of that name, empty from a release that sends only its SHA-256, `vdso_digest`.
     """
 
     pid: int
@@ -133,6 +134,7 @@ class BodyState(msgspec.Struct):
     ceilings: dict[int, int] = {}
     kin: dict[int, Kin] = {}
     wishes: MemoryWishes = MemoryWishes()
+    vdso: bytes = b""
 
 
 _DECODER = msgspec.msgpack.Decoder(BodyState)

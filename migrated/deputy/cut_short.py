@@ -11,7 +11,7 @@ import contextlib
 import os
 import socket
 import stat
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from typing import Final
 
 from migrated.deputy.continuation import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, Part, continue_call
@@ -20,6 +20,7 @@ from migrated.deputy.held import Freezing, release_all, seize_all, seize_family
 from migrated.deputy.left_calls import take_up_call
 from migrated.deputy.mappings import read_text, read_threads
 from migrated.deputy.ptrace import SYSCALL_INSTRUCTION, Tracee
+from migrated.deputy.vdso import leave_vdso, vdso_ranges
 from migrated.deputy.x86 import PAGE_BYTES, Registers
 from migrated.survey.descriptors import PTY_MAJORS, open_flags
 from migrated.survey.kinship import waits_in_vfork
@@ -34,12 +35,13 @@ _CHUNK_BYTES: Final = 1 << 20
 
 
 def finish_transfers(pids: Sequence[int], freezer: Freezing) -> bool:
-    """Finish what the freezing of this family, the first being its root, has cut short; returns whether to wait until
-    it is frozen again.  Raises ProcessGone, OSError, TimeoutError.
+    """Finish what the freezing of this family, the first being its root, has cut short, calls of the vdso included;
+    returns whether to wait until it is frozen again.  Raises ProcessGone, OSError, TimeoutError.
     """
-    is_cut = any(_may_be_cut(pid, call) for pid, call in _calls(pids))
+    in_vdso = {pid for pid in pids if _is_in_vdso(pid)}
+    is_cut = bool(in_vdso) or any(_may_be_cut(pid, call) for pid, call in _calls(pids))
     if is_cut:
-        _mend_calls(pids, freezer)
+        _mend_calls(pids, freezer, in_vdso=in_vdso)
     return is_cut
 
 
@@ -86,7 +88,9 @@ def _mend_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = (
                 tracee.put_back()
 
 
-def _mend_calls(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = ()) -> None:
+def _mend_calls(
+    pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = (), in_vdso: Container[int] = ()
+) -> None:
     """What a frozen family is in goes on as if nobody had stopped it; it is being frozen again at the end."""
     # Who waits in a vfork cannot be held, and does not run while its child is.
     family = seize_family([pid for pid in pids if not waits_in_vfork(pid)], freezer)
@@ -94,9 +98,34 @@ def _mend_calls(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = 
     try:
         for pid, tracees in family.items():
             _mend_threads(pid, tracees, waits)
+            if pid in in_vdso:
+                with contextlib.suppress(ProcessGone):
+                    _finish_vdso_calls(tracees)
     finally:
         freezer.refreeze()
         release_all(everyone)
+
+
+def _finish_vdso_calls(tracees: Sequence[Tracee]) -> None:
+    if tracees[0].is_64_bit:
+        with contextlib.ExitStack() as prepared:
+            for tracee in tracees:
+                prepared.callback(tracee.put_back)
+                tracee.prepare()
+            leave_vdso(tracees)
+
+
+def _is_in_vdso(pid: int) -> bool:
+    """Whether a thread of the frozen process is.  Its instruction pointer is the last word of /proc/TID/syscall."""
+    with contextlib.suppress(ProcessGone):
+        ranges = vdso_ranges(pid)
+        for tid in read_threads(pid):
+            with contextlib.suppress(ProcessGone):
+                last = read_text(tid, "syscall").split()[-1]
+                # One that has only just been frozen may not have left its processor yet.
+                if last == "running" or any(start <= int(last, 16) < end for start, end in ranges):
+                    return True
+    return False
 
 
 def _calls(pids: Sequence[int]) -> Iterator[tuple[int, list[int]]]:

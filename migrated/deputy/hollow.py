@@ -317,10 +317,11 @@ def _quietly(action: Callable[..., Any], *arguments: Any) -> None:
 def become_deputy(pid: int, tracees: list[Tracee], record: Hollow) -> None:
     """The point of no return: nothing here raises but ProcessGone."""
     main = tracees[0]
+    zeros = record.stack + PAGE_BYTES // 2
     for which in range(3):
-        _quietly(main.call, Call.SETITIMER, which, record.stack + PAGE_BYTES // 2, 0)
-    for timer in read_timers(pid):
-        _quietly(main.call, Call.TIMER_DELETE, int(timer["ID"]))
+        _quietly(main.call, Call.SETITIMER, which, zeros, 0)
+    for timer in read_timers(pid):  # disarmed, not deleted: see posix_timers
+        _quietly(main.call, Call.TIMER_SETTIME, int(timer["ID"]), 0, zeros, 0)
     for tracee in tracees[1:]:
         _quietly(_forget_own_signals, tracee, record.stack)
     # Children that are deputies as well end here without being waited for: their bodies' parent waits for those.

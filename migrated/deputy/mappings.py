@@ -15,7 +15,8 @@ from migrated.deputy.error import ProcessGone
 from migrated.deputy.own_view import read_own_text
 from migrated.deputy.x86 import TASK_TOP
 
-SPECIAL = frozenset({"[vdso]", "[vvar]", "[vvar_vclock]", "[vsyscall]", "[uprobes]"})
+VDSO, VVAR = "[vdso]", "[vvar]"
+SPECIAL = frozenset({VDSO, VVAR, "[vvar_vclock]", "[vsyscall]", "[uprobes]"})
 SHARED_ANONYMOUS = "/dev/zero (deleted)"
 _AS_RESTORED = "/memfd:/dev/zero (deleted)"
 """What CRIU makes of shared anonymous memory, under the old name."""
@@ -103,7 +104,7 @@ def parse_mappings(text: str) -> list[Mapping]:
 
 def vdso_of(mappings: list[Mapping]) -> Mapping | None:
     """The code that the kernel has put into the process; None without any."""
-    return next((mapping for mapping in mappings if mapping.name == "[vdso]"), None)
+    return next((mapping for mapping in mappings if mapping.name == VDSO), None)
 
 
 def without(mappings: list[Mapping], *ranges: tuple[int, int]) -> list[Mapping]:

@@ -18,8 +18,9 @@ from collections.abc import Iterator
 
 from migrated.criu.images import signal_number
 from migrated.criu.interrupted import ENDED_BY_STOPS
+from migrated.deputy import xsave
 from migrated.deputy.error import ProcessGone
-from migrated.deputy.mappings import read_layout, vdso_of
+from migrated.deputy.mappings import read_layout, read_status, vdso_of
 from migrated.deputy.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 from omprotocol.timeouts import scaled
 
@@ -29,13 +30,17 @@ _SEIZE, _INTERRUPT, _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4206, 0x4207, 0x4
 _GET_RSEQ_CONFIGURATION = 0x420F
 _O_TRACESYSGOOD, _O_TRACECLONE, _O_EXITKILL = 1, 8, 0x100000
 _EVENT_CLONE, _EVENT_STOP = 3, 128
-_NT_X86_XSTATE = 0x202
+_SYSEMU = 31
+_NT_PRFPREG, _NT_X86_XSTATE = 2, 0x202
 _XSTATE_BYTES_MAX = 65536
 WAIT_ALL = 0x40000000
 _SIGINFO_BYTES = 128
 _PEEK_SHARED = 1
 _USER_CS = 0x33
 _RSEQ_UNREGISTER = 1
+_TRAP = 1 << signal.SIGTRAP - 1
+_FAULTS = _TRAP | sum(1 << signo - 1 for signo in (signal.SIGILL, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV))
+_BRIEFLY_S = 0.0001
 SYSCALL_INSTRUCTION = b"\x0f\x05"
 # A stopped thread performs an injected call at once; what takes longer is a hung file system.
 CALL_TIMEOUT_S = scaled(20.0)
@@ -169,17 +174,24 @@ class Tracee:
         _ptrace(_SETREGS, self.tid, 0, ctypes.addressof(registers))
 
     def xstate(self) -> bytes:
-        """FPU, SSE, AVX and so on, as XSAVE lays them out on this processor."""
+        """FPU, SSE, AVX and so on, as XSAVE lays them out on this processor, or FXSAVE on one without that."""
         buffer = ctypes.create_string_buffer(_XSTATE_BYTES_MAX)
         vector = (ctypes.c_ulong * 2)(ctypes.addressof(buffer), _XSTATE_BYTES_MAX)
-        _ptrace(_GETREGSET, self.tid, _NT_X86_XSTATE, ctypes.addressof(vector))
+        try:
+            _ptrace(_GETREGSET, self.tid, _NT_X86_XSTATE, ctypes.addressof(vector))
+        except OSError as error:
+            if error.errno != errno.ENODEV:
+                raise
+            _ptrace(_GETREGSET, self.tid, _NT_PRFPREG, ctypes.addressof(vector))
         return buffer.raw[: vector[1]]
 
     def set_xstate(self, state: bytes) -> None:
-        """Set what `xstate` of a processor with the same features returned. Raises OSError."""
+        """Set what `xstate` returned on this or another processor (see xsave). Raises OSError."""
+        state = xsave.converted(state, self.xstate())
         buffer = ctypes.create_string_buffer(state, len(state))
         vector = (ctypes.c_ulong * 2)(ctypes.addressof(buffer), len(state))
-        _ptrace(_SETREGSET, self.tid, _NT_X86_XSTATE, ctypes.addressof(vector))
+        kind = _NT_PRFPREG if len(state) == xsave.FXSAVE_BYTES else _NT_X86_XSTATE
+        _ptrace(_SETREGSET, self.tid, kind, ctypes.addressof(vector))
 
     def mask(self) -> int:
         """The blocked signals; bit 0 is signal 1."""
@@ -290,14 +302,72 @@ class Tracee:
         self.set_mask(ALL_SIGNALS)
 
     def step_out_of(self, start: int, end: int) -> None:
-        """Have the prepared thread go on until it is not between these addresses.  Raises ProcessGone, TimeoutError."""
+        """Have the prepared thread go on until it is not between these addresses.  It may get further than that, but
+        makes no system call out there.  Raises ProcessGone, TimeoutError.
+
+        Single steps alone do not get through the vdso, which reads the clock again whenever a tick has come between two
+        of its instructions.  So a thread that goes round in a loop runs at full speed for a moment.
+        """
         deadline = time.monotonic() + CALL_TIMEOUT_S
-        while start <= (registers := self.registers()).rip < end:
+        # The kernel resets the action of a fault or trap that is blocked or ignored, and merges it with a pending one.
+        status = read_status(self.tid)
+        may_step = not any(int(status[name], 16) & _TRAP for name in ("SigIgn", "SigPnd", "ShdPnd"))
+        visited: set[int] = set()
+        try:
+            while start <= (address := self.registers().rip) < end:
+                if time.monotonic() > deadline:
+                    raise TimeoutError(f"thread {self.tid} does not leave the vdso")
+                if self.read(address, len(SYSCALL_INSTRUCTION)) == SYSCALL_INSTRUCTION:
+                    self.set_mask(ALL_SIGNALS)
+                    self._step()  # into the call
+                    self._step()  # and out of it
+                    visited.clear()
+                elif may_step and address not in visited:
+                    visited.add(address)
+                    self._single_step(deadline)
+                else:
+                    visited.clear()
+                    self._run_briefly(deadline)
+        finally:
+            self.saved = self.registers()
+            self.set_mask(ALL_SIGNALS)
+
+    def _single_step(self, deadline: float) -> None:
+        self.set_mask((self.saved_mask | ~_FAULTS) & ~_TRAP & ALL_SIGNALS)
+        while True:
             _ptrace(_SINGLESTEP, self.tid)
-            received = os.WSTOPSIG(self._wait(deadline))
-            if received == signal.SIGSTOP:
+            if (status := self._wait(deadline)) >> 16 != _EVENT_STOP:
+                break
+            self.stop_signal = _stop_signal(status)  # the trap of the step may still be pending
+        if os.WSTOPSIG(status) != signal.SIGTRAP:
+            self._settle(status, deadline)
+
+    def _run_briefly(self, deadline: float) -> None:
+        """Until it is interrupted, or up to its next system call."""
+        self.set_mask((self.saved_mask | ~_FAULTS) & ALL_SIGNALS)
+        _ptrace(_SYSEMU, self.tid)
+        time.sleep(_BRIEFLY_S)
+        self.interrupt()
+        self._settle(self._wait(deadline), deadline)
+
+    def _settle(self, status: int, deadline: float) -> None:
+        """Go from the stop with this wait status to one by `interrupt`, without running an instruction."""
+        self.set_mask(ALL_SIGNALS)
+        while status >> 16 != _EVENT_STOP:
+            received = os.WSTOPSIG(status)
+            if received == signal.SIGTRAP | 0x80:  # PTRACE_SYSEMU skips the call: it is to be made later
+                registers = self.registers()
+                registers.rip -= len(SYSCALL_INSTRUCTION)
+                registers.rax, registers.orig_rax = registers.orig_rax, WORD
+                self.set_registers(registers)
+                received = 0
+            elif received == signal.SIGSTOP:
                 self.swallowed.append(received)
-        self.saved = registers
+                received = 0
+            self.interrupt()
+            _ptrace(_CONT, self.tid, 0, received)  # a signal that is blocked by now is queued again
+            status = self._wait(deadline)
+        self.stop_signal = _stop_signal(status)
 
     def leave(self, number: Call, *arguments: int) -> None:
         """Have the thread enter a call that does not return and detach from it there."""

@@ -16,6 +16,8 @@ from collections.abc import Iterator, Sequence
 from collections.abc import Mapping as Table
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from migrated.core.deleted import DELETED
 from migrated.core.file_locks import FLOCK
 from migrated.deputy.blob import CODE
@@ -45,6 +47,8 @@ from migrated.deputy.shown_names import show_own_arguments
 from migrated.deputy.snapshot import vdso_digest_of
 from migrated.deputy.status_flags import set_status_flags
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
+from migrated.deputy.vdso import read_vdso
+from migrated.deputy.vdso_layout import HomeLayout, home_layout
 from migrated.deputy.x86 import PAGE_BYTES, WORD, Call
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.jail.kernel import copy_descriptor
@@ -94,6 +98,7 @@ class Refill:
         self._mapped = mapped or {}
         self._tracees: list[Tracee] = []
         self._descriptors: DescriptorPlan | None = None
+        self._layout = HomeLayout(state.mappings)
         self.is_other_program = False
         """Whether the body has begun one; known from `plan` on."""
 
@@ -112,11 +117,10 @@ class Refill:
             reasons.append("it stands in a directory that it has removed while away")
         self.is_other_program = is_other_program(hollow, state.program)
         reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
+        reasons += self._plan_vdso()
         reasons += layout_reasons(*self.layouts())
-        if without(state.mappings, *hollow.own_ranges) != state.mappings:
+        if without(self._layout.mappings, *hollow.own_ranges) != self._layout.mappings:
             reasons.append("its memory lies where the deputy is")
-        if state.vdso_digest != vdso_digest_of(self.pid, self._present()):
-            reasons.append("the other node's kernel differs")
         with Path(f"/proc/{self.pid}/mem").open("rb", buffering=0) as memory:
             memory.seek(hollow.code)
             if memory.read(len(CODE)) != CODE:
@@ -134,6 +138,16 @@ class Refill:
             reasons.append("its process id differs")
         return reasons
 
+    def _plan_vdso(self) -> list[str]:
+        state, present = self._state, self._present()
+        if not state.vdso:
+            return [] if state.vdso_digest == vdso_digest_of(self.pid, present) else ["the other node's kernel differs"]
+        try:
+            self._layout = home_layout(state.mappings, state.vdso, present, read_vdso(self.pid, present))
+        except OSError as error:
+            return [str(error.strerror)]
+        return []
+
     def makes(self) -> list[tuple[int, str]]:
         """Number and kind of each descriptor for events that must be made."""
         opens = self._descriptors.opens if self._descriptors is not None else []
@@ -141,7 +155,7 @@ class Refill:
 
     def layouts(self) -> tuple[list[Mapping], list[Mapping]]:
         """The mappings that the deputy keeps, without its own pages, and those of the body."""
-        present, wanted = self._present(), self._state.mappings
+        present, wanted = self._present(), self._layout.mappings
         return emptied(present, wanted) if self.is_other_program else present, wanted
 
     def begin(self) -> None:
@@ -157,11 +171,13 @@ class Refill:
             main = self._tracees[0]
             show_own_arguments(main, self._hollow)
             if self.is_other_program:
-                become_program(main, self._hollow, self._present(), self._state)
+                state = replace(self._state, mappings=self._layout.mappings)
+                become_program(main, self._hollow, self._present(), state)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise RefillFailed(self.pid, "its heap does not fit")
-            for step in layout_steps(self._present(), self._state.mappings):
+            for step in layout_steps(self._present(), self._layout.mappings):
                 self._lay(main, step)
+            main.write(self._layout.proxy_address, self._layout.proxy)
             set_guards(main, self._state.guards)
 
     @property

@@ -14,20 +14,18 @@ import struct
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from migrated.deputy.body_state import BodyState, OpenFile, ThreadState, Timer
+from migrated.deputy.body_state import BodyState, OpenFile, ThreadState
 from migrated.deputy.descriptor_plan import SEEKABLE_KINDS, DescriptorPlan
 from migrated.deputy.mappings import read_status
 from migrated.deputy.memory_wishes import ask_again
 from migrated.deputy.open_files import read_limits
+from migrated.deputy.posix_timers import restore_timers
 from migrated.deputy.ptrace import InjectedCallFailed, Rseq, Tracee
 from migrated.deputy.rights import assume_rights
 from migrated.deputy.timer_descriptors import set_timer_descriptor
 from migrated.deputy.x86 import Call
 
 _PR_SET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 1, 3, 4, 15, 36
-# Lets timer_create take the wanted number, since Linux 6.15 (include/uapi/linux/prctl.h).
-_PR_TIMER_CREATE_RESTORE_IDS = 77
-_TIMER_TRIES = 4096
 _SS_ONSTACK = 1
 _O_CLOEXEC = 0o2000000
 CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
@@ -114,16 +112,7 @@ def revive_rights(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> 
 
 def start_timers(main: Tracee, state: BodyState, scratch: int) -> None:
     """POSIX timers under their old numbers, then the interval timers and those behind descriptors."""
-    if state.timers:
-        with contextlib.suppress(InjectedCallFailed):
-            main.call(Call.PRCTL, _PR_TIMER_CREATE_RESTORE_IDS, 1)
-        for timer in sorted(state.timers, key=lambda timer: timer.number):
-            _create_timer(main, timer, scratch)
-        with contextlib.suppress(InjectedCallFailed):
-            main.call(Call.PRCTL, _PR_TIMER_CREATE_RESTORE_IDS, 0)
-        for timer in state.timers:
-            main.write(scratch, timer.setting)
-            main.call(Call.TIMER_SETTIME, timer.number, 0, scratch, 0)
+    restore_timers(main, state.timers, scratch)
     for which, setting in enumerate(state.interval_timers):
         if any(setting):
             main.write(scratch, armed(setting))
@@ -139,21 +128,6 @@ def armed(setting: bytes) -> bytes:
     """
     interval, value = setting[:16], setting[16:]
     return setting if any(value) else interval + interval
-
-
-def _create_timer(main: Tracee, timer: Timer, scratch: int) -> None:
-    event = struct.pack("Qiii", timer.value, timer.signo, timer.notify, timer.tid).ljust(64, b"\0")
-    for _ in range(_TIMER_TRIES):
-        main.write(scratch, event + struct.pack("i", timer.number))
-        main.call(Call.TIMER_CREATE, timer.clock, scratch, scratch + 64)
-        (number,) = struct.unpack("i", main.read(scratch + 64, 4))
-        if number == timer.number:
-            return
-        # Older kernels count up: go on until the number comes, which it does not when it is behind.
-        main.call(Call.TIMER_DELETE, number)
-        if number > timer.number:
-            break
-    raise OSError(errno.EEXIST, f"timer {timer.number} cannot be made again")
 
 
 def _copy(main: Tracee, plan: DescriptorPlan, flags: Mapping[int, int]) -> None:

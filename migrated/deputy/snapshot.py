@@ -22,25 +22,19 @@ from migrated.deputy.file_data import CHUNK_BYTES, data_in
 from migrated.deputy.guards import read_guards
 from migrated.deputy.held import Freezing, release_all, seize_family
 from migrated.deputy.left_calls import take_up_call
-from migrated.deputy.mappings import (
-    Mapping,
-    read_layout,
-    read_locked,
-    read_mappings,
-    read_status,
-    read_timers,
-    vdso_of,
-)
+from migrated.deputy.mappings import Mapping, read_locked, read_mappings, read_status
 from migrated.deputy.memory_wishes import MemoryWishes, read_wishes
 from migrated.deputy.open_files import read_limits, read_open_files
 from migrated.deputy.own_pages import own_pages
 from migrated.deputy.own_view import read_own_links
 from migrated.deputy.pending import STOPS
+from migrated.deputy.posix_timers import capture_timers
 from migrated.deputy.program import read_program
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rights import read_rights
 from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.scratch import scratch_in
+from migrated.deputy.vdso import leave_vdso, read_vdso, without_proxy
 from migrated.deputy.x86 import Call
 from migrated.jail.heard_calls import FILTERS_OF_A_JAIL
 from migrated.jail.kernel import user_siginfo
@@ -52,8 +46,6 @@ __all__ = ["BodySnapshot", "BodyState", "decode_state", "encode_state"]
 _PR_GET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_GET_CHILD_SUBREAPER, _PR_GET_TID_ADDRESS = 2, 3, 37, 40
 _PERSONALITY_ASKED = 0xFFFF_FFFF
 _SIGCHLD = 17
-_SIGEV_NAMES = {"signal": 0, "none": 1, "thread": 2}
-_SIGEV_THREAD_ID = 4
 _WALL = 0x40000000
 
 
@@ -71,12 +63,9 @@ class BodySnapshot:
         """What `release` lets go on until its time."""
         self._tracees = held if held is not None else _seized([pid], freezer)[pid]
         try:
-            kernels = vdso_of(read_layout(pid))
             for tracee in self._tracees:
                 tracee.prepare()
-                if kernels is not None:
-                    # In the middle of a look at the clock it would go on with this place's time namespace, and die.
-                    tracee.step_out_of(kernels.start, kernels.end)
+            leave_vdso(self._tracees)
             self.state = self._read()
         except BaseException as error:
             self.release(kill=False)
@@ -156,7 +145,7 @@ class BodySnapshot:
             brk = main.call(Call.BRK, 0)
             dumpable = main.call(Call.PRCTL, _PR_GET_DUMPABLE)
             is_subreaper = _answer(main, _PR_GET_CHILD_SUBREAPER, scratch)
-        mappings = read_mappings(self.pid)
+        mappings = without_proxy(self.pid, read_mappings(self.pid))
         filters = max(int(read_status(tracee.tid).get("Seccomp_filters", "0")) for tracee in self._tracees)
         cwd, executable = read_own_links(self.pid, ["cwd", "exe"])
         return BodyState(
@@ -164,6 +153,7 @@ class BodySnapshot:
             threads=threads,
             mappings=mappings,
             vdso_digest=vdso_digest_of(self.pid, mappings),
+            vdso=read_vdso(self.pid, mappings),
             brk=brk,
             actions=actions,
             interval_timers=interval_timers,
@@ -204,7 +194,7 @@ class BodySnapshot:
             for which in range(3):
                 main.call(Call.GETITIMER, which, scratch)
                 interval_timers.append(main.read(scratch, 32))
-            timers = [self._timer(main, scratch, entry) for entry in read_timers(self.pid)]
+            timers = capture_timers(main, scratch)
             before, signals = signals, self._signals()
             if signals == before:
                 return interval_timers, timers, signals
@@ -245,21 +235,6 @@ class BodySnapshot:
         """A thread id of ours as the body's own PID namespace counts it."""
         return int(read_status(tid).get("NSpid", str(tid)).split()[-1])
 
-    def _timer(self, main: Tracee, scratch: int, entry: dict[str, str]) -> Timer:
-        main.call(Call.TIMER_GETTIME, int(entry["ID"]), scratch)
-        signo, _, value = entry["signal"].partition("/")
-        how, _, target = entry["notify"].partition("/")
-        is_thread = target.startswith("tid.")
-        return Timer(
-            number=int(entry["ID"]),
-            clock=int(entry["ClockID"]),
-            notify=_SIGEV_THREAD_ID if is_thread else _SIGEV_NAMES.get(how, 0),
-            signo=int(signo),
-            value=int(value, 16),
-            tid=self._inside(int(target.rpartition(".")[2])) if is_thread else 0,
-            setting=main.read(scratch, 32),
-        )
-
 
 def _answer(tracee: Tracee, question: int, scratch: int) -> int:
     """What prctl(2) says to a question that it answers in memory."""
@@ -287,12 +262,8 @@ def _reap(pid: int, tids: list[int]) -> None:
 
 def vdso_digest_of(pid: int, mappings: list[Mapping]) -> bytes:
     """SHA-256 of the code the kernel put into the process; empty without one. Raises OSError."""
-    kernels = vdso_of(mappings)
-    if kernels is None:
-        return b""
-    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        memory.seek(kernels.start)
-        return hashlib.sha256(memory.read(kernels.end - kernels.start)).digest()
+    image = read_vdso(pid, mappings)
+    return hashlib.sha256(image).digest() if image else b""
 
 
 def _shared_pages(pid: int, mapping: Mapping) -> Iterator[tuple[int, bytes]]:

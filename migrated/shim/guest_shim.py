@@ -17,7 +17,9 @@ import msgspec
 
 from migrated.core.lease import GuestLease, Standing
 from migrated.criu.connections import uses_network
+from migrated.criu.droppable import adapt_droppable
 from migrated.deputy.cut_short import go_on
+from migrated.deputy.vdso import complete_proxy
 from migrated.jail.jail import Jail
 from migrated.known import write_guest
 from migrated.network.guest_network import GuestNetwork
@@ -136,7 +138,10 @@ class GuestShim:
                 beside(furnish_network(self._network, jail, prepare, built)) as furnished,
             ):
                 await next_order(self._link, Images, self._images)
+                adapt_droppable(str(self._images))
                 word = await while_linked(self._link, self._restore(prepare, built, furnished))
+            for pid in jail.family():
+                complete_proxy(pid)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {error}"
             await self._link.send(Failed(why=why))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ from pathlib import Path
 from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from tests.conformance.conversation import WAYS, Run, Verdict, install
+from tests.conformance.old_kernel import oldest_kernel
 from tests.conformance.rows import Row, all_rows, build, chosen
 from tests.conformance.table import write_table
 
@@ -27,6 +29,7 @@ def main() -> int:
     parser.add_argument("--list", action="store_true", help="list the rows")
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
     parser.add_argument("--name", default="conf", help="name of the virtual cluster")
+    parser.add_argument("--oldest-kernel", action="store_true", help="switch off every feature that Linux 6.1 lacks")
     options = parser.parse_args()
     build(BUILD)
     known = all_rows(BUILD)
@@ -36,7 +39,9 @@ def main() -> int:
             print(f"{row.title:32} {row.holds}")
         return 0
     reset_ignored_internal_signals()
-    verdicts = run(rows, options.way or list(WAYS), options.name, options.jobs, logs=options.logs)
+    verdicts = run(
+        rows, options.way or list(WAYS), options.name, options.jobs, logs=options.logs, is_oldest=options.oldest_kernel
+    )
     if options.write:
         write_table(known, verdicts)
     counts = {word: sum(v.result == word for found in verdicts.values() for v in found.values()) for word in WORDS}
@@ -50,7 +55,9 @@ def main() -> int:
 WORDS = ("pass", "refused", "fail")
 
 
-def run(rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = False) -> dict[Row, dict[str, Verdict]]:
+def run(
+    rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = False, is_oldest: bool = False
+) -> dict[Row, dict[str, Verdict]]:
     """Run every row along every way on a cluster of four nodes.  Blocks."""
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
     with Cluster(4, name=name) as cluster:
@@ -67,7 +74,7 @@ def run(rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = 
             return row
 
         began = time.monotonic()
-        with ThreadPoolExecutor(jobs) as pool:
+        with oldest_kernel(cluster) if is_oldest else contextlib.nullcontext(), ThreadPoolExecutor(jobs) as pool:
             for row in pool.map(one, rows):
                 _print(row, verdicts[row], time.monotonic() - began)
         if logs:

@@ -20,6 +20,7 @@ ORDER = (
     "signals",
     "senders",
     "clocks",
+    "vdso",
     "usage",
     "threads",
     "memory",

@@ -8,6 +8,7 @@ import pytest
 
 from omlab.cluster import Cluster
 from tests.conformance.conversation import Run, Verdict, install
+from tests.conformance.old_kernel import oldest_kernel
 from tests.conformance.rows import Row, all_rows, build, chosen
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -132,6 +133,15 @@ IN_PLACE = [
     ("paths/deleted_opened_twice", "away, home"),
     ("paths/opened_again", "away, home"),
     ("limits/guard_regions", "away, home"),
+    ("vdso/threads_inside", "away, on, home"),
+    ("vdso/differs", "away, on, home"),
+    ("vdso/differs_after_exec", "away, home, away, home"),
+]
+ON_THE_OLDEST_KERNEL = [
+    ("clocks/timers_changed", "away, home"),
+    ("queues/semaphores", "away, home"),
+    ("vdso/droppable", "away, home"),
+    ("filesystem/renamed_directory", "away, home"),
 ]
 
 
@@ -140,7 +150,10 @@ def rows(whole_run_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -
     built: Path = tmp_path_factory.mktemp("conformance")
     build(built)
     install(whole_run_cluster.nodes[1], built)
-    return {row.title: row for row in chosen(all_rows(built), [title for title, _ in ROWS + IN_PLACE])}
+    return {
+        row.title: row
+        for row in chosen(all_rows(built), [title for title, _ in ROWS + IN_PLACE + ON_THE_OLDEST_KERNEL])
+    }
 
 
 @pytest.mark.parametrize(("title", "way"), ROWS, ids=[title for title, _ in ROWS])
@@ -152,6 +165,12 @@ def test_it_holds(cluster: Cluster, rows: dict[str, Row], title: str, way: str) 
 @pytest.mark.parametrize(("title", "way"), IN_PLACE, ids=[title for title, _ in IN_PLACE])
 def test_it_comes_home_in_place(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
     assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
+
+
+@pytest.mark.parametrize(("title", "way"), ON_THE_OLDEST_KERNEL, ids=[title for title, _ in ON_THE_OLDEST_KERNEL])
+def test_it_needs_no_new_kernel(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
+    with oldest_kernel(cluster):
+        assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
 
 
 def test_what_is_refused_goes_on_at_home(cluster: Cluster, rows: dict[str, Row]) -> None:

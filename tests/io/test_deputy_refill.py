@@ -374,9 +374,24 @@ def test_reasons_to_stay_away(pairs: list[Pair]) -> None:
     pair.tell("os.pipe()")
     state, _ = pair.capture()
     state.vdso_digest = b"another kernel"
+    assert all("pipe" in reason for reason in Refill(pair.pid, record, state).plan())
+    state.vdso = b""  # as an older release sends it
     reasons = "; ".join(Refill(pair.pid, record, state).plan())
     assert "pipe" in reasons
     assert "kernel" in reasons
+
+
+def test_registers_of_a_richer_processor_come_home(pairs: list[Pair]) -> None:
+    pair = Pair(alone=False)
+    pairs.append(pair)
+    record = pair.hollow()
+    state, pages = pair.capture()
+    richer = bytearray(state.threads[0].xstate + b"\xff" * 1024)
+    for at in (464, 512):  # the components that it has, and those in use: one that no processor knows is added
+        richer[at + 5] |= 1
+    state.threads[0].xstate = bytes(richer)
+    pair.refill(record, state, pages)
+    assert pair.finish() == 5
 
 
 if __name__ == "__main__":

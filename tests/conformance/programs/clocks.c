@@ -139,6 +139,26 @@ ROW(posix_timer, "", "POSIX timers keep number, value, interval and time left") 
     }
 }
 
+ROW(timers_changed, "", "POSIX timers that are made and deleted at every place keep their numbers") {
+    on(SIGRTMIN);
+    struct sigevent event = {.sigev_notify = SIGEV_SIGNAL, .sigev_signo = SIGRTMIN};
+    struct itimerspec far = {{0, 0}, {1000, 0}}, soon = {{0, 0}, {0, 1000000}}, now;
+    timer_t kept, latest, deleted;
+    CHECK(timer_create(CLOCK_MONOTONIC, &event, &kept) == 0 && timer_create(CLOCK_MONOTONIC, &event, &latest) == 0);
+    for (int turn = 1;; turn++) {
+        deleted = latest, event.sigev_value.sival_int = turn;
+        CHECK(timer_create(CLOCK_MONOTONIC, &event, &latest) == 0 && timer_delete(deleted) == 0);
+        CHECK(timer_settime(kept, 0, &far, NULL) == 0);
+        if (!step("")) break;
+        CHECK(timer_gettime(deleted, &now) == -1 && errno == EINVAL);
+        CHECK(timer_gettime(kept, &now) == 0 && now.it_value.tv_sec > 0);
+        fired = 0;
+        CHECK(timer_settime(latest, 0, &soon, NULL) == 0);
+        for (double start = seconds(CLOCK_MONOTONIC); !fired && seconds(CLOCK_MONOTONIC) < start + 20;) usleep(1000);
+        CHECK(fired == 1 && fired_value == turn);
+    }
+}
+
 ROW(timer_cpu, "", "a POSIX timer on the CPU time of the process") {
     on(SIGRTMIN);
     timer_t one;

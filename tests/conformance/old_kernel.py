@@ -1,0 +1,26 @@
+"""Virtual nodes that behave as if they ran the oldest supported kernel."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+from migrated.kernel_features import SWITCH_DIRECTORY, Feature, FuseFeature
+from omlab.cluster import Cluster
+
+
+@contextlib.contextmanager
+def oldest_kernel(cluster: Cluster) -> Iterator[None]:
+    """Every optional feature is switched off on all nodes, for moves that begin meanwhile."""
+    directories = [node.path_of(f"/run/openmosix/{SWITCH_DIRECTORY}") for node in cluster.nodes.values()]
+    try:
+        for directory in directories:
+            directory.mkdir()
+            for feature in (*Feature, *FuseFeature):
+                (directory / feature.value).touch()
+        yield
+    finally:
+        for directory in filter(Path.exists, directories):
+            shutil.rmtree(directory)
