@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup check test browser demo conformance real faults install uninstall deb deb-check rpm clean
+.PHONY: help setup check test browser demo conformance real faults vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -34,6 +34,10 @@ browser: setup ## every page in a real Chromium, photographed into docs/screensh
 faults: setup ## every fault at every step of a move, as a table; about ten minutes (root)
 	$(BIN)/python -m tests.e2e.fault_matrix
 
+vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; half an hour (root, installs)
+	@sh setup/vm.sh
+	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -vv tests/vm $(ARGS)
+
 demo: setup ## three virtual nodes, six jobs, about a minute (root)
 	$(BIN)/python -m omlab.demo
 
@@ -59,6 +63,6 @@ deb-check: deb ## install, start, stop and purge that package in a virtual node 
 rpm: setup ## an RPM package in dist (Debian's package rpm)
 	@sh packaging/rpm/build.sh dist
 
-clean: ## remove caches and build results, not .venv and .criu
+clean: ## remove caches and build results, not .venv, .criu and .vm
 	rm -rf build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
-	find . -name __pycache__ -type d -not -path './.venv/*' -prune -exec rm -rf {} +
+	find . -name __pycache__ -type d -not -path './.venv/*' -not -path './.vm/*' -prune -exec rm -rf {} +

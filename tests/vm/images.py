@@ -1,0 +1,98 @@
+"""Disk images: a bare one for each release, and copies of it in which apt has installed a package."""
+
+import json
+import os
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Literal
+
+from tests.vm.cache import CACHE, HERE, by_last_use, cached, call, digest, locked, prune
+from tests.vm.debian import in_chroot, tree
+from tests.vm.packages import package, previous_package
+
+Installed = Literal["checkout", "previous", "nothing"]
+Settings = Mapping[str, Mapping[str, object]]
+
+SCALE = int(os.environ.get("OPENMOSIX_VM_SCALE", "5"))
+"""By how much the time-outs of the product, and those of the harness, are stretched."""
+CONFIG = "/etc/openmosix/openmosix.toml"
+# The balancer is off, so that jobs stay where a scenario puts them.
+SETTINGS: dict[Installed, Settings] = {
+    "checkout": {"timeouts": {"scale": SCALE}, "balancing": {"automatic": False}},
+    # That release has no [timeouts].
+    "previous": {
+        "balancing": {"automatic": False},
+        "membership": {"period_s": 1.0 * SCALE},
+        "migration": {"lease_s": 12.0 * SCALE, "grace_s": 12.0 * SCALE},
+    },
+    "nothing": {},
+}
+
+
+def toml(settings: Settings) -> str:
+    lines = []
+    for section, values in settings.items():
+        lines += [f"[{section}]", *(f"{key} = {json.dumps(value)}" for key, value in values.items())]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def ssh_key() -> Path:
+    """The private key with which the harness, root and om log in on every machine."""
+
+    def build(directory: Path) -> None:
+        directory.mkdir()
+        call("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "vm-test", "-f", directory / "id")
+
+    return cached("ssh", build) / "id"
+
+
+def image(release: int, installed: Installed, *, reuse: bool = False) -> Path:
+    """The image to boot. With `reuse`, the last one of a checkout will do, whatever its code."""
+    if installed == "nothing":
+        return _bare(release)
+    if installed == "previous":
+        # That package has no bytecode, and an emulated machine does not compile it within the time-outs.
+        compile_all = "python3 -m compileall -q /usr/lib/openmosix/venv/lib"
+        return _with_package(release, installed, previous_package(release), compile_all)
+    if reuse and (earlier := by_last_use(f"image-{release}-checkout-*")):
+        return earlier[0]
+    return _with_package(release, installed, package(release))
+
+
+def _bare(release: int) -> Path:
+    source, key, script = tree(release), ssh_key(), (HERE / "configure.sh").read_text()
+
+    def build(path: Path) -> None:
+        call("mke2fs", "-q", "-t", "ext4", "-d", source, path, "6G")
+        in_chroot(["-o", "loop", str(path)], script, key.parent)
+
+    return cached(f"image-{release}-bare-{digest(source.name, key.read_bytes(), script)}", build)
+
+
+def _with_package(release: int, installed: Installed, deb: Path, afterwards: str = "") -> Path:
+    bare = _bare(release)
+    # All images get the cluster key that the first of them has made.
+    script = f"""
+        printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d
+        chmod +x /usr/sbin/policy-rc.d
+        apt-get install -y --no-install-recommends /media/{deb.name}
+        rm /usr/sbin/policy-rc.d
+        {afterwards}
+        if [ ! -e /media/cluster.key ]; then
+            [ -e /etc/openmosix/cluster.key ] || mosctl key init
+            cp -p /etc/openmosix/cluster.key /media/
+        fi
+        cp -p /media/cluster.key /etc/openmosix/
+        printf %s {shlex.quote(toml(SETTINGS[installed]))} >{CONFIG}
+        systemctl enable omdiscd.service openmosix.service
+    """
+
+    def build(path: Path) -> None:
+        call("cp", "--sparse=always", "--reflink=auto", bare, path)
+        with locked("cluster.key"):
+            in_chroot(["-o", "loop", str(path)], script, CACHE)
+
+    built = cached(f"image-{release}-{installed}-{digest(bare.name, script)}", build)
+    prune(f"image-{release}-{installed}-*", keep=4)
+    return built

@@ -1,0 +1,72 @@
+"""The Debian package for each release, built by `make deb` in a chroot of that release."""
+
+import platform
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+from tests.vm.cache import CACHE, CHECKOUT, cached, call, digest, locked, prune, remove
+from tests.vm.debian import SUITES, in_chroot, tree
+
+PREVIOUS = "d6686b3"
+"""The commit of the last release, from which an upgrade must work."""
+# Left out, so that work on these does not build a new package.
+_NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/VM-TESTS.md")
+# What the chroot needs to reach the mirrors as this machine does.
+_NETWORK_FILES = ("/etc/resolv.conf", "/etc/hosts", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
+
+
+def package(release: int) -> Path:
+    """The package of the checkout as it is now, uncommitted changes included."""
+    listed = call("git", "-C", CHECKOUT, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
+    names = sorted({name for name in listed if not name.startswith(_NOT_PACKAGED) and (CHECKOUT / name).is_file()})
+    files = {name: ((CHECKOUT / name).read_bytes(), (CHECKOUT / name).stat().st_mode) for name in names}
+
+    def export(source: Path) -> None:
+        for name, (content, mode) in files.items():
+            (source / name).parent.mkdir(parents=True, exist_ok=True)
+            (source / name).write_bytes(content)
+            (source / name).chmod(mode)
+
+    version = digest(*names, *(content for content, _ in files.values()))
+    built = cached(f"package-{release}-{version}.deb", lambda path: _build(release, "checkout", export, path))
+    prune(f"package-{release}-*", keep=8)
+    return built
+
+
+def previous_package(release: int) -> Path:
+    """The package of the last release."""
+
+    def export(source: Path) -> None:
+        archive = source / "source.tar"
+        call("git", "-C", CHECKOUT, "archive", "-o", archive, PREVIOUS)
+        call("tar", "-C", source, "-xf", archive)
+
+    return cached(f"previous-{release}-{PREVIOUS}.deb", lambda path: _build(release, PREVIOUS, export, path))
+
+
+def _build(release: int, name: str, export: Callable[[Path], None], result: Path) -> None:
+    """Build from the files that `export` writes. What `make setup` has installed and built stays for the next time."""
+    lower = tree(release)
+    builder = CACHE / f"builder-{lower.name}"
+    source = builder / "sources" / name
+    with locked(builder.name):
+        for directory in (source, builder / "upper", builder / "work"):
+            directory.mkdir(parents=True, exist_ok=True)
+        for entry in source.iterdir():
+            if entry.name not in (".venv", ".criu"):
+                remove(entry)
+        export(source)
+        same_release = platform.freedesktop_os_release().get("VERSION_CODENAME") == SUITES[release]
+        if same_release and (CHECKOUT / ".criu").is_dir() and not (source / ".criu").exists():
+            shutil.copytree(CHECKOUT / ".criu", source / ".criu", symlinks=True)
+        for file in filter(Path.exists, map(Path, _NETWORK_FILES)):
+            copy = builder / "upper" / file.relative_to("/")
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(file, copy)
+        layers = f"lowerdir={lower},upperdir={builder}/upper,workdir={builder}/work"
+        # Uncompressed, because an emulated machine has to unpack it.
+        script = f"DPKG_DEB_COMPRESSOR_TYPE=none make -C /media/{name} deb"
+        in_chroot(["-t", "overlay", "-o", layers, "overlay"], script, source.parent)
+        (built,) = (source / "dist").glob("*.deb")
+        built.rename(result)

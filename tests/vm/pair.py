@@ -1,0 +1,156 @@
+"""Two machines and the cable between them. A checkout has at most one pair running."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import os
+import socket
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.vm import qemu
+from tests.vm.cache import CACHE, CHECKOUT, HarnessError, digest, remove
+from tests.vm.debian import tree
+from tests.vm.images import image
+from tests.vm.machine import PROGRAMS, Machine, Spec
+from tests.vm.waiting import wait_for
+
+PAIRS = {
+    "12+12": (Spec(12), Spec(12)),
+    "12+13": (Spec(12), Spec(13)),
+    # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout.
+    "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge")),
+    # No XSAVE against XSAVE.
+    "westmere+haswell": (Spec(cpu="Westmere"), Spec(cpu="Haswell-noTSX")),
+    "ipv6+none": (Spec(), Spec(cmdline="ipv6.disable=1")),
+    "previous": (Spec(installed="previous"), Spec(installed="previous")),
+    "bare": (Spec(12, installed="nothing"), Spec(13, installed="nothing")),
+}
+
+_FILES = CACHE / f"run-{digest(str(CHECKOUT))}"
+# The path of a socket must be short, which that of the cache need not be.
+_SHORT = Path("/run/openmosix-vm") / _FILES.name
+_DESCRIPTION = _FILES / "pair.json"
+
+
+def on(*names: str) -> pytest.MarkDecorator:
+    """Mark a scenario that takes the fixture `pair`: it runs once on each of these."""
+    return pytest.mark.parametrize("pair", names, indirect=True)
+
+
+class Pair:
+    """`one, two = pair` gives the machines, whose node numbers are 1 and 2."""
+
+    def __init__(self, name: str, ssh_ports: list[int], owner: int) -> None:
+        self.name, self.owner = name, owner
+        self._machines = [
+            Machine(number, spec, _SHORT / f"node{number}", port)
+            for number, spec, port in zip((1, 2), PAIRS[name], ssh_ports, strict=True)
+        ]
+
+    def __iter__(self) -> Iterator[Machine]:
+        return iter(self._machines)
+
+    def each(self, action: Callable[[Machine], object]) -> None:
+        """Do something on both machines at the same time."""
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(action, self))
+
+    def wait_until_ready(self) -> None:
+        """Wait until the nodes can move processes."""
+        self.each(Machine.wait_until_ready)
+
+    def restore(self) -> None:
+        """Undo what the last scenario may leave undone: a machine that is off, changed settings."""
+        off = [machine for machine in self if not machine.is_on()]
+        for machine in off:
+            machine.power_on()
+        self.each(Machine.restore_settings)
+        if off:
+            self.wait_until_ready()
+
+    def refresh(self) -> None:
+        """Replace the installed Python code and units by the checkout's, and restart the daemons."""
+        self.each(lambda machine: machine.root(f"python3 {PROGRAMS}/refresh_code.py"))
+        self.wait_until_ready()
+
+    def disconnect(self) -> None:
+        for machine in self:
+            machine.disconnect()
+
+
+def running() -> Pair | None:
+    """The pair that another process keeps running for this checkout."""
+    try:
+        with _DESCRIPTION.open() as description:
+            try:
+                fcntl.flock(description, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return Pair(**json.load(description))
+    except FileNotFoundError:
+        pass
+    return None
+
+
+def build(name: str, *, reuse: bool = False) -> list[Path]:
+    """The images of a pair, built unless the cache has them."""
+    return [image(spec.release, spec.installed, reuse=reuse) for spec in PAIRS[name]]
+
+
+@contextlib.contextmanager
+def booted(name: str, *, reuse: bool = False) -> Iterator[Pair]:
+    """Boot a pair from fresh disks. At the end the machines are switched off without a shutdown."""
+    images = build(name, reuse=reuse)
+    if other := running():
+        raise HarnessError(f"process {other.owner} is running the pair {other.name} for this checkout")
+    with contextlib.ExitStack() as stack:
+        remove(_FILES)
+        _FILES.mkdir()
+        stack.callback(remove, _FILES)
+        _SHORT.parent.mkdir(mode=0o700, exist_ok=True)
+        _SHORT.unlink(missing_ok=True)
+        _SHORT.symlink_to(_FILES)
+        stack.callback(_SHORT.unlink)
+
+        ports = [qemu.free_port(), qemu.free_port()]
+        description = stack.enter_context(_DESCRIPTION.open("w"))
+        json.dump({"name": name, "ssh_ports": ports, "owner": os.getpid()}, description)
+        description.flush()
+        fcntl.flock(description, fcntl.LOCK_EX)
+
+        pair = Pair(name, ports, os.getpid())
+        for machine, disk, cable, port in zip(pair, images, socket.socketpair(), ports, strict=True):
+            spec, files = machine.spec, _SHORT / machine.name
+            with cable:
+                process = qemu.start(
+                    machine.number,
+                    files=files,
+                    image=disk,
+                    boot=tree(spec.release) / "boot",
+                    cpu=spec.cpu,
+                    cmdline=spec.cmdline,
+                    cable=cable,
+                    ssh_port=port,
+                )
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+            qmp = Path(f"{files}.qmp")
+            wait_for("qemu", lambda: qmp.exists() or process.poll() is not None, pause=0.1)  # noqa: B023
+            if process.poll() is not None:
+                raise HarnessError(Path(f"{files}.qemu").read_text())
+        stack.callback(pair.disconnect)
+        try:
+            pair.each(Machine.wait_until_booted)
+            if reuse and PAIRS[name][0].installed == "checkout":
+                pair.refresh()
+            elif PAIRS[name][0].installed != "nothing":
+                pair.wait_until_ready()
+        except (HarnessError, AssertionError) as error:
+            journals = "".join(f"\n--- {machine.name}\n{machine.journal()}" for machine in pair)
+            raise HarnessError(f"the pair {name} did not start: {error}{journals}") from error
+        yield pair

@@ -1,0 +1,58 @@
+"""worker.py KIND: works for ever, checks its results and numbers its lines. SIGUSR1 makes it exit with 7."""
+
+import hashlib
+import itertools
+import mmap
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Iterator
+
+
+def idle() -> Iterator[None]:
+    while True:
+        time.sleep(0.5)
+        yield
+
+
+def busy() -> Iterator[None]:
+    while True:
+        assert sum(range(1_000_000)) == 499_999_500_000
+        yield
+
+
+def threads() -> Iterator[None]:
+    def hash_for_ever() -> None:
+        expected = hashlib.sha256(bytes(100_000)).digest()
+        while hashlib.sha256(bytes(100_000)).digest() == expected:
+            time.sleep(0.1)
+
+    workers = [threading.Thread(target=hash_for_ever, daemon=True) for _ in range(3)]
+    for worker in workers:
+        worker.start()
+    for _ in idle():
+        assert all(worker.is_alive() for worker in workers)
+        yield
+
+
+def shared() -> Iterator[None]:
+    """Shared anonymous memory and a memfd, with new contents in every round."""
+    size = 65536
+    memfd = os.memfd_create("worker")
+    os.ftruncate(memfd, size)
+    areas = [mmap.mmap(-1, size), mmap.mmap(memfd, size)]
+    while True:
+        content = os.urandom(size)
+        for area in areas:
+            area[:] = content
+        time.sleep(0.5)
+        assert all(area[:] == content for area in areas), "shared memory has changed"
+        yield
+
+
+signal.signal(signal.SIGUSR1, lambda *_: sys.exit(7))
+work = {"idle": idle, "busy": busy, "threads": threads, "shared": shared}[sys.argv[1]]
+for number, _ in zip(itertools.count(1), work()):
+    print(number, flush=True)
