@@ -11,6 +11,7 @@ import socket
 import struct
 
 from migrated.core.packets import group_of
+from migrated.network.ipv6 import has_ipv6
 
 _GROUPS_MAX = 20
 """As many as one socket may join (net.ipv4.igmp_max_memberships)."""
@@ -24,7 +25,7 @@ class Groups:
         self._index = socket.if_nametoindex(device)
         self._members = {
             family: socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
-            for family in (socket.AF_INET, socket.AF_INET6)
+            for family in ((socket.AF_INET, socket.AF_INET6) if has_ipv6() else (socket.AF_INET,))
         }
         self._joined: set[bytes] = set()
 
@@ -38,7 +39,7 @@ class Groups:
             if len(group) == 4:
                 member = struct.pack("=4s4si", group, bytes(4), self._index)
                 self._members[socket.AF_INET].setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, member)
-            else:
+            elif socket.AF_INET6 in self._members:
                 member = struct.pack("=16si", group, self._index)
                 self._members[socket.AF_INET6].setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, member)
 

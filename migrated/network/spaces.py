@@ -21,6 +21,7 @@ import msgspec
 from migrated.core.addresses import Addresses
 from migrated.jail import kernel
 from migrated.network.groups import Groups
+from migrated.network.ipv6 import has_ipv6
 from migrated.network.loopback import Loopback, leading_to
 from migrated.survey.inet_sockets import open_diag
 from migrated.survey.socket_counts import SocketCounts
@@ -88,21 +89,41 @@ def home_addresses() -> Addresses:
 def furnish(namespace: int, addresses: Addresses) -> BodyNetwork:
     """Make the network of a body in its (new) namespace.  Blocks for some 10 ms.  Raises OSError."""
     names = list(addresses.interfaces) or ["eth0"]
-    up = [line for name in names for line in _up(name)]
     way = f"dev {names[0]} table 10"
     with inside(namespace):
+        names = _make_room(names, addresses)
+        up = [line for name in names for line in _up(name)]
         devices = [_open_tunnel(name) for name in names]
         _settle(names)
         loopback = f"route add 127.0.0.0/8 {way} src 127.0.0.1"
         _ip("-4", ["link set lo up", *up, _OUTGOING, *_TO_KERNEL, *_own(addresses, "4", way), loopback])
-        _ip("-6", [_OUTGOING, *_own(addresses, "6", way), _LOOPBACK_6])
-        _configure(["tc"], leading_to(names[0]))
+        _route_ipv6(names[0], [_OUTGOING, *_own(addresses, "6", way), _LOOPBACK_6])
         return BodyNetwork(devices[0], devices[1:], open_diag(), SocketCounts(), Loopback(), Groups(names[0]))
 
 
+def _make_room(names: list[str], addresses: Addresses) -> list[str]:
+    """Those of home's interfaces that need a TUN device in the present namespace.
+
+    Tunnel drivers put a device into every new namespace (sit0, tunl0, gre0) that cannot be deleted.  It stands for
+    home's of that name, unless that one is in use: then it gets another name.
+    """
+    present = {name: index for index, name in socket.if_nameindex()}
+    needed = [name for name in names if name not in present or name == names[0] or addresses.interfaces[name]]
+    if renames := [f"link set dev {name} name unused{present[name]}" for name in needed if name in present]:
+        _ip("-4", renames)
+    return needed
+
+
 def _up(name: str) -> list[str]:
-    quiet = f"link set {name} addrgenmode none mtu {_MTU_BYTES} txqueuelen {_QUEUE_PACKETS}"
+    no_link_local = "addrgenmode none " if has_ipv6() else ""
+    quiet = f"link set {name} {no_link_local}mtu {_MTU_BYTES} txqueuelen {_QUEUE_PACKETS}"
     return [quiet, f"link set {name} up"]
+
+
+def _route_ipv6(device: str, lines: list[str]) -> None:
+    if has_ipv6():
+        _ip("-6", lines)
+        _configure(["tc"], leading_to(device))
 
 
 def _own(addresses: Addresses, version: str, way: str) -> list[str]:
@@ -133,8 +154,7 @@ def make_world() -> tuple[int, int, Loopback]:
             _ip("-4", [*_up("world"), "addr add 192.0.0.8/32 dev world", _INCOMING, *routes])
             # What the world sends to 127.0.0.1 is for the body, although `lo` has that address.
             _ip("-4", ["rule add pref 50 iif lo lookup main", "link set lo up"])
-            _ip("-6", [_INCOMING, *routes])
-            _configure(["tc"], leading_to("world"))
+            _route_ipv6("world", [_INCOMING, *routes])
             return _present(), device, Loopback()
         finally:
             kernel.set_namespace(own, kernel.CLONE_NEWNET)
@@ -173,6 +193,8 @@ def _settle(names: list[str]) -> None:
     for name in ("all", *names):
         for setting, value in _SETTINGS.items():
             Path(f"/proc/sys/net/ipv4/conf/{name}/{setting}").write_text(value)
+    if has_ipv6():  # the namespace may have inherited this machine's setting, but it is home's network that counts
+        Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("0")
 
 
 def _ip(family: str, lines: list[str]) -> None:
@@ -193,9 +215,9 @@ def _configure(command: list[str], lines: list[str]) -> None:
 
 
 def _source_towards(family: socket.AddressFamily, far: str) -> str:
-    with socket.socket(family, socket.SOCK_DGRAM) as asking:
-        try:
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as asking:
             asking.connect((far, 9))  # sends nothing
-        except OSError:
-            return ""
-        return str(asking.getsockname()[0])
+            return str(asking.getsockname()[0])
+    except OSError:  # no route, or no IPv6 in this kernel
+        return ""
