@@ -6,13 +6,17 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
 
+import msgspec
+
 from migrated.survey.facts import ProcessVanished, stat_fields, state_of
 from migrated.survey.open_sockets import BEGINS, CALLS
+from migrated.survey.root_access import denied_reasons, served_paths
 from migrated.survey.survey import Survey, survey
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _TRIES = 20
+_SERVER_S = scaled(10.0)
 _PAUSE_S = 0.05
 _END_S, _END_PAUSE_S = 1.0, 0.01
 _PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
@@ -25,7 +29,8 @@ _ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
 async def survey_patiently(pid: int) -> Survey:
     """As `survey`, but reasons against a process with children, or one that calls somebody, must last for a second.
 
-    One that seems to have no children may have forked during the look: it gets another.  Raises ProcessVanished.
+    One that seems to have no children may have forked during the look: it gets another.  This also asks file servers
+    what root may do, for which `survey` must not wait.  Raises ProcessVanished.
     """
     found = survey(pid)
     alone = 0
@@ -35,7 +40,16 @@ async def survey_patiently(pid: int) -> Survey:
             break
         await asyncio.sleep(_PAUSE_S)
         found = survey(pid)
-    return found
+    return found if found.reasons else msgspec.structs.replace(found, reasons=await _root_reasons(found))
+
+
+async def _root_reasons(found: Survey) -> list[str]:
+    if not (paths := served_paths(found)):
+        return []
+    try:
+        return await asyncio.wait_for(asyncio.to_thread(denied_reasons, paths), _SERVER_S)
+    except TimeoutError:
+        return ["the server of one of its files does not answer"]
 
 
 async def until_settled(is_unsettled: Callable[[Sequence[int]], bool], family: Sequence[int]) -> None:

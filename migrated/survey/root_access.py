@@ -1,0 +1,59 @@
+"""Files of a process that root is denied: NFS with root_squash, and FUSE mounts of a user.
+
+CRIU looks up every open file, mapping and working directory by path as root, and gives up when it may not.
+Unlike the rest of the survey this asks the file's server, and so may block: never call it in the daemon's loop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+
+from migrated.core.deleted import DELETED
+from migrated.core.devices import mount_point
+from migrated.survey.facts import read_lines
+from migrated.survey.mount_kinds import kinds_of_mounts
+from migrated.survey.survey import Survey
+
+_SERVED_ELSEWHERE = ("nfs", "fuse", "cifs", "smb3", "ceph", "lustre", "gpfs", "beegfs", "afs", "9p")
+"""Beginnings of the names of file systems in which not this kernel decides what root may do."""
+_BY_PATH = ("file", "deleted", "directory", "fifo")
+
+
+def served_paths(found: Survey) -> dict[str, tuple[str, bool]]:
+    """The family's paths on such file systems, each with the kind of that and whether CRIU reads it.  Never blocks."""
+    kinds = kinds_of_mounts(found.facts.pid)
+    paths: dict[str, tuple[str, bool]] = {}
+    for path, is_read in (named for one in found.everyone for named in _paths(one)):
+        kind = kinds.get(mount_point(path, kinds), "")
+        if kind.startswith(_SERVED_ELSEWHERE) and (is_read or path not in paths):
+            paths[path] = kind, is_read
+    return paths
+
+
+def denied_reasons(paths: dict[str, tuple[str, bool]]) -> list[str]:
+    """The reason against a move if root is denied one of `served_paths`.  Blocks."""
+    for path, (kind, is_read) in paths.items():
+        try:
+            os.stat(path)
+            if is_read:
+                os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC))
+        except PermissionError:
+            why = "NFS with root_squash" if kind.startswith("nfs") else f"a {kind} file system"
+            return [f"root may not access {path} ({why})"]
+        except OSError:
+            continue  # removed or renamed, which the dump can deal with or reports itself
+    return []
+
+
+def _paths(one: Survey) -> Iterator[tuple[str, bool]]:
+    with contextlib.suppress(OSError):  # it has ended
+        yield os.readlink(f"/proc/{one.facts.pid}/cwd").removesuffix(DELETED), False
+        for line in read_lines(f"/proc/{one.facts.pid}/maps"):
+            name = "".join(line.split(None, 5)[5:])
+            if name.startswith("/"):
+                yield name.removesuffix(DELETED), True
+    for entry in one.descriptors:
+        if entry.kind in _BY_PATH and entry.target.startswith("/"):
+            yield entry.target.removesuffix(DELETED), False
