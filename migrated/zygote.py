@@ -21,7 +21,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.cluster_files import client_main, identical, server_main
-from migrated.jail.own_groups import leave_service
+from migrated.jail.own_groups import leave_service, remove_unmanaged
 from migrated.processes import IDENTITY, REFUSED, SHIM_NAMES
 from migrated.shim import guest_main, hold_main, home_main
 from migrated.warm_up import warm_up
@@ -48,8 +48,9 @@ def main() -> int:
         pass  # a container without CAP_SYS_NICE: shims then compete like anybody
     try:
         leave_service()
-    except OSError:
-        logging.getLogger(__name__).exception("shims.in_service_group")  # the unit's KillMode still spares them
+        remove_unmanaged()
+    except OSError as error:  # the unit's KillMode still spares the shims, but this node cannot limit its guests
+        logging.getLogger(__name__).error("shims.no_scope: %s", error)
     warm_up()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the daemon watches shims by pidfd; nobody asks for their status
     gc.collect()

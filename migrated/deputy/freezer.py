@@ -1,8 +1,8 @@
 """Freezing a process (or a whole tree) in a cgroup of its own, without its parent noticing.
 
 Prefers the cgroup-v2 freezer and falls back to the v1 freezer hierarchy. Makes `om.<label>` under the process's
-present group, or under the hierarchy's root when that one refuses, and puts the processes back on release. The
-record of it can be stored, so that another process can thaw and release after a crash.
+present group, the only place where it keeps its limits and its unit (see docs/SYSTEMD.md), and puts the processes back
+on release. The record of it can be stored, so that another process can thaw and release after a crash.
 """
 
 from __future__ import annotations
@@ -44,16 +44,15 @@ class Freezer:
         why = "no cgroup freezer is mounted"
         for root, is_v2 in hierarchies():
             homes = [_home_of(each, root, is_v2) for each in pids]
-            for parent in dict.fromkeys((Path(homes[0]), root)):
-                path = parent / f"om.{label}"
-                try:
-                    path.mkdir(exist_ok=True)
-                except OSError as error:
-                    why = f"{path}: {error.strerror}"
-                    continue
-                if (path / ("cgroup.freeze" if is_v2 else "freezer.state")).exists():
-                    return cls(pids, path, homes, is_v2)
-                path.rmdir()
+            path = Path(homes[0]) / f"om.{label}"
+            try:
+                path.mkdir(exist_ok=True)
+            except OSError as error:
+                why = f"{path}: {error.strerror}"
+                continue
+            if (path / ("cgroup.freeze" if is_v2 else "freezer.state")).exists():
+                return cls(pids, path, homes, is_v2)
+            path.rmdir()
         raise FreezeFailed(pids[0], why)
 
     def enter(self) -> None:

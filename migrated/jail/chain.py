@@ -36,10 +36,11 @@ _QUIET = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.
 class Chain:
     """What the shepherd must know of its surroundings."""
 
-    def __init__(self, spec: JailSpec, sock: socket.socket, tty_fd: int | None) -> None:
+    def __init__(self, spec: JailSpec, sock: socket.socket, tty_fd: int | None, memory_group: int | None) -> None:
         self.spec = spec
         self.sock = sock
         self.tty_fd = tty_fd
+        self.memory_group = memory_group  # see GuestLimits.open_memory_group
         self.tty_master: int | None = None  # of a terminal of the jail's own; the shepherd hands it out
         self.is_init = False
         self.heir: socket.socket | None = None  # init's ear, for the shepherd's last words

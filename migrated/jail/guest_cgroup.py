@@ -1,7 +1,8 @@
 """The cgroup a guest and its descendants live in, so that all of them can be stopped without being told.
 
-Version 2 where it is mounted, the freezer of version 1 otherwise; below the supervisor's own cgroup. Only
-processes of the guest are ever put in: CRIU and the jail's own must go on while it is frozen.
+Version 2 where it is mounted, the freezer of version 1 otherwise; below the jail's limits (version 2) or the
+supervisor's own cgroup. Only processes of the guest are ever put in: CRIU and the jail's own must go on while it is
+frozen.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ import time
 
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 
-from .guest_limits import GuestLimits
-from .own_groups import own_groups, remove_group
+from .guest_limits import PREFIX as _JAIL_PREFIX
+from .own_groups import find_groups, groups_of, remove_group, remove_unmanaged
 
 _PREFIX = "openmosix-guest-"
 _LOOK_S = 0.001
@@ -98,14 +99,14 @@ class GuestCgroup:
 
 def end(mid: str, timeout_s: float) -> bool:
     """Thaw and remove the cgroup of a guest whose supervisor died: only then can what was frozen die. Blocks."""
-    limits = GuestLimits.of(mid)
-    paths = [os.path.join(parent, _PREFIX + mid) for parent in [*_parents(), *limits.paths]]
-    groups = [GuestCgroup(path) for path in paths if os.path.isdir(path)]
-    for group in groups:
-        group.kill()
-    gone = [group.remove(timeout_s) for group in groups]
-    return all(gone) and limits.remove(timeout_s)
+    paths = find_groups(_PREFIX + mid, _JAIL_PREFIX + mid)
+    for path in paths:
+        if os.path.basename(path).startswith(_PREFIX):
+            GuestCgroup(path).kill()
+    gone = [remove_group(path, timeout_s) for path in paths]
+    remove_unmanaged()
+    return all(gone)
 
 
 def _parents() -> list[str]:
-    return [path for _, path in own_groups("freezer")]
+    return [group.path for group in groups_of() if group.version == 2 or "freezer" in group.controllers]

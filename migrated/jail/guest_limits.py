@@ -1,62 +1,120 @@
-"""What a guest may take of its host at most, all of its jail counted together: memory, and processes with threads.
+"""The control groups that limit a jail, in each hierarchy that has one of the controllers.
 
-Version 1 has a group in each of the two hierarchies, below the supervisor's own.  In version 2 it is one group beside
-the supervisor's, since a group that hands controllers on may hold no process; the guest's freezer lies in it then.
-Where neither can be made the guest is not limited.
+    openmosix-jail-MID    what any guest may take of this host, with the jail's own processes counted in
+        helpers           init, the guest's parent, CRIU
+        job               the guest, under the limits that it has at home; in version 2 its freezer lies in here
+
+A node that cannot create them takes only guests that have no limits of their own.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+from collections.abc import Collection
 
-from .own_groups import own_groups, remove_group
+from omprotocol.errors import EXIT_FAILED, MosixError
+
+from .job_limits import JobLimits, swap_bytes
+from .own_groups import groups_of, jail_parent, read_words, remove_group, with_controller, write_file
 
 MEMORY_SHARE = 0.9
 """Of the host's memory.  A guest that wants more is ended by the kernel, and nothing of the host's own."""
 TASKS_LIMIT = 16384
-_PREFIX = "openmosix-jail-"
-_CONTROLLERS = ("memory", "pids")
+PREFIX = "openmosix-jail-"
+_HELPERS, _JOB = "helpers", "job"
+_NO_LIMITS = JobLimits()
+_OUTGROWN = "it uses more memory here than its limit allows"
 
 
 class GuestLimits:
     """The groups of one jail."""
 
-    def __init__(self, paths: list[str], freezer_parent: str | None = None) -> None:
-        self.paths = paths
-        self.freezer_parent = freezer_parent
+    def __init__(self, wanted: JobLimits = _NO_LIMITS) -> None:
+        self._wanted = wanted
+        self._jails: dict[str, str] = {}  # by controller
+        self.freezer_parent: str | None = None
         """Where the freezer of the guest must lie; None: where it likes."""
 
-    @classmethod
-    def create(cls, mid: str) -> GuestLimits:
-        """Make the groups of the guest `mid` and set their limits."""
-        memory_bytes = int(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") * MEMORY_SHARE)
-        limits = {"memory.max": memory_bytes, "memory.limit_in_bytes": memory_bytes, "pids.max": TASKS_LIMIT}
-        made = cls([])
-        for version, parent in _places():
-            path = os.path.join(parent, _PREFIX + mid)
-            with contextlib.suppress(OSError):
-                os.makedirs(path, 0o755, exist_ok=True)
-                made.paths.append(path)
-                for name, limit in limits.items():
-                    if os.path.exists(os.path.join(path, name)):
-                        _write(path, name, str(limit))
-                if version == 2:
-                    made.freezer_parent = path
-                    break
-        return made
+    @property
+    def paths(self) -> list[str]:
+        """The jail's group in each hierarchy."""
+        return list(dict.fromkeys(self._jails.values()))
 
     @classmethod
-    def of(cls, mid: str) -> GuestLimits:
-        """Those an earlier supervisor has made."""
-        paths = [os.path.join(parent, _PREFIX + mid) for _, parent in _places()]
-        return cls([path for path in paths if os.path.isdir(path)])
+    def create(cls, mid: str, wanted: JobLimits = _NO_LIMITS, *, is_guest: bool = True) -> GuestLimits:
+        """Make the groups of the jail `mid`; `wanted` holds from `enforce` on.  The host's own limits apply only if
+        `is_guest`.  Raises MosixError if this node cannot enforce `wanted`.
+        """
+        made, own = cls(wanted), groups_of()
+        for controller in dict.fromkeys([*(("memory", "pids") if is_guest else ()), *_controllers(wanted)]):
+            try:
+                group = with_controller(own, controller)
+                parent = group and jail_parent(group, is_guest=is_guest)
+                if not group or not parent:
+                    raise OSError("no such cgroup is delegated to openMosix")
+                made._add(controller, group.version, os.path.join(parent, PREFIX + mid))
+            except OSError as error:
+                if controller in _controllers(wanted.deliberate):
+                    made.remove(0.0)
+                    raise _refusal(f"its {controller} limit cannot be enforced here ({error})") from error
+        if is_guest:
+            made._cap()
+        if wanted.swap_bytes and (wanted.memory_bytes or 0) < _memory_share() and not swap_bytes():
+            made.remove(0.0)
+            raise _refusal("beyond its memory limit it swaps at home, and would be killed here, where there is no swap")
+        return made
+
+    def _add(self, controller: str, version: int, jail: str) -> None:
+        if version == 2:
+            write_file(os.path.dirname(jail), "cgroup.subtree_control", f"+{controller}")
+        for leaf in (_HELPERS, _JOB):
+            os.makedirs(os.path.join(jail, leaf), 0o755, exist_ok=True)
+        self._jails[controller] = jail
+        if version == 2:
+            self.freezer_parent = os.path.join(jail, _JOB)
+            write_file(jail, "cgroup.subtree_control", f"+{controller}")
+
+    def _cap(self) -> None:
+        if (jail := self._jails.get("memory")) is not None:
+            write_file(jail, "memory.max" if _is_version_2(jail) else "memory.limit_in_bytes", _memory_share())
+        if (jail := self._jails.get("pids")) is not None:
+            write_file(jail, "pids.max", TASKS_LIMIT)
 
     def join(self) -> None:
         """Put the calling process, which has one thread, in, and with it all that it will start.  Raises OSError."""
         for path in self.paths:
             # For a thread that moves itself version 1 waits for nobody, for a process some 10 ms.
-            _write(path, "tasks" if os.path.exists(os.path.join(path, "tasks")) else "cgroup.procs", "0")
+            write_file(os.path.join(path, _HELPERS), "cgroup.procs" if _is_version_2(path) else "tasks", 0)
+
+    def open_memory_group(self) -> int | None:
+        """The cgroup.procs into which CRIU must be written before it restores a job that has a memory limit: pages
+        stay charged to the group in which they were first touched.  Raises OSError.
+        """
+        if self._wanted.memory_bytes is None:
+            return None
+        return os.open(os.path.join(self._jails["memory"], _JOB, "cgroup.procs"), os.O_WRONLY | os.O_CLOEXEC)
+
+    def enforce(self, family: Collection[int]) -> None:
+        """Put the restored processes, and no others, under the job's limits.  Raises MosixError, OSError."""
+        wanted = self._wanted
+        jobs = {name: os.path.join(self._jails[name], _JOB) for name in _controllers(wanted) if name in self._jails}
+        if not family and wanted.deliberate != _NO_LIMITS:
+            raise _refusal("its limits cannot be enforced here (no cgroup freezer)")
+        for job in set(jobs.values()):
+            present = set(map(int, read_words(job, "cgroup.procs")))
+            for pid in present.difference(family):
+                with contextlib.suppress(ProcessLookupError):
+                    write_file(os.path.join(os.path.dirname(job), _HELPERS), "cgroup.procs", pid)
+            for pid in set(family) - present if job != self.freezer_parent else ():
+                write_file(job, "cgroup.procs", pid)
+        if "pids" in jobs:
+            write_file(jobs["pids"], "pids.max", wanted.tasks)
+        if wanted.cpu_us is not None:
+            _limit_cpu(jobs["cpu"], *wanted.cpu_us)
+        if wanted.memory_bytes is not None:
+            _limit_memory(jobs["memory"], wanted.memory_bytes, wanted.swap_bytes)
 
     def remove(self, timeout_s: float) -> bool:
         """Remove the groups once the jail is gone; False if that takes too long."""
@@ -64,18 +122,50 @@ class GuestLimits:
         return all(gone)
 
 
-def _places() -> list[tuple[int, str]]:
-    """(version, directory) in which a group can be limited: one of version 2, or one per controller."""
-    groups = own_groups(*_CONTROLLERS)
-    for version, own in groups:
-        if version == 2:
-            parent = own if os.path.ismount(own) else os.path.dirname(own)
-            with contextlib.suppress(OSError):
-                _write(parent, "cgroup.subtree_control", " ".join(f"+{name}" for name in _CONTROLLERS))
-                return [(2, parent)]
-    return [place for place in groups if place[0] == 1]
+def _controllers(limits: JobLimits) -> list[str]:
+    values = {"memory": limits.memory_bytes, "pids": limits.tasks, "cpu": limits.cpu_us}
+    return [name for name, value in values.items() if value is not None]
 
 
-def _write(path: str, name: str, text: str) -> None:
-    with open(os.path.join(path, name), "w", encoding="ascii") as file:
-        file.write(text)
+def _limit_cpu(group: str, quota_us: int, period_us: int) -> None:
+    if _is_version_2(group):
+        write_file(group, "cpu.max", f"{quota_us} {period_us}")
+        return
+    write_file(group, "cpu.cfs_period_us", period_us)
+    try:
+        write_file(group, "cpu.cfs_quota_us", quota_us)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # version 1 says that when a group above has a smaller quota, which holds
+            raise
+
+
+def _limit_memory(group: str, memory_bytes: int, swap: int) -> None:
+    """The files for swap are missing where the kernel does not account for it."""
+    if _is_version_2(group):
+        if read_words(group, "memory.swap.max"):
+            write_file(group, "memory.swap.max", swap)
+        write_file(group, "memory.max", memory_bytes)
+        events = read_words(group, "memory.events")
+        if events[events.index("oom") + 1] != "0":
+            raise _refusal(_OUTGROWN)
+        return
+    try:
+        write_file(group, "memory.limit_in_bytes", memory_bytes)
+        if read_words(group, "memory.memsw.limit_in_bytes"):
+            write_file(group, "memory.memsw.limit_in_bytes", memory_bytes + swap)
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        raise _refusal(_OUTGROWN) from error
+
+
+def _is_version_2(group: str) -> bool:
+    return os.path.exists(os.path.join(group, "cgroup.controllers"))
+
+
+def _memory_share() -> int:
+    return int(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") * MEMORY_SHARE)
+
+
+def _refusal(why: str) -> MosixError:
+    return MosixError("no-limits", f"{why}.", EXIT_FAILED)

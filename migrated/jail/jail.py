@@ -76,7 +76,7 @@ class Jail:
         self.tty_master_fd: int | None = None  # closed by kill, unless the caller has taken it and put None here
         self._init_pidfd = os.pidfd_open(init_pid)  # -1 when the jail is gone
         self._cgroup: GuestCgroup | None = None
-        self._limits = GuestLimits([])
+        self._limits = GuestLimits()
         self._waiting: deque[tuple[dict[str, Any], list[int]]] = deque()
 
     @classmethod
@@ -89,13 +89,13 @@ class Jail:
         place: CriuPlace | None = None,
     ) -> Jail:
         """Fork the jail. All descriptors stay the caller's; the FUSE one is open nowhere in the jail once
-        it is mounted. ValueError for a bad spec, MosixError without CRIU. What fails later comes as the
-        event "failed".
+        it is mounted. ValueError for a bad spec, MosixError without CRIU or when the job's limits cannot hold here.
+        What fails later comes as the event "failed".
         """
         spec.check()
         place = place or find_criu()
         os.makedirs(os.path.join(spec.work_dir, "root"), 0o700, exist_ok=True)
-        limits = GuestLimits.create(spec.mid) if spec.root != "local" else GuestLimits([])
+        limits = GuestLimits.create(spec.mid, spec.limits, is_guest=spec.root != "local")
         cgroup = _cgroup_of(spec, limits.freezer_parent)
         if cgroup is not None:
             spec = msgspec.structs.replace(spec, freezer_dir=cgroup.path)
@@ -116,7 +116,8 @@ class Jail:
                 keep.update(fd for fd in (fuse_fd, tty_slave_fd) if fd is not None)
                 _own_stdio(spec.work_dir, keep)
                 limits.join()
-                run_init(Chain(spec, theirs, tty_slave_fd), fuse_fd, runtime_dir, _shepherd(place))
+                chain = Chain(spec, theirs, tty_slave_fd, limits.open_memory_group())
+                run_init(chain, fuse_fd, runtime_dir, _shepherd(place))
             finally:
                 os._exit(1)
         theirs.close()
@@ -191,6 +192,11 @@ class Jail:
                 self.mounted = True
             case "ready" if fds:
                 self.tty_master_fd = fds.pop()
+            case "gate":
+                try:
+                    self._limits.enforce(self.family())
+                except (MosixError, OSError) as error:
+                    message = {"ev": "restore-failed", "message": str(error), "log": []}
         return message, fds
 
     def _no_jail(self, message: dict[str, Any]) -> MosixError:

@@ -7,6 +7,7 @@ starts CRIU and dies at the gate, so that PID 1, which is the shepherd then, inh
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -21,6 +22,7 @@ from migrated.criu.images import tasks
 from migrated.criu.place import CriuPlace
 from migrated.criu.restore import RestoreRequest, start_restore
 from migrated.criu.seccomp_images import NAME as GUESTS_FILTERS
+from migrated.network.ipv6 import WITHOUT_IPV6
 from omprotocol.timeouts import scaled
 
 from . import kernel, wire
@@ -110,13 +112,14 @@ def launch(
     )
     # CRIU could not restore the filters of a guest that has some of its own.
     heard = heard and not os.path.exists(os.path.join(images_dir, GUESTS_FILTERS))
-    started_by = _start
+    started_by = partial(_start, chain)
     if heard:
         calling = call_instead(images_dir)
         members = [task.pid for task in tasks(images_dir) if task.pid not in calling]
         unborn = range(spec.children_from, spec.children_until)
         unborn = range(max((pid + 1 for pid in calling if pid in unborn), default=unborn.start), unborn.stop)
-        started_by = partial(_start_heard, chain, filter_program(members, unborn, stats=stats))
+        program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + filter_program(members, unborn, stats=stats)
+        started_by = partial(_start_heard, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if chain.needs_launcher:
         started = Launch(ours, 0, -1, 0)
@@ -168,8 +171,16 @@ def _start_launcher(
         os._exit(1)
 
 
-def _start(start: Callable[[], int]) -> int:
-    return start()
+def _start(chain: Chain, start: Callable[[], int]) -> int:
+    """Start CRIU with what the guest is to inherit from it.  It does nothing before the driver, forked later, asks."""
+    worker = start()
+    # CRIU restores oom_score_adj only when it is not 0, so the guest would keep the daemon's.  A container may forbid
+    # going below its own.
+    with contextlib.suppress(PermissionError), open(f"/proc/{worker}/oom_score_adj", "wb", buffering=0) as file:
+        file.write(b"0")
+    if chain.memory_group is not None:
+        os.write(chain.memory_group, str(worker).encode())
+    return worker
 
 
 def _start_heard(chain: Chain, program: bytes, start: Callable[[], int]) -> int:
@@ -178,7 +189,7 @@ def _start_heard(chain: Chain, program: bytes, start: Callable[[], int]) -> int:
     def hear(listener: int) -> None:
         wire.send(chain.sock, {"ev": "listener"}, [listener])
 
-    return start_heard(start, program, hear)
+    return start_heard(partial(_start, chain, start), program, hear)
 
 
 def _wait_for_end(fd: int) -> None:

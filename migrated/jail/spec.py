@@ -11,6 +11,8 @@ from typing import Literal
 
 import msgspec
 
+from .job_limits import JobLimits
+
 MID_PATTERN = re.compile(r"[0-9a-f]{8,64}")
 
 
@@ -49,6 +51,8 @@ class JailSpec(msgspec.Struct, kw_only=True):
     max_read_bytes: int = 1 << 20
     clocks_ahead_ns: tuple[int, int] = (0, 0)  # how far home's monotonic clock, and that since its boot, are ahead
     lacks_state: bool = False  # it must be given what no restore gives it: see shim/guest_frozen.py
+    limits: JobLimits = JobLimits()
+    has_ipv6: bool = True  # home's kernel
 
     @property
     def leads_terminal(self) -> bool:

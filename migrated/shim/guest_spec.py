@@ -1,6 +1,6 @@
 """What home tells of the process so that its jail can look as home did, and what the guest's node makes of it.
 
-Home sends facts (numbers, names); directories, limits and what is mounted are this node's own policy.
+Home sends facts (numbers, names); directories, what any guest may take and what is mounted are this node's policy.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from migrated.cluster_files.mounted import mounted_here
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import Hints
 from migrated.core.lease import GRACE_S, LEASE_S
+from migrated.jail.job_limits import limits_of
 from migrated.jail.parents_names import read_names
 from migrated.jail.spec import JailSpec
 from migrated.jail.terminal import INDEX_LIMIT
+from migrated.network.ipv6 import has_ipv6
 from migrated.shim.terminal import pseudo_terminal_index
 from migrated.survey.facts import personality_of
 from migrated.survey.survey import Survey
@@ -43,6 +45,8 @@ _FROM_HOME = (
     "lacks_state",
     "children_from",
     "children_until",
+    "limits",
+    "has_ipv6",
 )
 
 
@@ -97,6 +101,8 @@ def jail_facts(found: Survey, run_dir: str, *, ctty: bool, foreground: bool, unu
         "clocks_ns": _clocks_ns(),
         "children_from": unused.start,
         "children_until": unused.stop,
+        "limits": msgspec.to_builtins(limits_of(facts.pid)),
+        "has_ipv6": has_ipv6(),
     }
 
 

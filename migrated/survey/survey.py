@@ -17,6 +17,7 @@ import msgspec
 
 from migrated.core.reasons import NOT_MOUNTED
 from migrated.jail import kernel
+from migrated.jail.job_limits import limit_reasons
 from migrated.survey.anonymous import anonymous_reasons
 from migrated.survey.common_pipes import with_parted_pipes
 from migrated.survey.descriptors import Descriptor, kernel_device, mount_ids, open_flags, read_descriptors, spare_reason
@@ -142,7 +143,7 @@ def survey(pid: int) -> Survey:
     refused = next((one for one in found[1:] if one.reasons), None)
     if refused and not reasons:  # one member's are enough for one line
         reasons = [f"its child process {refused.facts.pid}: {reason}" for reason in refused.reasons]
-    reasons += shared_memory_reasons(tables)
+    reasons += shared_memory_reasons(tables) + limit_reasons({*tables, *zombies}, pid)
     everybody = [facts, *members]
     reasons += own_semaphores(everybody).reasons + own_queues(everybody).reasons
     reasons += _shared_reasons(set(tables), everything, common) + _inner_session_reasons(found, everything)
