@@ -188,7 +188,7 @@ class MigrationService:
 
     async def accept_guest(self, home: int, offer: dict[str, Any]) -> dict[str, Any]:
         """Start a guest shim for the process that node `home` offers; returns its ports.  Raises MosixError."""
-        refusal = self._veto(offer)
+        refusal = None if home == self._node.number else self._veto(offer)  # its own process may always come home
         if refusal is not None:
             raise MosixError("blocked", refusal, 255)
         if len(self.guests()) >= MAX_GUESTS:
