@@ -35,7 +35,7 @@ from omdiscd.core.member import Member, MemberState, Timings
 from omdiscd.io.datagrams import DatagramSockets
 from omdiscd.io.interfaces import Interface, present_interfaces
 from omdiscd.io.peer_server import PeerRegistry, PeerServer
-from omdiscd.io.sd_notify import notify, watchdog_period_s
+from omdiscd.io.sd_notify import notify, notify_leaving, watchdog_period_s
 from omdiscd.membership import Membership
 from omdiscd.migration import Migration
 from omdiscd.move_log import MoveLog
@@ -157,7 +157,7 @@ class Daemon:
                 group.create_task(_feed_watchdog(), name="watchdog")
                 group.create_task(self._reload_on_hangup(), name="reload")
                 await self._stop.wait()
-                notify("RELOADING=1" if self._is_to_return else "STOPPING=1")
+                notify_leaving(is_to_return=self._is_to_return)
                 self.membership.leave()
                 loop.call_later(LEAVING_S, _give_up)
                 raise Leaving

@@ -24,10 +24,11 @@ from omdiscd.boot_map import choose_map, unused_maps
 from omdiscd.daemon import Daemon
 from omdiscd.io.background import to_background
 from omdiscd.io.run_directory import PidFile, make_directory
-from omdiscd.io.sd_notify import notify
+from omdiscd.io.sd_notify import notify_ready, notify_starting
 from omdiscd.membership import AddressChanged
 from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
 from omdiscd.settings import Options, Settings, load_config_and_interfaces, load_settings
+from omdiscd.shutdown import evacuate
 from omprotocol import cluster_key
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.paths import Paths
@@ -55,6 +56,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; returns its exit status."""
     given = _parser().parse_args(arguments)
     os.umask(0o022)
+    if given.evacuate:
+        return _evacuate()
+    notify_starting()
     options = Options(given.interface, given.multicast_ttl)
     report: Callable[[str], None] = _report_in_foreground
     try:
@@ -112,6 +116,14 @@ def _log_warnings(warnings: Sequence[str]) -> None:
         log.warning("config.warning", extra={"text": warning})
 
 
+def _evacuate() -> int:
+    if os.geteuid() != 0:
+        _report_in_foreground("only root may use --evacuate")
+        return EXIT_FAILED
+    logs.start_logging(is_background=False)
+    return evacuate(Paths.from_environment())
+
+
 def _serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], report: Callable[[str], None]) -> int:
     # A core file would hold the cluster key; the hard limit is what guests can be given.
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
@@ -122,7 +134,7 @@ def _serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], rep
 
     def ready() -> None:
         report("")
-        notify("READY=1")
+        notify_ready()
 
     while True:
         try:
@@ -212,6 +224,11 @@ def _parser() -> argparse.ArgumentParser:
         "--find-map",
         action="store_true",
         help="number the nodes by /etc/openmosix.map, /etc/mosix.map or /etc/hpc.map if there is one, as at boot",
+    )
+    parser.add_argument(
+        "--evacuate",
+        action="store_true",
+        help="start no daemon: empty this node before a shutdown, and keep it empty until the next start",
     )
     parser.add_argument("--version", action="version", version=f"omdiscd {__version__}")
     return parser

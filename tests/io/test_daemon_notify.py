@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from omdiscd.io import sd_notify
 from omdiscd.io.sd_notify import notify, watchdog_period_s
 from tests.support.daemons import DEADLINE_S, OneDaemon
 
@@ -38,6 +39,23 @@ def test_the_watchdog_is_fed_twice_as_often_as_asked(
     monkeypatch.setenv("WATCHDOG_USEC", usec)
     monkeypatch.setenv("WATCHDOG_PID", pid or str(os.getpid()))
     assert watchdog_period_s() == period_s
+
+
+def test_the_scale_stretches_start_watchdog_and_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    said: list[str] = []
+    monkeypatch.setattr(sd_notify, "notify", said.append)
+    monkeypatch.setattr(sd_notify, "scale", lambda: 5)
+    monkeypatch.setenv("WATCHDOG_USEC", "30000000")
+    monkeypatch.delenv("WATCHDOG_PID", raising=False)
+    sd_notify.notify_starting()
+    sd_notify.notify_ready()
+    sd_notify.notify_leaving(is_to_return=False)
+    assert said == [
+        "EXTEND_TIMEOUT_USEC=450000000",
+        "WATCHDOG_USEC=150000000\nREADY=1",
+        "STOPPING=1",
+        "EXTEND_TIMEOUT_USEC=150000000",
+    ]
 
 
 def test_a_daemon_tells_of_its_start_its_life_and_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
