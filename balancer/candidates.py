@@ -10,6 +10,8 @@ from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts
 from balancer.hysteresis import may_return, residence_left_s
 from balancer.memory import fits
 
+LOCKED = "it is locked (by mosrun -L, nomig, runon, runhome or its lock file)"
+
 
 def process_reason(process: ProcessFacts, own: OwnFacts, cost_s: float, limits: Limits) -> str:
     """Why the balancer does not move this process now; empty when it may."""
@@ -18,14 +20,14 @@ def process_reason(process: ProcessFacts, own: OwnFacts, cost_s: float, limits: 
     if process.vetoes:
         return "cannot move: " + ", ".join(process.vetoes)
     if process.locked:
-        return "locked"
+        return LOCKED
     if process.held:
-        return "suspended until memory is free"
+        return "it is suspended until memory is free"
     if own.lstay and process.home == own.node:
         return "local processes stay here (lstay)"
     rest_s = residence_left_s(process, cost_s, limits)
     if rest_s > 0:
-        return f"came {process.here_s:.1f} s ago and rests {rest_s:.1f} s more"
+        return f"it came {process.here_s:.1f} s ago and rests {rest_s:.1f} s more"
     return ""
 
 
@@ -60,5 +62,5 @@ def pair_reason(
     if not fits(size, peer.mem_free, peer.mem_total) and not (paging and size <= peer.mem_total):
         return "too little memory free"
     if not emergency and not may_return(process, peer.node, nodes, limits):
-        return "was there a moment ago"
+        return "the process was there a moment ago"
     return ""

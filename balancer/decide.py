@@ -32,18 +32,18 @@ def choose(view: View, seed: int, trace: Trace | None = None) -> Choice:
     policy = policy_named(view.policy)
     own = view.own
     if own.moving_out:
-        return Stay("others are on their way out already")
+        return Stay("other processes are being moved first")
     draw = Draw(seed)
     if own.draining:
         return drain(view, draw, trace)
     if own.stay:
-        return Stay("nothing leaves this node by itself (stay)")
+        return Stay("automatic migration from this node is off (stay)")
     if policy.ushers:
         ushered = usher(view, trace)
         if ushered is not None:
             return ushered
     if not view.processes:
-        return Stay("nothing runs here")
+        return Stay("no process is busy here")
     return policy.choose_move(view, draw, trace)
 
 

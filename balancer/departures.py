@@ -13,6 +13,7 @@ from balancer.events import AskLease, Command, LeaseAnswered, MoveEnded, Release
 from balancer.facts import Move, ProcessFacts
 from balancer.leases import LEASE_S, LeaseAsk
 from balancer.outgoing import Outgoing
+from balancer.ring import Outcome
 
 if TYPE_CHECKING:
     from balancer.node import BalancerCore
@@ -84,10 +85,12 @@ class Departures:
             return [ReleaseLease(event.node, event.ask_id)] if event.granted else []
         if not event.granted:
             core.peers.tell(event.node, event.load, now)
+            out.refusals.append(f"node {event.node}: {event.reason or 'no room'}")
             return self._ask_next(out, now)
         self._asking = None
         core.peers.tell(event.node, event.load + out.process.demand, now)
         if out.process.pid not in core.processes.tracked:
+            core.ring.note(out.move, Outcome("dropped", "not moved: it ended or became idle meanwhile"))
             return [ReleaseLease(event.node, event.ask_id)]
         return [self._start(out, event.node)]
 
@@ -95,6 +98,8 @@ class Departures:
         """A move is over; what it promised to take is given back when it failed."""
         out = self._moving.pop(event.pid, None)
         release = [ReleaseLease(event.node, out.ask_id)] if out is not None and out.ask_id else []
+        if out is not None:
+            self._core.ring.note(out.move, _outcome(event))
         if event.ok:
             self._landed += [(now + LANDED_S, command) for command in release]
             return []
@@ -110,24 +115,32 @@ class Departures:
     def lost(self, nodes: set[int], now: float) -> list[Command]:
         """Members are gone: whoever was asking one of them asks the next."""
         out = self._asking
-        return self._ask_next(out, now) if out is not None and out.asked in nodes else []
+        if out is None or out.asked not in nodes:
+            return []
+        out.refusals.append(f"node {out.asked}: it is down")
+        return self._ask_next(out, now)
 
     def give_up_overdue(self, now: float) -> None:
         """Close the books on questions and moves of which nothing has been heard for too long."""
         settings = self._core.settings
         if self._asking is not None and now - self._asking.asked_at > 3 * settings.ask_timeout_s:
+            silent = Outcome("dropped", f"not moved: node {self._asking.asked} did not answer")
+            self._core.ring.note(self._asking.move, silent)
             self._asking = None
         for pid in [pid for pid, out in self._moving.items() if now - out.started_at > settings.move_timeout_s]:
-            del self._moving[pid]
+            overdue = Outcome("dropped", f"the move had not ended after {settings.move_timeout_s:.0f} s; see the log")
+            self._core.ring.note(self._moving.pop(pid).move, overdue)
 
     def _ask_next(self, out: Outgoing, now: float) -> list[Command]:
         core = self._core
         node = out.next_target(core.next_ask_id(), now)
         if not node:
+            core.ring.note(out.move, Outcome("refused", f"not moved: no node accepted it ({'; '.join(out.refusals)})"))
             self._asking = None
             self._rest_until = now + core.settings.rest_after_refusal_s
             return []
         self._asking = out
+        core.ring.note(out.move, Outcome("asking", f"asking node {node} for room"))
         process = out.process
         ask = LeaseAsk(
             core.node,
@@ -144,6 +157,14 @@ class Departures:
     def _start(self, out: Outgoing, node: int) -> StartMove:
         process = out.process
         self._moving[process.pid] = out
+        self._core.ring.note(out.move, Outcome("moving", f"moving to node {node}"))
         floors = self._core.peers.floors
         floors[node] = floors.get(node, 0.0) + process.demand
         return StartMove(process.pid, node, out.ask_id, out.move.why, out.move.step, process.left)
+
+
+def _outcome(event: MoveEnded) -> Outcome:
+    if not event.ok:
+        return Outcome("failed", f"the move to node {event.node} failed: {event.reason}")
+    frozen = f", frozen for {event.frozen_s * 1e3:.0f} ms" if event.frozen_s > 0 else ""
+    return Outcome("moved", f"moved to node {event.node}{frozen}")

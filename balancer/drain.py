@@ -39,4 +39,4 @@ def drain(view: View, draw: Draw, trace: Trace | None = None) -> Move | Stay:
             return Move(process.pid, targets, "this node is being emptied", "drain")
         if trace is not None:
             trace.note("drain", "no node can take it", pid=process.pid)
-    return Stay("being emptied, and nobody is left who can go")
+    return Stay("this node is being drained, and no process that is left can go")

@@ -8,24 +8,31 @@ from __future__ import annotations
 
 import msgspec
 
-from balancer.candidates import process_reason
+from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.decide import Decision, choose
-from balancer.facts import Hold, Move, PeerFacts, ProcessFacts, Stay, View
+from balancer.facts import Choice, Hold, Move, PeerFacts, ProcessFacts, Stay, View
+from balancer.ring import Outcome
 from balancer.trace import Term, Trace
+
+_NODES_NAMED = 3
 
 
 class Explanation(msgspec.Struct, frozen=True):
-    """The answer to `explain PID [N]`: a line that sums up, and every term behind it."""
+    """The answer to `explain PID [N]`: a line that sums up, and every term behind it.
+
+    `reason` is the part of the summary that says why the process stays; empty when it does not.
+    """
 
     summary: str
     lines: tuple[str, ...]
     terms: tuple[Term, ...]
+    reason: str = ""
 
 
-def explain(decision: Decision, pid: int, node: int | None = None) -> Explanation:
+def explain(decision: Decision, pid: int, node: int | None = None, outcome: Outcome | None = None) -> Explanation:
     """Explain a recorded decision for one process, and for one node when it is named.
 
-    Makes the decision again to do so.
+    Makes the decision again to do so. `outcome`: what has come of the last decision to move the process.
     """
     trace = Trace()
     choice = choose(decision.view, decision.seed, trace)
@@ -34,7 +41,7 @@ def explain(decision: Decision, pid: int, node: int | None = None) -> Explanatio
     terms = tuple(term for term in trace.terms if term.pid in (0, pid) and (node is None or term.node in (0, node)))
     lines = [_own_line(decision)]
     if process is None:
-        lines.append(f"Process {pid} did not run on node {view.own.node} at this decision.")
+        lines.append(f"Process {pid} did not run on a CPU of node {view.own.node} at this decision.")
     else:
         lines.append(_process_line(process, view))
     for peer in view.peers:
@@ -43,20 +50,61 @@ def explain(decision: Decision, pid: int, node: int | None = None) -> Explanatio
     if node is not None and node != view.own.node and all(peer.node != node for peer in view.peers):
         lines.append(f"Nothing was known of node {node}, or others had been heard of later: it was not looked at.")
     lines += [_term_line(term) for term in terms]
-    return Explanation(_summary(choice, pid, view.own.node), tuple(lines), terms)
-
-
-def _summary(choice: Move | Hold | Stay, pid: int, own: int) -> str:
-    if isinstance(choice, Move):
+    if outcome is not None:
+        lines.append(f"The last decision to move it: {outcome.text}.")
+    reason = _why_it_stays(process, view, choice, node, outcome)
+    if not reason and isinstance(choice, Hold):
+        summary = f"Process {pid} was suspended for at most {choice.seconds:.0f} s: {choice.why}."
+    elif not reason and isinstance(choice, Move):
         targets = ", ".join(str(target) for target in choice.targets)
-        if choice.pid == pid:
-            return f"Process {pid} was to move to the first of {targets} with room: {choice.why}."
-        return f"Process {pid} stayed on node {own}: process {choice.pid} was to move first ({choice.why})."
-    if isinstance(choice, Hold):
-        if choice.pid == pid:
-            return f"Process {pid} was suspended for at most {choice.seconds:.0f} s: {choice.why}."
-        return f"Process {pid} stayed on node {own}: process {choice.pid} was suspended ({choice.why})."
-    return f"Process {pid} stayed on node {own}: {choice.why}."
+        summary = f"Process {pid} is to move to the first of {targets} with room: {choice.why}."
+    else:
+        summary = f"Process {pid} stays on node {view.own.node}: {reason}."
+    return Explanation(summary, tuple(lines), terms, reason)
+
+
+def _why_it_stays(
+    process: ProcessFacts | None, view: View, choice: Choice, node: int | None, outcome: Outcome | None
+) -> str:
+    """The most specific reason: the process's own, then the node's, then the other nodes', then the policy's."""
+    if process is None:
+        return "it is not using the CPU, and the balancer moves only busy processes"
+    own = view.own
+    if not isinstance(choice, Stay) and choice.pid == process.pid:
+        is_refused = outcome is not None and outcome.state == "refused"
+        return outcome.text.removeprefix("not moved: ") if outcome is not None and is_refused else ""
+    if reason := process_reason(process, own, view.move_cost.seconds(process.rss_bytes), view.limits):
+        return reason
+    if isinstance(choice, Stay) and (own.stay or view.policy == "none"):
+        return choice.why
+    if reason := _why_no_node(process, view, node):
+        return reason
+    if not isinstance(choice, Stay):
+        action = "is to move first" if isinstance(choice, Move) else "was suspended"
+        return f"process {choice.pid} {action} ({choice.why})"
+    if view.policy == "ours" and round(own.load) <= own.cpus and not own.draining and not own.moving_out:
+        return "it has a processor to itself here, and a move would not speed it up enough"
+    return choice.why
+
+
+def _why_no_node(process: ProcessFacts, view: View, node: int | None) -> str:
+    """Why no node, or not the one that is named, can take the process; empty if one can."""
+    if node == view.own.node:
+        return ""
+    peers = [peer for peer in view.peers if node in (None, peer.node)]
+    if not peers:
+        return "no other node reports its load" if node is None else f"node {node} is down or does not report its load"
+    reasons = {
+        peer.node: peer_reason(peer, view.limits) or pair_reason(process, peer, view.nodes, view.limits)
+        for peer in peers
+    }
+    if not all(reasons.values()):
+        return ""
+    named = [f"node {number}: {reason}" for number, reason in sorted(reasons.items())]
+    if node is not None:
+        return named[0]
+    more = f"; and {len(named) - _NODES_NAMED} more" if len(named) > _NODES_NAMED else ""
+    return f"no other node can take it ({'; '.join(named[:_NODES_NAMED])}{more})"
 
 
 def _own_line(decision: Decision) -> str:

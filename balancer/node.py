@@ -37,7 +37,7 @@ from balancer.events import (
     VectorReceived,
 )
 from balancer.explain import Explanation, explain
-from balancer.facts import Hold, Move, OwnFacts, ProcessFacts, Stay, View
+from balancer.facts import Hold, OwnFacts, ProcessFacts, Stay, View
 from balancer.gossip import Gossip
 from balancer.leases import LeaseBook
 from balancer.memory import RESERVE, USABLE
@@ -160,13 +160,15 @@ class BalancerCore:
         )
 
     def explain(self, pid: int, node: int | None, now: float) -> Explanation:
-        """Why a process is where it is: the last decision that was about it, or else one made now and not
+        """Why a process is where it is: the decision that is being carried out for it, or else one made now and not
         acted upon.
         """
-        for decision in reversed(self.ring.decisions()):
-            if isinstance(decision.choice, (Move, Hold)) and decision.choice.pid == pid:
-                return explain(decision, pid, node)
-        return explain(decide(self.view(now, self._staying(now), node or 0), now, 0), pid, node)
+        last, tracked = self.ring.last_about(pid), self.processes.tracked.get(pid)
+        outcome = last.outcome if last is not None else None
+        is_held = tracked is not None and bool(tracked.held_until)
+        if last is not None and (is_held or (outcome is not None and outcome.state in ("asking", "moving"))):
+            return explain(last.decision, pid, node, outcome)
+        return explain(decide(self.view(now, self._staying(now), node or 0), now, 0), pid, node, outcome)
 
     # Events ------------------------------------------------------------------------------------------------------
 

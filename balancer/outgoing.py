@@ -14,6 +14,7 @@ class Outgoing:
         "asked_at",
         "move",
         "process",
+        "refusals",
         "started_at",
         "waiting",
     )
@@ -22,6 +23,7 @@ class Outgoing:
         self.move = move
         self.process = process
         self.waiting = list(move.targets)
+        self.refusals: list[str] = []
         self.asked = 0
         self.ask_id = 0
         self.asked_at = now

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from typing import Literal
 
 import msgspec
 
@@ -12,29 +13,61 @@ from balancer.facts import Hold, Move, Stay, View
 KEPT = 64
 
 
+class Outcome(msgspec.Struct, frozen=True):
+    """What has come of a decision to move. "asking" and "moving" are not final."""
+
+    state: Literal["asking", "refused", "moving", "moved", "failed", "dropped"]
+    text: str
+
+
+class Entry(msgspec.Struct):
+    """A decision; `outcome` is None unless it is a move that was begun."""
+
+    decision: Decision
+    outcome: Outcome | None = None
+
+
 class DecisionRing:
     """Keeps the last decisions that moved something, and the last one in any case."""
 
     def __init__(self, kept: int = KEPT) -> None:
-        self._moves: deque[Decision] = deque(maxlen=kept)
+        self._moves: deque[Entry] = deque(maxlen=kept)
         self.last: Decision | None = None
 
     def add(self, decision: Decision) -> None:
         """Remember a decision."""
         self.last = decision
         if not isinstance(decision.choice, Stay):
-            self._moves.append(decision)
+            self._moves.append(Entry(decision))
+
+    def note(self, move: Move, outcome: Outcome) -> None:
+        """Record what has come of the decision whose choice is `move`, if it is still kept."""
+        for entry in reversed(self._moves):
+            if entry.decision.choice is move:
+                entry.outcome = outcome
+                return
+
+    def last_about(self, pid: int) -> Entry | None:
+        """The last decision to move or suspend this process."""
+        for entry in reversed(self._moves):
+            choice = entry.decision.choice
+            if not isinstance(choice, Stay) and choice.pid == pid:
+                return entry
+        return None
 
     def decisions(self) -> list[Decision]:
         """Oldest first; the last one always comes last."""
-        kept = list(self._moves)
-        if self.last is not None and (not kept or kept[-1] is not self.last):
-            kept.append(self.last)
-        return kept
+        return [entry.decision for entry in self._entries()]
 
     def plain(self) -> list[dict[str, object]]:
         """The ring as values that fit JSON; `load_dump` reads them from there."""
-        return [_plain(decision) for decision in self.decisions()]
+        return [_plain(one.decision) | {"outcome": msgspec.to_builtins(one.outcome)} for one in self._entries()]
+
+    def _entries(self) -> list[Entry]:
+        kept = list(self._moves)
+        if self.last is not None and (not kept or kept[-1].decision is not self.last):
+            kept.append(Entry(self.last))
+        return kept
 
 
 def _plain(decision: Decision) -> dict[str, object]:

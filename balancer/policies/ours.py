@@ -36,14 +36,14 @@ class OursPolicy:
     def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
         peers = [peer for peer in view.peers if self._worth_a_look(view, peer, trace)]
         if not peers:
-            return Stay("no node is better by more than one process")
+            return Stay("no other node has clearly more CPU time to spare")
         best: tuple[float, float, ProcessFacts, list[tuple[float, int]]] | None = None
         for process in view.processes:
             offer = self._best_for(view, process, peers, trace)
             if offer is not None and (best is None or offer[0] > best[0]):
                 best = (offer[0], offer[1], process, offer[2])
         if best is None:
-            return Stay("no move would bring more than it costs")
+            return Stay("a move would cost more time than it saves")
         _, gain, process, rated = best
         limits = view.limits
         lowest = min(rated)[0]

@@ -80,6 +80,7 @@ def test_a_filtered_process_stays_and_explain_says_why(changes: dict[str, object
     decision = decide(view(process(10, **changes), load=3.0, peers=(peer(2),)), 5.0, 1)
     assert isinstance(decision.choice, Stay)
     assert any(words in line for line in explain(decision, 10).lines)
+    assert words in explain(decision, 10).summary
 
 
 @pytest.mark.parametrize(
@@ -94,6 +95,8 @@ def test_a_node_not_believed_gets_nothing_and_explain_says_why(changes: dict[str
     decision = decide(view(*THREE, peers=(peer(2, **changes),)), 5.0, 1)
     assert isinstance(decision.choice, Stay)
     assert any(words in line for line in explain(decision, 11, 2).lines)
+    assert words in explain(decision, 11, 2).summary
+    assert words in explain(decision, 11).summary
 
 
 def test_stay_lstay_and_a_move_under_way() -> None:
@@ -181,11 +184,14 @@ def test_the_ring_is_dumped_and_replayed(tmp_path: Path, capsys: pytest.CaptureF
 
 def test_explain_uses_the_recorded_decision() -> None:
     decision = decide(view(*THREE, peers=(peer(2), peer(3, 3.0))), 5.0, 1)
-    assert explain(decision, 11).summary.startswith("Process 11 was to move to the first of 2")
-    assert "process 11 was to move first" in explain(decision, 10).summary
+    assert explain(decision, 11).summary.startswith("Process 11 is to move to the first of 2")
+    assert "process 11 is to move first" in explain(decision, 10).summary
     assert any("pays" in line for line in explain(decision, 11, 2).lines)
     assert any("Nothing was known of node 77" in line for line in explain(decision, 11, 77).lines)
     assert any("did not run" in line for line in explain(decision, 99).lines)
+    assert "not using the CPU" in explain(decision, 99).summary
+    assert "no other node reports" in explain(decide(view(*THREE), 5.0, 1), 10).summary
+    assert "a processor to itself" in explain(decide(view(process(10), peers=(peer(2),)), 5.0, 1), 10).summary
 
 
 def test_unknown_policies_are_named() -> None:

@@ -97,6 +97,22 @@ def test_a_refusal_leads_to_the_next_node_and_then_to_rest() -> None:
     assert {ask.node, second[0].node} == {2, 3}
     assert made.handle(LeaseAnswered(second[0].ask.ask_id, second[0].node, False, 3.0), SOON) == []
     assert not made.departures.is_full
+    refusals = f"no node accepted it (node {ask.node}: it is full; node {second[0].node}: no room)"
+    assert made.ring.plain()[-1]["outcome"] == {"state": "refused", "text": f"not moved: {refusals}"}
+
+
+@pytest.mark.parametrize(("ok", "state", "text"), [(True, "moved", "frozen for 40 ms"), (False, "failed", ": no CRIU")])
+def test_a_decision_tells_how_its_move_ended(ok: bool, state: str, text: str) -> None:
+    made = core()
+    ask = asked(made)
+    move = made.handle(LeaseAnswered(ask.ask.ask_id, ask.node, True, 0.0), SOON)[0]
+    assert isinstance(move, StartMove)
+    kept = made.ring.last_about(move.pid)
+    assert kept is not None
+    assert f"moving to node {move.node}" in made.explain(move.pid, None, SOON).lines[-1]
+    made.handle(MoveEnded(move.pid, move.node, ok, frozen_s=0.04, reason="no CRIU"), SOON)
+    assert kept.outcome is not None
+    assert (kept.outcome.state, kept.outcome.text.endswith(text)) == (state, True)
 
 
 def test_a_grant_that_comes_too_late_is_given_back() -> None:
