@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from ipaddress import IPv4Address
 from pathlib import Path
 
 from moscmd.command import CommandParser, print_json, run
@@ -15,6 +16,7 @@ from moscmd.setpe_daemon import install, is_running, remove, running_map, start_
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 from omprotocol.map_files import is_boot_link, read_map
+from omprotocol.node_names import is_host, parse_number
 from omprotocol.paths import Paths
 from omprotocol.static_map import MAX_NODE, StaticMap, parse_map, render_map
 from omprotocol.text_files import LIMIT_BYTES, read_stream
@@ -68,10 +70,9 @@ def _setpe(arguments: Sequence[str]) -> int:
         return _off(options.keep_map, options.json)
     if options.show:
         return _show(options.file, options.json)
-    node = _number(options.node, "-p", 1, MAX_NODE)
     gateways = _number(options.gateways, "-g", 0, 2)
     table = _read(options.file)
-    own, address, interface = find_own(table, node)
+    own, address, interface = find_own(table, _node_in(table, options.node))
     if not options.check:
         _install(table, own, interface, options.force)
         if gateways is not None:
@@ -158,6 +159,21 @@ def _write(file: str, text: str) -> None:
         sys.stdout.write(text)
     else:
         Path(file).write_text(text, encoding="ascii")
+
+
+def _node_in(table: StaticMap, text: str | None) -> int | None:
+    """The node that -p names; the map is asked, since there may be no daemon yet."""
+    if text is None:
+        return None
+    if is_host(text):
+        address = resolve(text)
+        node = table.node_at(IPv4Address(address)) if address is not None else None
+    else:
+        node = parse_number(text)
+    if node is None or not 1 <= node <= MAX_NODE:
+        message = f"-p takes a number within 1-{MAX_NODE}, or an address or host name in the map, not {text[:40]!r}"
+        raise MosixError("usage", message, EXIT_USAGE)
+    return node
 
 
 def _number(text: str | None, option: str, low: int, high: int) -> int | None:
