@@ -13,6 +13,7 @@ from ipaddress import IPv4Address
 
 import msgspec
 
+from omdiscd.balancing.programs import uid_of
 from omdiscd.balancing.settings import BalancingForm
 from omdiscd.cluster_files import FilesForm
 from omdiscd.config import Config, Hpc, Network, bad_config, load_config, place_of, section
@@ -63,7 +64,7 @@ def load_settings(options: Options, paths: Paths) -> Settings:
 
 def _load(options: Options, paths: Paths, warnings: list[str]) -> tuple[Config, tuple[str, ...], Numbering]:
     config = load_config(paths.config_file)
-    _check_sections(config, paths)
+    _check_sections(config, paths, warnings)
     network = config.network
     if options.multicast_ttl is not None:
         config = msgspec.structs.replace(
@@ -83,10 +84,13 @@ def _load(options: Options, paths: Paths, warnings: list[str]) -> tuple[Config, 
     return config, interfaces or (default_interface(),), numbering
 
 
-def _check_sections(config: Config, paths: Paths) -> None:
+def _check_sections(config: Config, paths: Paths, warnings: list[str]) -> None:
     """Check the sections that belong to other parts of the daemon, before those parts are made."""
     path = paths.config_file
-    section(config.balancing, BalancingForm, path, "balancing")
+    balancing = section(config.balancing, BalancingForm, path, "balancing")
+    for key, users in (("include_users", balancing.include_users), ("exclude_users", balancing.exclude_users)):
+        unknown = [user for user in users if uid_of(user) is None]
+        warnings += [f"{place_of(path, ('balancing', key))}{key}: there is no user {user!r}" for user in unknown]
     section(config.mfs, FilesForm, path, "mfs")
     section(config.hpc, Hpc, path, "hpc")
     migration = section(config.migration, MigrationForm, path, "migration")

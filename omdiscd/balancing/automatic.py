@@ -1,9 +1,14 @@
-"""Which processes the balancer may move by itself: those of login sessions and of ordinary users, never services.
+"""Which processes the balancer may move by itself: the jobs of users, not services and desktop programs.
 
-Pure.  The lock, the cluster mask and `cantmove` are somebody else's; an explicit `migrate` asks none of this.
+Pure. Locks, the nodes that a user allows and `cantmove` are checked elsewhere; `migrate` ignores these rules.
 """
 
 from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
 
 from migrated.processes import SHIM_NAMES
 from omdiscd.balancing.sampler import Seen
@@ -11,18 +16,72 @@ from omprotocol.process_rows import FIRST_ORDINARY_UID
 
 SHELLS = frozenset({"bash", "sh", "dash", "zsh", "fish", "ksh", "csh", "tcsh", "login", "su", "sudo", "tmux", "screen"})
 OWN = frozenset({"omdiscd", "criu", *SHIM_NAMES.values()})
+"""The processes that carry out moves."""
+COMMANDS = frozenset({
+    "showmap", "migrate", "mosctl", "mosrun", "mps", "mtop", "mosmon", "setpe", "omlab", "omsim", "openmosixview",
+    "openmosixprocs", "openmosixanalyzer", "openmosixhistory", "openmosixmigmon", "openmosixcollector", "nomig",
+    "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay",
+})  # fmt: skip
+PART_OF_OPENMOSIX = "it is part of openMosix"
+_OWN_MODULE = re.compile(r"(moscmd|migrated|omdiscd|omlab|openmosixview)\.[a-z_.]+")
+_USER_SERVICE = re.compile(r"/user@\d+\.service/(init\.scope|([^/]+\.slice/)*[^/]+\.service)(/|$)")
 
 
-def exempt_reason(seen: Seen, control_group: str) -> str:
-    """Why the balancer leaves this process alone; empty when it may move it.  `control_group`: its cgroup path."""
-    if seen.command in OWN:
-        return "it is part of openMosix"
-    if "/system.slice/" in control_group or control_group.startswith("/init.scope"):
-        return "it is a system service"
+@dataclass(frozen=True)
+class Selection:
+    """The administrator's lists: uids, and shell patterns for the names of programs."""
+
+    include_users: frozenset[int] = frozenset()
+    exclude_users: frozenset[int] = frozenset()
+    include_programs: tuple[str, ...] = ()
+    exclude_programs: tuple[str, ...] = ()
+
+
+NO_LISTS = Selection()
+
+
+def is_part_of_openmosix(seen: Seen, names: Collection[str] = ()) -> bool:
+    """Whether it is the daemon, one of its helpers or one of the commands. `names`: see `exempt_reason`."""
+    return seen.command in OWN or any(
+        name in COMMANDS or _OWN_MODULE.fullmatch(name) for name in (seen.command, *names)
+    )
+
+
+def exempt_reason(
+    seen: Seen, control_group: str, names: Collection[str] = (), server: str = "", lists: Selection = NO_LISTS
+) -> str:
+    """Why the balancer leaves this process alone; empty when it may move it.
+
+    `control_group`: its cgroup path; `names`: further names and paths of its program; `server`: the kind of desktop
+    server that it is connected to, if any.
+    """
+    if is_part_of_openmosix(seen, names):
+        return PART_OF_OPENMOSIX
+    if seen.uid in lists.exclude_users:
+        return "its user is in exclude_users in openmosix.toml"
+    if _matches(lists.exclude_programs, seen, names):
+        return "it is in exclude_programs in openmosix.toml"
+    if _matches(lists.include_programs, seen, names):
+        return ""
     if seen.command in SHELLS and seen.terminal:
         return "it is a shell on a terminal"
     if seen.session == seen.pid and seen.terminal:
         return "it leads a login session"
+    if server:
+        return f"it is connected to a {server} server"
+    return "" if seen.uid in lists.include_users else _service_reason(seen, control_group)
+
+
+def _service_reason(seen: Seen, control_group: str) -> str:
+    if "/system.slice/" in control_group or control_group.startswith("/init.scope"):
+        return "it is a system service"
+    # Some terminal emulators run as user services, and the jobs started in them with them.
+    if _USER_SERVICE.search(control_group) and not seen.terminal:
+        return "it is a service of systemd --user"
     if seen.uid >= FIRST_ORDINARY_UID or "/user.slice/" in control_group or seen.terminal:
         return ""
-    return "it belongs to the system"
+    return "it belongs to the system (a system account, outside any login session)"
+
+
+def _matches(patterns: Collection[str], seen: Seen, names: Collection[str]) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in patterns for name in (seen.command, *names))

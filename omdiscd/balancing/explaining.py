@@ -6,12 +6,14 @@ Owns asking that node about a process that is away: only the balancer there deci
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
 from balancer.node import BalancerCore
 from omdiscd.admin import process_facts
+from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration import Migration
@@ -24,21 +26,34 @@ ANSWER_S = scaled(5.0)
 
 
 class Explained(msgspec.Struct, frozen=True):
-    """An explanation as it is told: the PID on the node that gives it, lines for people, and the terms behind."""
+    """An explanation as it is told: the PID on the node that gives it, lines for people, and the terms behind.
+
+    `reason`: why the process stays where it is, as in the first line; empty when it is to move.
+    """
 
     pid: int
     text: list[str]
     terms: Any = None
+    reason: str = ""
 
 
 class Explaining:
     """Answers for one node."""
 
-    def __init__(self, core: BalancerCore, node: Node, migration: Migration, is_automatic: bool) -> None:
+    def __init__(
+        self,
+        core: BalancerCore,
+        node: Node,
+        migration: Migration,
+        facts: ProcessFactsOfHere,
+        why_off: Callable[[], str],
+    ) -> None:
+        """`why_off` says why this node moves nothing by itself, if there is more to it than the switch stay."""
         self._core = core
         self._node = node
         self._migration = migration
-        self._is_automatic = is_automatic
+        self._facts = facts
+        self._why_off = why_off
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
@@ -47,17 +62,29 @@ class Explaining:
 
     async def _explain(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid, node = _asked(args)
-        host = next((process.node for process in self._migration.away() if process.pid == pid), 0)
-        if not host:
+        away = next((process for process in self._migration.away() if pid in process.family), None)
+        if away is None:
             process_facts.read_stat(pid)
             return _plain(self._of_here(pid, node))
+        host = away.node
+        if away.pid != pid:
+            reason = f"it moves together with its ancestor, process {away.pid}"
+            return _plain(Explained(pid, [f"It runs on node {host}: {reason}."], [], reason))
         answer = await self._node.call_peer(host, PEER_VERB, {"pid": pid, "node": node}, ANSWER_S)
         try:
             told = msgspec.convert(answer, Explained)
         except msgspec.ValidationError as error:
-            raise MosixError("bad-answer", f"Node {host} explains nothing that makes sense: {error}.") from None
-        text = [f"It runs on node {host}, as process {told.pid} there.", *told.text]
-        return {"pid": pid, "text": text, "terms": told.terms}
+            raise MosixError("bad-answer", f"Node {host} sent an explanation that cannot be read: {error}.") from None
+        where = f"It runs on node {host}, as process {told.pid} there"
+        first = f"{where}, and stays: {told.reason}." if told.reason else " ".join([f"{where}.", *told.text[:1]])
+        return _plain(Explained(pid, [first, *self._why_it_left(pid), *told.text[1:]], told.terms, told.reason))
+
+    def _why_it_left(self, pid: int) -> list[str]:
+        last = self._core.ring.last_about(pid)
+        if last is None or last.outcome is None or last.outcome.state != "moved":
+            return []
+        ago_s = time.monotonic() - last.decision.at
+        return [f"The balancer sent it away {ago_s:.0f} s ago ({last.outcome.text}): {last.decision.choice.why}."]
 
     async def _explain_guest(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         pid, node = _asked(args)
@@ -67,11 +94,13 @@ class Explaining:
         raise MosixError("no-such-process", f"Process {pid} of node {peer.node} is not here.", EXIT_NOT_FOUND)
 
     def _of_here(self, pid: int, node: int | None) -> Explained:
-        explanation = self._core.explain(pid, node, time.monotonic())
-        lines = [explanation.summary, *explanation.lines]
-        if not self._is_automatic:
-            lines.append("Automatic migration is off ([balancing] automatic in openmosix.toml).")
-        return Explained(pid, lines, msgspec.to_builtins(explanation.terms))
+        now = time.monotonic()
+        explanation = self._core.explain(pid, node, now)
+        obstacles, cure = self._facts.obstacles(pid, now) if pid not in self._core.departures else ([], "")
+        reason = "; ".join(filter(None, (*obstacles, self._why_off())))
+        first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary
+        lines = [first, *filter(None, [cure]), *explanation.lines]
+        return Explained(pid, lines, msgspec.to_builtins(explanation.terms), reason or explanation.reason)
 
 
 def _plain(explained: Explained) -> dict[str, Any]:

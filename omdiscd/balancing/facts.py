@@ -8,13 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from migrated.core.hints import Hints
+from migrated.core.reasons import advice, listed, plain
 from migrated.survey.facts import ProcessVanished, children
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
-from omdiscd.balancing.automatic import OWN, exempt_reason
+from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Selection, exempt_reason, is_part_of_openmosix
+from omdiscd.balancing.programs import DesktopClients, control_group, program_names
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.core.admin_process import ProcessRules
 from omprotocol.errors import MosixError
@@ -29,11 +32,12 @@ MAX_SURVEYS = 16
 class ProcessFactsOfHere:
     """Remembers reasons for a while; one per daemon."""
 
-    def __init__(self, administration: AdminService, migration: MigrationControl) -> None:
+    def __init__(self, administration: AdminService, migration: MigrationControl, lists: Selection = NO_LISTS) -> None:
+        self._lists = lists
         self._admin = administration
         self._migration = migration
         self._sampler = Sampler()
-        self._reasons: dict[tuple[int, int], tuple[float, tuple[str, ...]]] = {}
+        self._reasons: dict[tuple[int, int], tuple[float, tuple[str, ...], str]] = {}
         self._refused: dict[int, tuple[float, str]] = {}
         self._guests: dict[int, GuestHere] = {}
         self._held: dict[int, float] = {}
@@ -75,18 +79,39 @@ class ProcessFactsOfHere:
         alive = {(entry.pid, entry.start_ticks) for entry in seen}
         self._reasons = {key: value for key, value in self._reasons.items() if key in alive}
         surveys = MAX_SURVEYS
+        desktop = DesktopClients()
         samples = []
         for entry in seen:
             guest = guests.get(entry.pid)
-            exempt = "" if guest is not None else exempt_reason(entry, _control_group(entry.pid))
+            exempt = self._exempt(entry)
             vetoes: tuple[str, ...] = ()
             if entry.pid in self._refused:
                 vetoes = (f"a move of it failed a moment ago: {self._refused[entry.pid][1]}",)
             elif guest is None and not exempt:
-                vetoes, asked = self._vetoes(entry, now, surveys > 0)
+                vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
+                exempt = self._exempt(entry, server) if server else ""
                 surveys -= asked
             samples.append(self._sample(entry, guest, exempt, vetoes, uptime, own_node, members))
         return samples
+
+    def obstacles(self, pid: int, now: float) -> tuple[list[str], str]:
+        """What keeps the balancer from moving this process, busy or not, as of now; and what its user can do."""
+        entry, guest = Sampler().look_at(pid, now), self._guests.get(pid)
+        found, cure = [], ""
+        if guest is None and (reasons := self._migration.cantmove(pid)):
+            found, cure = [listed(reasons)], advice(pid, reasons[0])
+        rules = self._rules(pid) if guest is None else _wishes(guest.hints)
+        if rules is not None and rules.lock:
+            found.append(LOCKED)
+        if entry is not None and (exempt := self._exempt(entry, DesktopClients().server_of(pid))):
+            found.append(f"the balancer leaves it alone because {exempt}")
+        return found, cure
+
+    def _exempt(self, entry: Seen, server: str = "") -> str:
+        names = program_names(entry.pid, entry.command)
+        if entry.pid in self._guests:
+            return PART_OF_OPENMOSIX if is_part_of_openmosix(entry, names) else ""
+        return exempt_reason(entry, control_group(entry.pid), names, server, self._lists)
 
     def _sample(
         self,
@@ -128,21 +153,25 @@ class ProcessFactsOfHere:
         except MosixError:
             return None
 
-    def _vetoes(self, entry: Seen, now: float, may_ask: bool) -> tuple[tuple[str, ...], int]:
+    def _vetoes(
+        self, entry: Seen, now: float, may_ask: bool, desktop: DesktopClients
+    ) -> tuple[tuple[str, ...], str, int]:
+        """Reasons against a move, the desktop server that it uses, and 1 if a survey was made for that."""
         key = (entry.pid, entry.start_ticks)
         known = self._reasons.get(key)
-        if known is not None and now - known[0] < REASONS_FOR_S:
-            return known[1], 0
+        if known is not None and (now - known[0] < REASONS_FOR_S or not may_ask):
+            return known[1], known[2], 0
         if not may_ask:
-            return known[1] if known is not None else ("not looked at yet",), 0
+            return ("not looked at yet",), "", 0
         try:
-            reasons = tuple(self._migration.cantmove(entry.pid))
+            reasons = tuple(map(plain, self._migration.cantmove(entry.pid)))
             if not reasons and children(entry.pid):
                 reasons = ("it has children, which move one by one",)
         except (ProcessVanished, OSError):
             reasons = ("it has ended",)
-        self._reasons[key] = (now, reasons)
-        return reasons, 1
+        server = desktop.server_of(entry.pid)
+        self._reasons[key] = (now, reasons, server)
+        return reasons, server, 1
 
 
 def _wishes(hints: Hints) -> ProcessRules:
@@ -162,12 +191,3 @@ def _decay(rules: ProcessRules | None) -> DecayChoice:
     if rules.decay == "own" and (rules.own_rate, rules.own_interval_s) == (1000, 1):
         return DecayChoice("none")
     return DecayChoice(rules.decay, rules.own_rate, rules.own_interval_s)
-
-
-def _control_group(pid: int) -> str:
-    try:
-        with open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
-            lines = file.read().decode(errors="replace").splitlines()
-    except OSError:
-        return ""
-    return next((line[3:] for line in lines if line.startswith("0::")), "")

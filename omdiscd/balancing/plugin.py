@@ -46,7 +46,9 @@ from omdiscd.balancing.explaining import Explaining
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.gossip import LoadGossip
 from omdiscd.balancing.heard import Heard, added_flags, heard_of
+from omdiscd.balancing.lending import Lending
 from omdiscd.balancing.orders import Orders
+from omdiscd.balancing.programs import selection_of
 from omdiscd.balancing.settings import BalancingForm
 from omdiscd.balancing.speed import estimate, kept_speed, measure
 from omdiscd.control.registry import Caller, Registry
@@ -76,7 +78,9 @@ class Balancing:
         self._admin = administration.service
         self._migration = migration
         self._form = form
-        self._facts = ProcessFactsOfHere(administration.service, migration)
+        self._facts = ProcessFactsOfHere(administration.service, migration, selection_of(form))
+        self._lending = Lending(node.number, form, migration, node.paths.run_dir)
+        migration.refuse_guests_when(self._lending.refusal_of_guests)
         self._delivery = Delivery()
         self._capacity = Capacity()
         self._away = AwayWatch(migration)
@@ -93,9 +97,10 @@ class Balancing:
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs of balancing."""
-        explaining = Explaining(self.core, self._node, self._migration, self._form.automatic)
+        explaining = Explaining(self.core, self._node, self._migration, self._facts, self._why_off)
         explaining.register(verbs, peer_verbs)
         verbs.add("balancing.decisions", self._decisions, "admin")
+        verbs.add("balancing.lending", self._lending_state, "anyone")
         peer_verbs.add("lease-ask", self._lease_asked)
         peer_verbs.add("lease-release", self._lease_released)
 
@@ -104,6 +109,7 @@ class Balancing:
         async with asyncio.TaskGroup() as tasks:
             self._orders.tasks = tasks
             tasks.create_task(self._away.run(), name="usage of processes away")
+            tasks.create_task(self._lending.run(), name="lending")
             await self._know_speed(tasks)
             load_average = os.open("/proc/loadavg", os.O_RDONLY | os.O_CLOEXEC)
             try:
@@ -185,6 +191,7 @@ class Balancing:
         used += self._facts.held_bytes
         is_short = self._delivery.is_short
         self._feed(Tick(processes=tuple(processes), mem_total=total, mem_used=used, away=away, is_short=is_short))
+        self._lending.observe(self.core.processes, now)
 
     def _notice_arrivals(self) -> None:
         """Who has come is on his way no more: his lease must not keep out the next one."""
@@ -208,7 +215,7 @@ class Balancing:
         try:
             ask = msgspec.convert(args.get("ask"), LeaseAsk)
         except msgspec.ValidationError as error:
-            raise MosixError("bad-request", f"The question for a lease is none: {error}.") from None
+            raise MosixError("bad-request", f"The request for a lease cannot be read: {error}.") from None
         ask = msgspec.structs.replace(ask, asker=peer.node)
         self._notice_arrivals()
         self._notice_ends()
@@ -226,6 +233,14 @@ class Balancing:
     async def _decisions(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
         return {"now": time.monotonic(), "decisions": self.core.ring.plain()}
 
+    async def _lending_state(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
+        return {"lent": self._lending.is_on, "owner_active": self._lending.is_owner_active}
+
+    def _why_off(self) -> str:
+        if self._admin.settings.stopped:
+            return "openMosix is stopped on this node (mosctl start)"
+        return "" if self._form.automatic else "automatic migration is off ([balancing] automatic in openmosix.toml)"
+
     def _settings(self) -> Settings:
         settings: AdminSettings = self._admin.settings
         form = self._form
@@ -235,7 +250,7 @@ class Balancing:
             cpus=self._capacity.processors,
             stay=settings.stay or not form.automatic,
             lstay=settings.lstay,
-            block=settings.block,
+            block=settings.block or self._lending.is_owner_active,
             quiet=settings.quiet,
             draining=settings.drain,
             decay=DecayRates(settings.decayinterval, settings.slowdecay, settings.fastdecay),

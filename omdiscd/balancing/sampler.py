@@ -75,6 +75,11 @@ class Sampler:
             self._look(pid, before, now)
         return [self._seen[pid] for pid in sorted(self._seen) if self._seen[pid].busy or pid in always]
 
+    def look_at(self, pid: int, now: float) -> Seen | None:
+        """One process as it is now, busy or not; None if it has ended or is a kernel thread."""
+        self._look(pid, None, now)
+        return self._seen.get(pid)
+
     def command_of(self, pid: int) -> str:
         """The name of a process as of its last look; empty when it is not known."""
         return self._seen[pid].command if pid in self._seen else ""

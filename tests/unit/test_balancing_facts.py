@@ -177,7 +177,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     sweep = [JOB]
     sampler = SimpleNamespace(sweep=lambda now, always: list(sweep), command_of={1: "bash", 7: "om-guest"}.get)
     monkeypatch.setattr(facts_module, "Sampler", lambda: sampler)
-    monkeypatch.setattr(facts_module, "_control_group", lambda pid: "/")
+    monkeypatch.setattr(facts_module, "control_group", lambda pid: "/")
     monkeypatch.setattr(facts_module, "children", lambda pid: [])
     chosen = SimpleNamespace(rules=rules)
     administration = SimpleNamespace(processes=SimpleNamespace(rules=lambda pid: chosen.rules))

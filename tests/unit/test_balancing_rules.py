@@ -34,6 +34,7 @@ JOB = Seen(
     looked_at=0.0,
 )
 NO_PROCESS = 1 << 22
+USER_MANAGER = "/user.slice/user-1000.slice/user@1000.service"
 
 
 @pytest.mark.parametrize(
@@ -52,6 +53,11 @@ NO_PROCESS = 1 << 22
         (replace(JOB, command="bash"), "/", ""),
         (replace(JOB, session=JOB.pid, terminal=34816), "/", "leads a login session"),
         (replace(JOB, session=JOB.pid), "/", ""),
+        (replace(JOB, command="mtop"), "/", "part of openMosix"),
+        (JOB, f"{USER_MANAGER}/app.slice/indexer.service", "systemd --user"),
+        (JOB, f"{USER_MANAGER}/init.scope", "systemd --user"),
+        (replace(JOB, terminal=34816), f"{USER_MANAGER}/app.slice/app-konsole@1.service", ""),
+        (JOB, f"{USER_MANAGER}/app.slice/app-Terminal.slice/vte-spawn-1.scope", ""),
     ],
 )
 def test_only_users_jobs_are_moved_by_themselves(seen: Seen, control_group: str, why: str) -> None:

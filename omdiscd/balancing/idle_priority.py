@@ -1,0 +1,120 @@
+"""Runs guests at idle priority, through their control groups.
+
+Nice value and scheduling policy are not touched: the guest would see them, and would take them to its next node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+
+from omdiscd.balancing.cgroups import groups_of, read_file
+from omdiscd.balancing.guest_groups import GUEST_PREFIX, guest_members
+from omprotocol.timeouts import scaled
+
+log = logging.getLogger(__name__)
+SLICE = "openmosix.slice"
+"""Holds all guests under systemd. A weight only counts among siblings, so it is the slice that must be idle."""
+V1_GROUP = "openmosix-idle"
+_JAIL_PREFIX = "openmosix-jail-"
+_SYSTEMCTL_S = scaled(10.0)
+_WEIGHTS = (("cpu.idle", "1", "0"), ("cpu.weight", "1", "100"), ("cpu.shares", "2", "1024"))
+"""File, idle value, normal value; the first that exists is used. cpu.idle came with Linux 5.15."""
+
+
+class IdlePriority:
+    """The groups that are idle are listed in `record`, so that a later daemon can reset them. Every method blocks."""
+
+    def __init__(self, record: Path) -> None:
+        self._record = record
+        self._idle = {Path(line) for line in read_file(record.parent, record.name).splitlines()}
+        self._failed: set[int] = set()
+
+    def lower(self, guests: Iterable[int]) -> None:
+        """Give these guests, and their descendants, idle priority. A failure is logged once per guest."""
+        before, failed = set(self._idle), set()
+        for group in before:
+            if group.name == V1_GROUP:
+                with contextlib.suppress(OSError):  # it is not empty
+                    group.rmdir()
+        self._idle = {group for group in before if group.name == SLICE or group.exists()}
+        for pid in guests:
+            try:
+                if pid not in self._failed and (found := _group_for(pid)) is not None and found not in self._idle:
+                    _set_idle(found, is_idle=True)
+                    self._idle.add(found)
+            except (OSError, subprocess.SubprocessError) as error:
+                failed.add(pid)
+                log.warning("lending.guest_keeps_normal_priority", extra={"pid": pid, "error": str(error)})
+            failed |= self._failed & {pid}
+        self._failed = failed
+        if self._idle != before:
+            self._store()
+
+    def reset(self) -> None:
+        """Give all guests normal priority."""
+        if not self._idle:
+            return
+        for group in self._idle:
+            try:
+                _set_idle(group, is_idle=False)
+            except (OSError, subprocess.SubprocessError) as error:
+                if group.exists():
+                    log.warning("lending.group_stays_idle", extra={"group": str(group), "error": str(error)})
+        self._idle = set()
+        self._store()
+
+    def _store(self) -> None:
+        try:
+            self._record.write_text("".join(f"{group}\n" for group in self._idle))
+        except OSError as error:
+            log.warning("lending.not_stored", extra={"path": str(self._record), "error": error.strerror})
+
+
+def _group_for(pid: int) -> Path | None:
+    """The group whose weight is that of the guest, made if need be; None if the guest is gone. Raises OSError."""
+    if version_1 := groups_of(pid, "cpu"):
+        return _move_below(version_1[0], guest_members(pid))
+    groups = groups_of(pid, "")
+    for group in reversed(groups):
+        if group.name == SLICE:
+            return group
+        if group.name.startswith((_JAIL_PREFIX, GUEST_PREFIX)):
+            if not (group / "cpu.weight").exists():
+                (group.parent / "cgroup.subtree_control").write_text("+cpu")
+            return group
+    if Path(f"/proc/{pid}").exists():
+        raise OSError("it is in no control group with a cpu controller")
+    return None
+
+
+def _move_below(present: Path, members: Iterable[int]) -> Path:
+    """In version 1 a guest has no group of its own for the CPU: all guests share one."""
+    group = present if present.name == V1_GROUP else present / V1_GROUP
+    group.mkdir(mode=0o755, exist_ok=True)
+    for pid in set(members) - set(map(int, read_file(group, "cgroup.procs").split())):
+        with contextlib.suppress(ProcessLookupError):
+            (group / "cgroup.procs").write_text(str(pid))
+    return group
+
+
+def _set_idle(group: Path, is_idle: bool) -> None:
+    if group.name == SLICE:
+        try:
+            _set_slice_weight("idle" if is_idle else "")
+        except subprocess.CalledProcessError:  # "idle" came with systemd 252
+            _set_slice_weight("1" if is_idle else "")
+        return
+    for name, idle, normal in _WEIGHTS:
+        if (group / name).exists():
+            (group / name).write_text(idle if is_idle else normal)
+            return
+    raise OSError(f"{group} has no cpu controller")
+
+
+def _set_slice_weight(weight: str) -> None:
+    command = ["systemctl", "set-property", "--runtime", SLICE, f"CPUWeight={weight}"]
+    subprocess.run(command, check=True, stdin=subprocess.DEVNULL, capture_output=True, timeout=_SYSTEMCTL_S)

@@ -1,0 +1,98 @@
+"""Lending a workstation: guests run at idle priority, and are sent home while the owner uses the machine."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from pathlib import Path
+
+from balancer.owner import OwnerWatch
+from balancer.processes import ProcessTable
+from omdiscd.admin.evacuation import MOVES_AT_ONCE
+from omdiscd.admin.interfaces import MigrationControl
+from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
+from omdiscd.balancing.guest_groups import guest_group
+from omdiscd.balancing.idle_priority import IdlePriority
+from omdiscd.balancing.settings import BalancingForm
+from omprotocol.errors import MosixError
+from omprotocol.rhythm import next_beat
+
+log = logging.getLogger(__name__)
+POLL_S = 1.0
+RETRY_S = 30.0
+"""Between two attempts to send away a guest that could not leave."""
+
+
+class Lending:
+    """Lending of the node `node`; does nothing but undo an earlier lending unless `form.lend` is set."""
+
+    def __init__(self, node: int, form: BalancingForm, migration: MigrationControl, run_dir: Path) -> None:
+        self.is_on = form.lend
+        self._node = node
+        self._migration = migration
+        self._owner = OwnerWatch(form.owner_load, form.owner_quiet_s)
+        self._priority = IdlePriority(run_dir / "idle-groups")
+        self._retry_at: dict[int, float] = {}
+
+    @property
+    def is_owner_active(self) -> bool:
+        """Whether the node takes no guests because its owner is using it."""
+        return self._owner.is_active
+
+    def refusal_of_guests(self) -> str | None:
+        """Why the node takes no guests now, or None."""
+        if not self.is_owner_active:
+            return None
+        return f"Node {self._node} takes no guests: it is a workstation that its owner is using."
+
+    def observe(self, processes: ProcessTable, now: float) -> None:
+        """Take the busy processes after a tick of the balancer."""
+        if not self.is_on:
+            return
+        was_active, demands = self.is_owner_active, self._owner_demands(processes)
+        load = sum(demands.values())
+        self._owner.observe(load, now)
+        if self.is_owner_active and not was_active:
+            busiest = max(demands, key=demands.__getitem__)
+            log.info("lending.owner_active", extra={"load": round(load, 2), "busiest_pid": busiest})
+        elif was_active and not self.is_owner_active:
+            log.info("lending.owner_gone")
+
+    async def run(self) -> None:
+        """Look after the guests until cancelled."""
+        await asyncio.to_thread(self._priority.reset)
+        while self.is_on:
+            guests = [guest.pid for guest in self._migration.guests() if guest.home != self._node]
+            now = time.monotonic()
+            self._retry_at = {pid: at for pid, at in self._retry_at.items() if at > now and pid in guests}
+            if self.is_owner_active and (leaving := [pid for pid in guests if pid not in self._retry_at]):
+                # At idle priority on a busy machine a guest would stay frozen for minutes while it is saved.
+                await asyncio.to_thread(self._priority.reset)
+                turns = asyncio.Semaphore(MOVES_AT_ONCE)
+                await asyncio.gather(*(self._send_home(pid, turns) for pid in leaving))
+            else:
+                await asyncio.to_thread(self._priority.lower, guests)
+            await next_beat(POLL_S)
+
+    async def _send_home(self, pid: int, turns: asyncio.Semaphore) -> None:
+        async with turns:
+            try:
+                await self._migration.send_guest(pid, "home")
+            except (MosixError, OSError) as error:
+                log.warning("lending.guest_stays", extra={"pid": pid, "error": str(error)})
+        self._retry_at[pid] = time.monotonic() + RETRY_S
+
+    def _owner_demands(self, processes: ProcessTable) -> dict[int, float]:
+        """CPUs wanted, by PID, by everything but guests, their descendants and openMosix itself."""
+        # A process of this node that came home as a guest of its own node is the owner's, too.
+        own_groups = {None, *(guest_group(one.pid) for one in self._migration.guests() if one.home == self._node)}
+        return {
+            pid: tracked.demand
+            for pid, tracked in processes.tracked.items()
+            if tracked.home == self._node
+            and (sample := tracked.sample) is not None
+            and not sample.yields
+            and sample.exempt != PART_OF_OPENMOSIX
+            and guest_group(pid) in own_groups
+        }

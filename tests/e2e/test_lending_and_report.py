@@ -1,0 +1,71 @@
+"""A lent workstation takes a guest, sends it home when its owner works, and takes it again; the report counts it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import Any
+
+import pytest
+
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.process import NodeProcess
+from omprotocol.control import request
+from omprotocol.paths import Paths
+from tests.e2e.conftest import members, migrate, start
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
+SPIN = ("sh", "-c", "echo ready; while :; do :; done")
+IDLE = "find /sys/fs/cgroup -path '*/openmosix-*/cpu.idle' -exec cat {} +"
+
+
+@pytest.fixture
+def pair(run_label: str) -> Iterator[tuple[Node, Node]]:
+    with Cluster(2, name=f"{run_label}-lend") as made:
+        home, lent = made.nodes[1], made.nodes[2]
+        home.run(["mosctl", "stay"])
+        lent.run(["mosctl", "stay"])
+        lent.path_of("/etc/openmosix/openmosix.toml").write_text("[balancing]\nlend = true\nowner_quiet_s = 2\n")
+        ask(lent, "reload")
+        lent.wait_for(lambda: len(members(lent)) == 2 and ask(lent, "balancing.lending")["lent"], "the new setting")
+        home.wait_for(lambda: home.run(["mosctl", "isup", "2"], check=False).stdout == "yes\n", "node 2")
+        yield home, lent
+
+
+def ask(node: Node, verb: str, **args: int) -> dict[str, Any]:
+    return request(verb, args, timeout_s=30, paths=Paths(run_dir=node.path_of("/run/openmosix")))
+
+
+def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> None:
+    home, lent = pair
+
+    def report() -> dict[str, Any]:
+        data: dict[str, Any] = json.loads(home.run(["mosctl", "report", "--json"], user="om").stdout)["data"]
+        return data
+
+    with ExitStack() as ends:
+
+        def spin(node: Node) -> NodeProcess:
+            process = start(node, *SPIN, user="om")
+            ends.callback(process.close)
+            ends.callback(process.kill)
+            return process
+
+        job = spin(home)
+        migrate(home, job, 2)
+        lent.wait_for(lambda: "1" in lent.run(["sh", "-c", IDLE], check=False).stdout.split(), "idle priority")
+        home.wait_for(lambda: report()["total"]["cpu_s"] > 0, "CPU time on node 2")
+        assert not ask(lent, "balancing.lending")["owner_active"]
+
+        owner = spin(lent)
+        home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 0, "the guest at home")
+        assert "its owner is using" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
+
+        owner.kill()
+        lent.wait_for(lambda: not ask(lent, "balancing.lending")["owner_active"], "the end of the owner's load")
+        migrate(home, job, 2)
+        assert job.poll() is None
+        (user,) = report()["users"]
+        assert (user["user"], user["moves"], user["failures"]) == ("om", 3, {"blocked": 1})

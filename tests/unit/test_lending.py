@@ -1,0 +1,55 @@
+"""Lending a workstation: when its owner counts as active, and idle priority in the layouts of cgroup v2."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from balancer.owner import OwnerWatch
+from omdiscd.balancing import idle_priority
+from omdiscd.balancing.idle_priority import IdlePriority
+
+
+def test_the_owner_is_active_from_lasting_load_until_a_quiet_time_has_passed() -> None:
+    watch, states = OwnerWatch(threshold=0.3, quiet_s=4.0), ""
+    for second, load in enumerate([0.1, 1, 1, 0, 1, 1, 1, 0, 1, 0, 0.2, 0]):
+        watch.observe(load, float(second))
+        states += "A" if watch.is_active else "-"
+    assert states == "------AAAA--"
+
+
+def in_groups(monkeypatch: pytest.MonkeyPatch, leaf: Path) -> None:
+    leaf.mkdir(parents=True)
+    monkeypatch.setattr(idle_priority, "groups_of", lambda _pid, name: [] if name else [leaf, *leaf.parents])
+
+
+def test_a_jail_is_made_idle_and_a_later_daemon_resets_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    jail = tmp_path / "openmosix-jail-1"
+    in_groups(monkeypatch, jail / "openmosix-guest-1")
+    (jail / "cpu.idle").write_text("0")
+    IdlePriority(tmp_path / "record").lower([1])
+    assert ((jail / "cpu.idle").read_text(), (tmp_path / "cgroup.subtree_control").read_text()) == ("1", "+cpu")
+    IdlePriority(tmp_path / "record").reset()
+    assert (jail / "cpu.idle").read_text() == "0"
+
+
+def test_the_slice_is_set_through_systemd_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    in_groups(monkeypatch, tmp_path / "openmosix.slice/guests.scope/openmosix-jail-1")
+    weights: list[str] = []
+    monkeypatch.setattr(idle_priority, "_set_slice_weight", weights.append)
+    priority = IdlePriority(tmp_path / "record")
+    priority.lower([1, 2])
+    priority.lower([])
+    priority.reset()
+    assert weights == ["idle", ""]
+
+
+def test_a_missing_controller_is_logged_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    in_groups(monkeypatch, tmp_path / "openmosix-guest-1")
+    priority = IdlePriority(tmp_path / "record")
+    for _ in range(3):
+        priority.lower([1])
+    assert caplog.text.count("lending.guest_keeps_normal_priority") == 1
