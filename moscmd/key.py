@@ -24,7 +24,7 @@ def key_command(arguments: Sequence[str]) -> int:
     parser = CommandParser(
         "mosctl key",
         "Make or show the cluster key. All nodes with the same key are one cluster.",
-        "mosctl key init    make a new key, once per cluster; then copy the file to the other nodes\n"
+        "mosctl key init    make a new key, once per cluster; other nodes get it with mosctl join\n"
         "mosctl key show    check the key file and show its fingerprint",
     )
     parser.add_argument("action", choices=("init", "show"), help="what to do")
@@ -36,7 +36,7 @@ def key_command(arguments: Sequence[str]) -> int:
         print_json("key", facts)
     elif facts["made"]:
         print(f"Made the cluster key {path}, fingerprint {facts['fingerprint']}.")
-        print("Copy the file to every node (owner root, mode 0400) and restart omdiscd there.")
+        print("Start omdiscd, then add each other node with 'mosctl invite', or copy the file there (root, mode 0400).")
     else:
         print(f"{path}  fingerprint {facts['fingerprint']}")
     return EXIT_OK

@@ -121,6 +121,18 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         "show", 1, 1, "the configuration in force (--origin: and where each value comes from)",
         lambda i: config_show(i.words[0], i.with_origin, i.as_json),
     ),
+    "doctor": Subcommand(
+        "[NODE]", 0, 1, "check this node, and the way to every other node or to NODE; says what to do",
+        lambda i: _doctor(i),
+    ),
+    "invite": Subcommand(
+        "[DURATION]", 0, 1, "print the command that joins a new machine; it works once, for 15m or DURATION (90s, 2h)",
+        lambda i: _invite(i),
+    ),
+    "join": Subcommand(
+        "TOKEN|-", 1, 3, "make this machine a member of the cluster that gave TOKEN; - reads it from standard input",
+        lambda i: _join(i),
+    ),
     "key": Subcommand("init|show", 1, 1, "make or check the cluster key", lambda i: _key(i)),
 }  # fmt: skip
 ALIASES = {alias: name for name, subcommand in SUBCOMMANDS.items() for alias in subcommand.aliases}
@@ -149,9 +161,11 @@ def parser() -> CommandParser:
         "mosctl",
         "Show and change the settings of openMosix.",
         """mosctl status            up, and which switches are on
+           mosctl doctor            what is wrong, and what to do about it
+           mosctl invite            the command that joins a new machine
            mosctl getload 2         the load of node 2
            mosctl block             accept no guests here
-           mosctl setdecay 5 975 926   change the decay of statistics
+           mosctl explain 4711      why that process is where it is
            mosctl whois             the number of this node""",
     )
     made.usage = "mosctl [--json] [--node NODE] COMMAND [ARGUMENT ...]"
@@ -182,6 +196,31 @@ def _mosctl(arguments: Sequence[str]) -> int:
 def _without_dashed_words(arguments: Sequence[str]) -> list[str]:
     # "-stay" and its like are words of openMosix, not options.
     return [ALIASES.get(word.lower(), word) if word.startswith("-") else word for word in arguments]
+
+
+def _doctor(given: Invocation) -> int:
+    from moscmd.mosctl_doctor import doctor
+
+    return doctor(node_number(given.words[0]) if given.words else given.node, given.as_json)
+
+
+def _invite(given: Invocation) -> int:
+    from moscmd.mosctl_join import DEFAULT_VALIDITY, invite
+
+    _require_this_node(given)
+    return invite(given.words[0] if given.words else DEFAULT_VALIDITY, given.as_json)
+
+
+def _join(given: Invocation) -> int:
+    from moscmd.mosctl_join import join
+
+    _require_this_node(given)
+    return join(given.words, given.as_json)
+
+
+def _require_this_node(given: Invocation) -> None:
+    if given.node:
+        raise MosixError("usage", "This command acts on the machine where it is run: leave out --node.", EXIT_USAGE)
 
 
 def _key(given: Invocation) -> int:

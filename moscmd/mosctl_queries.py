@@ -8,8 +8,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from moscmd.command import print_json
-from moscmd.mosctl_request import admin_request, facts_of, node_number
+from moscmd.command import print_json, printable
+from moscmd.mosctl_request import admin_request, facts_of, node_number, problems_of_nodes
 from moscmd.processor_speeds import nearest
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
@@ -144,13 +144,17 @@ def _standing(name: str, node: int, as_json: bool) -> int:
         if settings["drain"]:
             words.append("drain")
             shown = [word for word in words if word != "block" or settings["block"]]
+    problem = problems_of_nodes().get(node, "") if name == "status" and is_up else ""
     if as_json:
         data: dict[str, Any] = {"node": node, "up": is_up, "answered": silence is None, "flags": words}
+        if name == "status":
+            data["problem"] = problem
         if name == "status" and node == 0:
             data["daemon"] = request("status")
         print_json(name, data)
     elif name == "status":
-        print(",".join(["up" if is_up else "down", *shown]) + ".")
+        unable = f", but cannot take guests: {printable(problem).rstrip('.')}" if problem else ""
+        print(",".join(["up" if is_up else "down", *shown]) + unable + ".")
     elif silence is None:
         print("yes" if is_up else "no")
     else:

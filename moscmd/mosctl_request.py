@@ -43,6 +43,18 @@ def facts_of(node: int) -> dict[str, Any]:
     return request("node.facts", {"node": node}, timeout_s=QUERY_S)
 
 
+def problems_of_nodes() -> dict[int, str]:
+    """Why nodes cannot take guests of this one, by number; this node is 0 as well. Raises MosixError."""
+    try:
+        answer = request("node.problems", timeout_s=QUERY_S)
+    except MosixError as error:
+        if error.code != "unknown-verb":
+            raise
+        return {}
+    problems = {int(node): "; ".join(why) for node, why in answer["problems"].items()}
+    return problems | {0: problems[answer["node"]]} if answer["node"] in problems else problems
+
+
 def whole_number(text: str, what: str) -> int:
     """A whole number from the command line; its range is the daemon's matter. Raises MosixError."""
     if not text.isascii() or not text.isdecimal() or len(text) > 10:

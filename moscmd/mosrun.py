@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from moscmd.command import CommandParser, run
+from moscmd.mosctl_request import problems_of_nodes
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
@@ -113,9 +114,9 @@ def _choose(wishes: Wishes) -> int | None:
             nodes.append(node_number(host))
         except MosixError as error:
             refusals.append(error.message)
-    candidates = []
+    candidates, problems = [], problems_of_nodes()
     for node in nodes:
-        if node != table["node"] and (why := _unavailable(rows.get(node))):
+        if node != table["node"] and (why := _unavailable(rows.get(node), problems.get(node, ""))):
             refusals.append(f"node {node} {why}")
         else:
             candidates.append(node)
@@ -129,11 +130,13 @@ def _choose(wishes: Wishes) -> int | None:
     return None
 
 
-def _unavailable(row: dict[str, Any] | None) -> str:
+def _unavailable(row: dict[str, Any] | None, problem: str) -> str:
     if row is None:
         return "is not in the cluster"
     if not row["up"]:
         return "is down"
+    if problem:
+        return f"cannot take guests: {problem.rstrip('.')}"
     return "accepts no guests" if row["status"] & BLOCK else ""
 
 

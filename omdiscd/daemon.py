@@ -24,7 +24,7 @@ from omdiscd.accounting.service import Accounting
 from omdiscd.admin.plugin import Administration
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.balancing.settings import BalancingForm
-from omdiscd.cluster_files import ClusterFiles
+from omdiscd.cluster_files import ClusterFiles, FilesForm
 from omdiscd.cluster_verbs import ClusterVerbs
 from omdiscd.config import Config, section
 from omdiscd.control.credentials import admin_group_id
@@ -32,10 +32,14 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.control.server import ControlServer
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.member import Member, MemberState, Timings
+from omdiscd.doctor.ports import PortTests
+from omdiscd.doctor.service import Doctor
 from omdiscd.io.datagrams import DatagramSockets
 from omdiscd.io.interfaces import Interface, present_interfaces
 from omdiscd.io.peer_server import PeerRegistry, PeerServer
 from omdiscd.io.sd_notify import notify, notify_leaving, watchdog_period_s
+from omdiscd.joining.inviting import Inviting
+from omdiscd.joining.joining import Joining, Restart
 from omdiscd.membership import Membership
 from omdiscd.migration import Migration
 from omdiscd.move_log import MoveLog
@@ -112,11 +116,14 @@ class Daemon:
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
             UsersElsewhere(self.node),
-            directory := NodeDirectory(self.node, migration),
+            directory := NodeDirectory(self.node, migration, migration.obstacle_to),
+            Inviting(self.node, settings, migration.guest_ports),
+            joining := Joining(self.node, settings, Restart(reread, self._restart)),
         ]
         administration.service.find_node = directory.find
         migration.refuse_guests_when(administration.refusal_of_guests)
-        migration.stay_home_while(lambda: administration.service.settings.stopped)
+        migration.refuse_guests_when(joining.refusal_of_guests)
+        migration.stay_home_while(lambda: administration.service.settings.stopped or joining.is_under_way)
         form = section(config.balancing, BalancingForm, paths.config_file, "balancing")
         balancing = Balancing(self.node, administration, migration, form)
         administration.service.use_load(balancing)
@@ -127,6 +134,11 @@ class Daemon:
         balancing.count_moves_by(lambda: moves.count)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
         self.services += [balancing, moves, files, Accounting(self.node, migration)]
+        serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled
+        ports = PortTests(
+            self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs
+        )
+        self.services.append(Doctor(self.node, self.membership, migration, ports, settings, reread))
         self._settings = settings
         self._reread = reread
         self._stop = asyncio.Event()
@@ -193,9 +205,14 @@ class Daemon:
         profile, _ = await asyncio.to_thread(examine)
         if settings == self._settings and profile == self.node.profile_of(self.node.number):
             return False
-        self._is_to_return = self._is_to_return or not self._stop.is_set()  # SIGTERM may have come meanwhile
-        self._stop.set()
+        self._restart()
         return True
+
+    def _restart(self) -> None:
+        """End this life and have another follow, unless the daemon was told to end meanwhile."""
+        if not self._stop.is_set():
+            self._is_to_return = True
+            self._stop.set()
 
     async def _reload_on_hangup(self) -> None:
         while await self._hangup.wait():

@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import socket
 import time
 from collections import Counter
 from collections.abc import Callable
 from ipaddress import IPv4Address
+from typing import Final, Literal
 
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.effects import Effect, MemberChanged, Multicast, Report, Send
 from omdiscd.core.member import Member, MemberState
 from omdiscd.core.strangers import Source
-from omdiscd.io.datagrams import DatagramSockets
+from omdiscd.io.datagrams import UNICAST, DatagramSockets
 from omdiscd.io.interfaces import Interface
 from omdiscd.io.link_watch import LinkWatch
 from omdiscd.wire.messages import Message, decode_message, encode_message
@@ -32,6 +34,10 @@ log = logging.getLogger(__name__)
 TICKS_PER_PERIOD = 4
 REPORT_S = 60.0
 """Shortest time between two log lines of one kind that strangers can cause."""
+STRANGERS_KEPT = 16
+STRANGER_S = 30.0
+"""How long a daemon of another cluster counts as present after its last datagram."""
+_CHANNELS: Final[tuple[Literal["discovery", "gossip"], ...]] = ("discovery", "gossip")
 
 OnChange = Callable[[Member, MemberState | None], None]
 
@@ -63,6 +69,8 @@ class Membership:
         self._primary = discovery.speech.me.addresses[0]
         self._broken_at = float("-inf")
         self._stranger_at = float("-inf")
+        self._strangers: dict[str, float] = {}
+        self._heard_at: dict[tuple[int, str], float] = {}
         self._moved = asyncio.Event()
 
     async def run(self, sockets: DatagramSockets, ready: asyncio.Event) -> None:
@@ -99,7 +107,26 @@ class Membership:
             total.update(self.sockets.counts)
         return dict(sorted(total.items()))
 
-    def take(self, datagram: bytes, source: tuple[str, int], now: float) -> None:
+    def strangers(self) -> list[str]:
+        """Addresses from which a daemon of another key or label was heard lately. Anybody can forge these."""
+        recent = time.monotonic() - STRANGER_S
+        return sorted(address for address, heard_at in self._strangers.items() if heard_at > recent)
+
+    def paths_heard(self, node: int, since: float) -> list[str]:
+        """The paths (see `io.datagrams`) on which an authentic datagram of that node has come since then."""
+        if self.sockets is not None:
+            self.sockets.listen()
+        return [path for path in (*_CHANNELS, UNICAST) if self._heard_at.get((node, path), -math.inf) >= since]
+
+    def announce_on_every_path(self, node: int) -> None:
+        """Announce this node on both channels of the group, and to that member alone."""
+        member, announcement = self.discovery.roster.get(node), self.discovery.speech.announcement(time.monotonic())
+        effects: list[Effect] = [Send(member.address, member.gossip_port, announcement)] if member else []
+        if self.discovery.detector.uses_multicast:
+            effects += [Multicast(channel, announcement) for channel in _CHANNELS]
+        self._perform(effects)
+
+    def take(self, datagram: bytes, source: tuple[str, int], now: float, path: str = UNICAST) -> None:
         """Take in one datagram, whatever it is. Raises nothing."""
         if self.sockets is None:
             return
@@ -107,6 +134,11 @@ class Membership:
         if isinstance(opened, Drop):
             self.drops[opened.value] += 1
             log.debug("membership.dropped", extra={"address": source[0], "why": opened.value})
+            if opened is Drop.OTHER_CLUSTER:
+                self._strangers.pop(source[0], None)
+                self._strangers[source[0]] = now
+                if len(self._strangers) > STRANGERS_KEPT:
+                    del self._strangers[next(iter(self._strangers))]
             if opened is not Drop.FOREIGN:
                 self._report_stranger(opened, source[0], now)
             return
@@ -114,6 +146,8 @@ class Membership:
         if message is None:
             self.drops["unreadable"] += 1
             return
+        self._heard_at[opened.header.node, path] = now
+        self._strangers.pop(source[0], None)
         if log.isEnabledFor(logging.DEBUG):
             facts = {"kind": type(message).__name__, "node": opened.header.node, "address": source[0]}
             log.debug("membership.heard", extra=facts)

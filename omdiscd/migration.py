@@ -104,6 +104,7 @@ class Migration:
         self._accepts_root = form.accept_root
         self._facts = _Facts(node, form.waive_cpu_features)
         self.service = MigrationService(self._facts, self._veto, terms, ports)
+        self.guest_ports = range(form.first_port, form.last_port + 1)
         self.holds = Holds(node.paths.run_dir, self.service.shims)
 
     def _veto(self, offer: Mapping[str, Any]) -> str | None:

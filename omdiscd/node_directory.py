@@ -1,12 +1,14 @@
 """Nodes by address and host name, and what each of them hosts.
 
-Owns the verbs `node.find` and `node.details`. Names are those that the nodes announce: the daemon never waits for DNS.
+Owns the verbs `node.find`, `node.details` and `node.problems`. Names are those that the nodes announce: the daemon
+never waits for DNS.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Annotated, Any
 
 import msgspec
@@ -33,9 +35,10 @@ class Details(msgspec.Struct, frozen=True):
 
 
 class NodeDirectory:
-    """A service (see `service.Service`) that only answers."""
+    """A service (see `service.Service`) that only answers. `obstacle_to` is `Migration.obstacle_to`."""
 
-    def __init__(self, node: Node, migration: MigrationControl) -> None:
+    def __init__(self, node: Node, migration: MigrationControl, obstacle_to: Callable[[int], str]) -> None:
+        self._obstacle_to = obstacle_to
         self._node = node
         self._migration = migration
         self._cache: dict[int, tuple[float, Details]] = {}
@@ -46,6 +49,7 @@ class NodeDirectory:
         """Add the verbs."""
         verbs.add("node.find", self._find, "anyone")
         verbs.add(DETAILS_VERB, self._details, "anyone")
+        verbs.add("node.problems", self._problems, "anyone")
         peer_verbs.add(DETAILS_VERB, self._asked)
 
     async def run(self) -> None:
@@ -76,6 +80,20 @@ class NodeDirectory:
         guests = [guest for guest in self._migration.guests() if guest.home != self._node.number]
         return Details(guests=len(guests), away=len(self._migration.away()))
 
+    def _problems_of(self, node: int) -> list[str]:
+        """Why that node can take no guests at all, or none of this node; empty when it can."""
+        profile, own = self._node.profile_of(node), self._node.profile_of(self._node.number)
+        if profile is not None and profile.problem:
+            return [profile.problem]
+        is_comparable = node != self._node.number and own is not None and not own.problem
+        return [why] if is_comparable and (why := self._obstacle_to(node)) else []
+
+    async def _problems(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
+        """{"node": own number, "problems": {number: [why, ...]}} for the nodes that are up and have any."""
+        up = (node for node, _ in self._node.nodes() if self._node.is_up(node))
+        found = {str(node): self._problems_of(node) for node in {self._node.number, *up}}
+        return {"node": self._node.number, "problems": {node: why for node, why in found.items() if why}}
+
     async def _find(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         return {"node": self.find(str(args.get("name")))}
 
@@ -83,7 +101,7 @@ class NodeDirectory:
         return msgspec.structs.asdict(self._own())
 
     async def _details(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
-        """{"nodes": [{"node", "name", and the fields of Details}]}, by number, this node included."""
+        """{"nodes": [{"node", "name", "problems", and the fields of Details}]}, by number, this node included."""
         members = [member for member in self._node.members() if member.state != "joining"]
         async with self._refreshing:
             details = await asyncio.gather(*map(self._of, members))
@@ -91,7 +109,12 @@ class NodeDirectory:
         if self._node.own_node:
             rows.append((self._node.number, self._node.name, self._own()))
         rows.sort(key=lambda row: row[0])
-        return {"nodes": [{"node": node, "name": name, **msgspec.structs.asdict(one)} for node, name, one in rows]}
+        return {
+            "nodes": [
+                {"node": node, "name": name, "problems": self._problems_of(node), **msgspec.structs.asdict(one)}
+                for node, name, one in rows
+            ]
+        }
 
     async def _of(self, member: MemberView) -> Details:
         until, details = self._cache.get(member.node, (0.0, Details()))

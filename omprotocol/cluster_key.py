@@ -58,7 +58,7 @@ def make(path: Path) -> bytes:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         fd = os.open(scratch, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, KEY_MODE)
         try:
-            os.write(fd, base64.b64encode(key) + b"\n")
+            os.write(fd, encoded(key))
             os.fsync(fd)
             os.link(scratch, path)
         finally:
@@ -71,6 +71,11 @@ def make(path: Path) -> bytes:
         message = f"Cannot make the cluster key {path}: {error.strerror}."
         raise MosixError("no-key", message, EXIT_REFUSED) from None
     return key
+
+
+def encoded(key: bytes) -> bytes:
+    """Return the content of a key file."""
+    return base64.b64encode(key) + b"\n"
 
 
 def check(path: Path) -> None:

@@ -32,7 +32,9 @@ PAUSE_S = 0.01
 RECEIVE_BUFFER_BYTES = 1 << 20
 
 _IP_MULTICAST_ALL = 49  # linux/in.h; the socket module has no name for it
-OnDatagram = Callable[[bytes, tuple[str, int], float], None]
+UNICAST = "unicast"
+OnDatagram = Callable[[bytes, tuple[str, int], float, str], None]
+"""Takes a datagram, its source, the time, and the path on which it came: a channel of the group, or UNICAST."""
 
 
 class DatagramSockets:
@@ -49,10 +51,10 @@ class DatagramSockets:
         self._loop = asyncio.get_running_loop()
         self._own: dict[Interface, socket.socket] = {}
         self._failed: set[Interface] = set()
-        self._group_sockets: list[socket.socket] = []
+        self._group_sockets: dict[socket.socket, str] = {}
         self._pausing: set[socket.socket] = set()
         if uses_multicast:
-            self._group_sockets = [self._open_group(port) for port in ports.values()]
+            self._group_sockets = {self._open_group(port): channel for channel, port in ports.items()}
 
     @property
     def interfaces(self) -> list[Interface]:
@@ -97,7 +99,7 @@ class DatagramSockets:
         """Close everything."""
         for own in (*self._own.values(), *self._group_sockets):
             self._close(own)
-        self._own, self._group_sockets = {}, []
+        self._own, self._group_sockets = {}, {}
 
     def _send(self, own: socket.socket, datagram: bytes, to: tuple[str, int]) -> None:
         try:
@@ -168,7 +170,7 @@ class DatagramSockets:
                 self.counts["receive_failed"] += 1
                 continue
             self.counts["received"] += 1
-            self._on_datagram(datagram, source, time.monotonic())
+            self._on_datagram(datagram, source, time.monotonic(), self._group_sockets.get(own, UNICAST))
         self.counts["pauses"] += 1
         self._pausing.add(own)
         self._loop.remove_reader(own.fileno())

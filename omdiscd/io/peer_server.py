@@ -88,7 +88,10 @@ class PeerServer:
         """Serve until cancelled; `port` is the real one once `ready` is set. Raises OSError when it cannot
         bind.
         """
-        listener = _listen(self._address, self.port)
+        await self.serve(_listen(self._address, self.port), ready)
+
+    async def serve(self, listener: socket.socket, ready: asyncio.Event | None = None) -> None:
+        """As `run`, on a non-blocking listener, which is closed at the end."""
         self.port = listener.getsockname()[1]
         try:
             async with asyncio.TaskGroup() as connections:

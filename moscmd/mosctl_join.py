@@ -1,0 +1,120 @@
+"""`mosctl invite` and `mosctl join`.
+
+The daemons do the exchange (`omdiscd/joining`). This module starts one where none runs, and waits until the new node
+hears the cluster.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+from moscmd.command import print_json
+from moscmd.setpe_daemon import STARTING_S, is_running, start_daemon
+from omprotocol import cluster_key
+from omprotocol.control import request
+from omprotocol.errors import EXIT_NO_DAEMON, EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, EXIT_USAGE, MosixError
+from omprotocol.join_token import JoinToken
+from omprotocol.paths import Paths
+from omprotocol.routes import route_to
+from omprotocol.timeouts import scaled
+
+DEFAULT_VALIDITY = "15m"
+MEETING_S = scaled(8.0)
+"""How long a daemon that has started anew may take to hear the inviter."""
+LOOK_S = 0.1
+_UNITS_S = {"s": 1, "m": 60, "h": 3600}
+
+
+def invite(validity: str, as_json: bool) -> int:
+    """Print the command for a new machine. Raises MosixError."""
+    given = re.fullmatch(r"([0-9]{1,6})([smh])", validity)
+    if given is None:
+        raise MosixError("usage", f"'{validity[:40]}' is not a duration such as 90s, 15m or 2h.", EXIT_USAGE)
+    answer = request("cluster.invite", {"valid_s": int(given[1]) * _UNITS_S[given[2]]})
+    if as_json:
+        print_json("invite", answer)
+        return EXIT_OK
+    if sys.stdout.isatty():
+        sys.stderr.write(f"Run this as root on the new machine. It works once, within {validity}; keep it secret.\n")
+    print(f"mosctl join {answer['token']}")
+    return EXIT_OK
+
+
+def join(words: list[str], as_json: bool) -> int:
+    """Make this machine a member. `words`: the token, the whole line of `invite`, or "-". Raises MosixError."""
+    line = sys.stdin.readline(1024) if words == ["-"] else " ".join(words)
+    token = JoinToken.parse(line.strip().removeprefix("mosctl join").strip())
+    if os.geteuid() != 0:
+        raise MosixError("permission", "Permission denied: only root may invite and join.", EXIT_REFUSED)
+    is_by_hand = not is_running() and _start_daemon(token)
+    joined = request("cluster.join", {"token": token.text(), "keep_interface": is_by_hand}, timeout_s=STARTING_S)
+    changed: list[str] = joined["changed"]
+    status, has_met = _meet(joined["inviter"], joined["boot_id"])
+    seeded = [] if has_met else request("cluster.seed", {"address": token.address})["changed"]
+    if seeded:
+        changed += [path for path in seeded if path not in changed]
+        status, has_met = _meet(joined["inviter"], status["boot_id"])
+    if not has_met:
+        message = (
+            f"This machine has the cluster key now, but does not hear {token.address}: probably a firewall drops UDP. "
+            "'mosctl doctor' says which port to open; no new token is needed."
+        )
+        raise MosixError("not-heard", message, EXIT_TIMEOUT)
+    if as_json:
+        facts = {name: status[name] for name in ("node", "address", "key_fingerprint")}
+        print_json("join", facts | {"inviter": joined["inviter"], "changed": changed})
+        return EXIT_OK
+    if seeded:
+        print(f"Multicast does not arrive here, so {token.address} was added to [network] seeds.")
+    if changed:
+        print(f"Wrote {', '.join(changed)}.")
+    print(f"This machine is node {status['node']} of the cluster. 'mosctl doctor' checks that processes can move.")
+    return EXIT_OK
+
+
+def _start_daemon(token: JoinToken) -> bool:
+    """Start omdiscd as a service of systemd, or else by hand with option -i; True for the latter."""
+    paths = Paths.from_environment()
+    interface, _ = route_to(token.address)
+    if not os.path.lexists(paths.cluster_key):
+        cluster_key.make(paths.cluster_key)  # else omdiscd would, and advise copying it to the other nodes
+    if paths == Paths() and Path("/run/systemd/system").is_dir() and _systemctl("cat"):
+        if not _systemctl("start"):
+            message = f"omdiscd did not start: see 'journalctl -u omdiscd'. The cluster is reached through {interface}."
+            raise MosixError("not-started", message)
+        return False
+    start_daemon(interface)
+    return True
+
+
+def _systemctl(verb: str) -> bool:
+    return subprocess.run(["systemctl", verb, "omdiscd.service"], capture_output=True, check=False).returncode == 0
+
+
+def _meet(inviter: int, old_boot_id: str) -> tuple[dict[str, Any], bool]:
+    """Wait for the daemon to start anew: its status, and whether it has heard the inviter within MEETING_S."""
+    deadline, status = time.monotonic() + STARTING_S, None
+    while time.monotonic() < deadline:
+        time.sleep(LOOK_S)
+        try:
+            now = request("status")
+        except MosixError as error:
+            if error.exit_status != EXIT_NO_DAEMON and error.code != "bad-answer":
+                raise
+            continue
+        if now["boot_id"] == old_boot_id:
+            continue
+        if status is None:
+            deadline = time.monotonic() + MEETING_S
+        status = now
+        if status["node"] and any(one["node"] == inviter and one["is_up"] for one in status["members"]):
+            return status, True
+    if status is None:
+        raise MosixError("not-started", "The cluster key is installed, but omdiscd did not start anew: see its log.")
+    return status, False

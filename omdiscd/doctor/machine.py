@@ -1,0 +1,98 @@
+"""The checks of this machine: kernel, devices, CRIU, cgroups, key and configuration.
+
+They need no daemon: where none runs, `mosctl doctor` runs this module, which prints the findings as JSON. Changes
+nothing, and blocks on files, host names and one `criu --version`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+
+import msgspec
+
+from migrated import kernel_features
+from migrated.core.compatibility import dotted
+from migrated.criu.place import MINIMUM_VERSION, find_criu
+from migrated.deputy.freezer import hierarchies
+from omdiscd.doctor.finding import Finding, judged
+from omdiscd.settings import Options, Settings, load_settings
+from omprotocol import cluster_key
+from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
+
+_KEY_ERRORS = ("no-key", "bad-key")
+
+
+def check_machine(paths: Paths, read: Callable[[], Settings], in_force: Settings | None = None) -> list[Finding]:
+    """`read` returns the settings on disk; `in_force` are those of the daemon, if one runs."""
+    return [*_kernel(), _criu(), _cgroups(), _key(paths), *_configuration(read, in_force)]
+
+
+def _kernel() -> list[Finding]:
+    system, problems = os.uname(), kernel_features.problems()
+    if system.machine != "x86_64":
+        problems.append(f"processes migrate on x86-64 only, and this machine is {system.machine}; use another")
+    devices = [problem for problem in problems if problem.startswith("/dev/")]
+    return [
+        *judged("kernel", [problem for problem in problems if problem not in devices], f"Linux {system.release}"),
+        *judged("devices", devices, "/dev/fuse, /dev/net/tun"),
+    ]
+
+
+def _criu() -> Finding:
+    try:
+        criu = find_criu.__wrapped__()  # not the daemon's cached answer
+    except MosixError as error:
+        cure = f"install CRIU {dotted(MINIMUM_VERSION)} or later, or reinstall openMosix, which brings its own"
+        return Finding("criu", "failed", f"{error.message.rstrip('.')}; {cure}")
+    return Finding("criu", "ok", f"{dotted(criu.version)} at {criu.binary}")
+
+
+def _cgroups() -> Finding:
+    mounted = hierarchies()
+    for root, is_v2 in mounted:
+        if not os.statvfs(root).f_flag & os.ST_RDONLY:
+            return Finding("cgroups", "ok", f"{'version 2' if is_v2 else 'the freezer of version 1'} at {root}")
+    if mounted:
+        why = f"{mounted[0][0]} is read-only, so no process can be frozen; remount it, or give the container its own"
+    else:
+        why = "no cgroup freezer is mounted; run `mount -t cgroup2 none /sys/fs/cgroup`"
+    return Finding("cgroups", "failed", why)
+
+
+def _key(paths: Paths) -> Finding:
+    path = paths.cluster_key
+    if os.geteuid() != 0 and path.exists() and not os.access(path, os.R_OK):
+        return Finding("key", "skipped", f"only root can read {path}")
+    try:
+        return Finding("key", "ok", f"fingerprint {cluster_key.fingerprint(cluster_key.load(path))}")
+    except MosixError as error:
+        if error.code == "no-key":
+            return Finding("key", "failed", f"{path} is missing; run `mosctl join`, or `mosctl key init`")
+        cure = "" if "Cure:" in error.message else " Cure: remove it, then run `mosctl join`"
+        return Finding("key", "failed", error.message + cure)
+
+
+def _configuration(read: Callable[[], Settings], in_force: Settings | None) -> list[Finding]:
+    try:
+        settings = read()
+    except MosixError as error:  # the key is read last, and has a check of its own
+        return judged("configuration", [] if error.code in _KEY_ERRORS else [error.message], "the files are valid")
+    failures = list(settings.warnings)
+    if in_force is not None and settings != in_force:
+        failures.append(
+            "the key, map or configuration has changed since omdiscd read it; run `systemctl reload omdiscd`"
+        )
+    return judged("configuration", failures, f"the files are valid; interface {', '.join(settings.interfaces)}")
+
+
+def main() -> None:
+    """Print the findings for a machine without a daemon."""
+    paths = Paths.from_environment()
+    sys.stdout.buffer.write(msgspec.json.encode(check_machine(paths, lambda: load_settings(Options(), paths))))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,94 @@
+"""Whether one node reaches the TCP ports of another: the peer verb `doctor.connect`, and asking for it.
+
+A closed port and one that a firewall rejects look alike, so the node under test listens, on the lowest and the
+highest free port for guests, and asks the other to connect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import ssl
+from collections.abc import Callable
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+
+from omdiscd.config import Port
+from omdiscd.io.peer_server import PeerCaller
+from omdiscd.io.spare_ports import listen_on_first_free
+from omdiscd.node import PEER_TIMEOUT_S, Node
+from omprotocol.certificates import client_context, node_name
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+CONNECT_VERB = "doctor.connect"
+CONNECT_S = scaled(3.0)
+_Ports = Annotated[list[Port], msgspec.Meta(max_length=2)]
+_Form = TypeVar("_Form")
+Tried = list[tuple[int, str]]
+"""Each port and why it could not be reached, empty if it could."""
+
+
+class _Request(msgspec.Struct):
+    """`tls`: ports of servers that would log a connection without a handshake as an intruder."""
+
+    plain: _Ports
+    tls: _Ports
+
+
+class PortTests:
+    """`serves_files` tells whether this node's MFS port is open."""
+
+    def __init__(self, node: Node, guest_ports: range, serves_files: Callable[[], bool]) -> None:
+        self._node = node
+        self._guest_ports = guest_ports
+        self._serves_files = serves_files
+
+    async def tried_by(self, other: int) -> Tried:
+        """Have that node connect to the ports of this one. Raises MosixError if it cannot be asked."""
+        network = self._node.config.network
+        with contextlib.ExitStack() as listeners:
+            plain = []
+            for ports in (self._guest_ports, reversed(self._guest_ports)):
+                with contextlib.suppress(MosixError):  # guests have all of them: they are reachable
+                    plain.append(listeners.enter_context(listen_on_first_free(self._node.address, ports)))
+            request = _Request(
+                plain=[listener.getsockname()[1] for listener in plain],
+                tls=[network.peer_port, *([network.mfs_port] if self._serves_files() else [])],
+            )
+            answer = await self._node.call_peer(other, CONNECT_VERB, msgspec.to_builtins(request), PEER_TIMEOUT_S)
+        return checked(answer.get("tried"), Tried)
+
+    async def connect(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+        """The handler of CONNECT_VERB. It connects to the asking node only."""
+        request = checked(args, _Request)
+        member = self._node.member(peer.node)
+        address = member.address if member is not None else peer.address
+        tls = {"ssl": client_context(self._node.identity), "server_hostname": node_name(peer.node)}
+        ports = [*request.plain, *request.tls]
+        errors = await asyncio.gather(*(_connect(address, port, tls if port in request.tls else {}) for port in ports))
+        return {"tried": list(zip(ports, errors, strict=True))}
+
+
+def checked(raw: object, form: type[_Form]) -> _Form:
+    """What another node's doctor has sent, as `form`. Raises MosixError `bad-request`."""
+    try:
+        return msgspec.convert(raw, form)
+    except msgspec.ValidationError as error:
+        raise MosixError("bad-request", f"The other node's check is not understood: {error}.") from None
+
+
+async def _connect(address: str, port: int, options: dict[str, Any]) -> str:
+    try:
+        async with asyncio.timeout(CONNECT_S):
+            _, writer = await asyncio.open_connection(address, port, **options)
+    except TimeoutError:
+        return "no answer"
+    except ssl.SSLError:
+        return "another program answers"
+    except OSError as error:
+        return os.strerror(error.errno) if error.errno else "the connection was lost"
+    writer.close()
+    return ""

@@ -1,0 +1,201 @@
+"""The verb `doctor`, and the peer verb by which another node takes part in its checks.
+
+Owns gathering the observations; `verdicts` words them. The test move is made by the command, as an ordinary client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pwd
+import time
+from collections.abc import Callable
+from ipaddress import IPv4Address
+from typing import Any
+
+import msgspec
+
+from omdiscd import __version__
+from omdiscd.admin.verbs import whole
+from omdiscd.control.registry import Caller, Registry
+from omdiscd.doctor import verdicts
+from omdiscd.doctor.absent import check_absent, check_strangers
+from omdiscd.doctor.finding import Finding
+from omdiscd.doctor.machine import check_machine
+from omdiscd.doctor.ports import CONNECT_VERB, PortTests, Tried, checked
+from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.membership import Membership
+from omdiscd.migration import Migration
+from omdiscd.node import PEER_TIMEOUT_S, MemberView, Node
+from omdiscd.settings import Settings
+from omprotocol.errors import MosixError, PeerUnreachable, unknown_node
+from omprotocol.process_rows import FIRST_ORDINARY_UID
+from omprotocol.timeouts import scaled
+
+PROBE_VERB = "doctor.probe"
+NODES_AT_ONCE = 8
+BEACONS = 2
+BEACON_S = scaled(0.15)
+"""The time that a datagram is given to arrive."""
+BEACONS_AGO_S = scaled(3.0)
+"""How long before a probe its beacons may have been sent."""
+_NOBODY = 65534
+
+
+class Probed(msgspec.Struct):
+    """What the other node has seen: paths on which it heard the asker, its accounts, its ports as the asker tried them.
+
+    `untried`: why it could not ask for the last, or empty.
+    """
+
+    heard: list[str]
+    users: verdicts.Users
+    tried: Tried
+    untried: str
+
+
+class Doctor:
+    """A service (see `service.Service`) that only answers. `reread` returns the settings on disk, and blocks."""
+
+    def __init__(
+        self,
+        node: Node,
+        membership: Membership,
+        migration: Migration,
+        ports: PortTests,
+        settings: Settings,
+        reread: Callable[[], Settings],
+    ) -> None:
+        self._node = node
+        self._membership = membership
+        self._migration = migration
+        self._ports = ports
+        self._settings = settings
+        self._reread = reread
+        self._one_at_a_time = asyncio.Lock()
+        self._slots = asyncio.Semaphore(NODES_AT_ONCE)
+
+    def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
+        """Add the verbs."""
+        verbs.add("doctor", self._doctor, "anyone")
+        peer_verbs.add(PROBE_VERB, self._probe)
+        peer_verbs.add(CONNECT_VERB, self._ports.connect)
+
+    async def run(self) -> None:
+        """Return at once."""
+
+    def on_member_change(self, member: MemberView, before: str | None) -> None:
+        """Ignore it."""
+
+    async def _doctor(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        """{"findings": [...], "movable": [{"node", "subject"}]}: the nodes to which a test move makes sense."""
+        only = whole(args, "node", 0)
+        expected = self._expected()
+        if only and only != self._node.number and only not in expected:
+            raise unknown_node(only)
+        others = {node: address for node, address in sorted(expected.items()) if only in (0, node)}
+        async with self._one_at_a_time:
+            findings = await asyncio.to_thread(check_machine, self._node.paths, self._reread, self._settings)
+            findings.append(self._daemon(findings))
+            users = await asyncio.to_thread(_ordinary_users)
+
+            async def check(node: int, address: str) -> list[Finding]:
+                async with self._slots:
+                    found = await self._against(node, address, users)
+                await caller.progress({"phase": "checking", "node": node})
+                return [msgspec.structs.replace(one, subject=self._subject(node, address)) for one in found]
+
+            per_node = dict(zip(others, await asyncio.gather(*map(check, others, others.values())), strict=True))
+        if not only:
+            strangers = [address for address in self._membership.strangers() if address not in others.values()]
+            findings += check_strangers(strangers, is_alone=not others, network=self._node.config.network)
+        movable = [
+            {"node": node, "subject": found[0].subject}
+            for node, found in per_node.items()
+            if not self._migration.obstacle_to(node) and any(one.check == "tcp" and one.state == "ok" for one in found)
+        ]
+        findings += [one for found in per_node.values() for one in found]
+        return {"findings": msgspec.to_builtins(findings), "movable": movable}
+
+    def _expected(self) -> dict[int, str]:
+        """The address of every other node that is known, in the map, or a seed."""
+        numbering, expected = self._settings.numbering, {}
+        for seed in self._node.config.network.seeds:
+            if seed not in self._node.addresses and (number := numbering.number_of(int(IPv4Address(seed)))):
+                expected[number] = seed
+        if numbering.table is not None:
+            expected |= {node: str(address) for node, address in numbering.table.nodes()}
+        expected |= {member.node: member.address for member in self._node.members()}
+        expected.pop(self._node.number, None)
+        return expected
+
+    def _subject(self, node: int, address: str) -> str:
+        member = self._node.member(node)
+        return f"node {node} ({member.name}, {address})" if member and member.name else f"node {node} ({address})"
+
+    def _daemon(self, machine: list[Finding]) -> Finding:
+        node, rival = self._node, self._membership.discovery.claim.winner(time.monotonic())
+        profile = node.profile_of(node.number)
+        if rival is not None:
+            why = f"{IPv4Address(rival.address)} has node number {node.number} too; change one address, or use a map"
+        elif not node.own_node:
+            why = "omdiscd has only just started and has no node number yet; try again in a moment"
+        elif profile and profile.problem and all(one.state != "failed" for one in machine):
+            why = f"omdiscd refuses to migrate for what it found at its start ({profile.problem}); reload it"
+        else:
+            return Finding("daemon", "ok", f"node {node.number} at {node.address}, release {__version__}")
+        return Finding("daemon", "failed", why)
+
+    async def _against(self, node: int, address: str, users: verdicts.Users) -> list[Finding]:
+        member, own, theirs = self._node.member(node), *map(self._node.profile_of, (self._node.number, node))
+        if member is None or not member.is_up or own is None or theirs is None:
+            return [await check_absent(self._node, node, address)]
+        findings = [
+            Finding("key", "ok", "the same"),  # else its datagrams would not open
+            *verdicts.compatibility(__version__, own, member.version, theirs, self._migration.obstacle_to(node)),
+        ]
+        try:
+            return findings + await self._network(member, users)
+        except PeerUnreachable as error:
+            cure = f"open TCP {member.peer_port} in the firewall there"
+            return [*findings, Finding("tcp", "failed", f"{error.message.rstrip('.')}; {cure}")]
+        except MosixError as error:
+            if error.code == "unknown-verb":
+                return [*findings, Finding("tcp", "skipped", "its release has no network checks")]
+            return [*findings, Finding("tcp", "failed", error.message)]
+
+    async def _network(self, member: MemberView, users: verdicts.Users) -> list[Finding]:
+        began = time.monotonic()
+        await self._send_beacons(member.node)
+        probed = checked(await self._node.call_peer(member.node, PROBE_VERB, {}, 2 * PEER_TIMEOUT_S), Probed)
+        heard = self._membership.paths_heard(member.node, began)
+        here = await self._ports.tried_by(member.node)
+        untried = []
+        if probed.untried and not any(error for _, error in here):
+            untried.append(f"its ports for guests could not be tried: {probed.untried}")
+        network = self._node.config.network
+        has_seeds = bool(network.seeds) or self._settings.numbering.table is not None
+        return [
+            *verdicts.accounts(users, probed.users),
+            *verdicts.datagrams(network, has_seeds, heard, probed.heard),
+            *verdicts.streams(dict(probed.tried), dict(here), untried),
+        ]
+
+    async def _probe(self, peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
+        heard = self._membership.paths_heard(peer.node, time.monotonic() - BEACONS_AGO_S)
+        await self._send_beacons(peer.node)
+        try:
+            tried, untried = await self._ports.tried_by(peer.node), ""
+        except MosixError as error:
+            tried, untried = [], error.message
+        return msgspec.structs.asdict(Probed(heard, await asyncio.to_thread(_ordinary_users), tried, untried))
+
+    async def _send_beacons(self, node: int) -> None:
+        for _ in range(BEACONS):
+            self._membership.announce_on_every_path(node)
+            await asyncio.sleep(BEACON_S)
+
+
+def _ordinary_users() -> verdicts.Users:
+    """Blocks on the name service."""
+    accounts = (entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY)
+    return [(entry.pw_uid, entry.pw_name[:64]) for entry in accounts][: verdicts.USERS_MAX]

@@ -1,0 +1,86 @@
+"""What the observations about another node mean, in words for the administrator.  Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Annotated
+
+import msgspec
+
+from migrated.core.compatibility import Profile, dotted
+from omdiscd.config import Network
+from omdiscd.doctor.finding import Finding, judged
+
+USERS_MAX = 5000
+_SHOWN = 3
+Users = Annotated[list[tuple[int, Annotated[str, msgspec.Meta(max_length=64)]]], msgspec.Meta(max_length=USERS_MAX)]
+"""The uid and name of each ordinary account."""
+
+
+def compatibility(own_release: str, own: Profile, release: str, theirs: Profile, obstacle: str) -> list[Finding]:
+    """The checks `release`, `migration` and `processor`. `obstacle`: why no process may go there, or empty."""
+    mismatch = [] if release == own_release else [f"it has {release}, this node {own_release}; upgrade the older"]
+    if own.protocol != theirs.protocol:
+        return judged("release", [obstacle], "")
+    if theirs.problem:
+        why = f"it cannot take guests: {theirs.problem}; then reload omdiscd there"
+        return [*judged("release", mismatch, release), Finding("migration", "failed", why)]
+    if own.problem:
+        return [*judged("release", mismatch, release), Finding("processor", "skipped", "this node cannot migrate")]
+    if own.criu[:2] != theirs.criu[:2]:
+        return judged("release", [*mismatch, obstacle], "")
+    return [
+        *judged("release", mismatch, f"{release}, CRIU {dotted(theirs.criu)}"),
+        *judged("processor", [obstacle] if obstacle else [], "processes can run on both"),
+    ]
+
+
+def accounts(own: Users, theirs: Users) -> list[Finding]:
+    """The check `users`. An account that only one node has is no failure: a guest needs none on its host."""
+    name_there, uid_there = dict(reversed(theirs)), {name: uid for uid, name in theirs}
+    conflicts = []
+    for uid, name in dict(reversed(own)).items():  # as getpwuid(3), the first name of a uid
+        if uid_there.get(name, uid) != uid:
+            conflicts.append(f"{name} is uid {uid} here and {uid_there[name]} there")
+        elif name_there.get(uid, name) != name:
+            conflicts.append(f"uid {uid} is {name} here and {name_there[uid]} there")
+    more = f" and {len(conflicts) - _SHOWN} more" if len(conflicts) > _SHOWN else ""
+    failure = f"{', '.join(conflicts[:_SHOWN])}{more}; give each user the same uid on all nodes (usermod -u)"
+    return judged("users", [failure] if conflicts else [], "names and uids agree")
+
+
+def datagrams(network: Network, has_seeds: bool, here: Collection[str], there: Collection[str]) -> list[Finding]:
+    """The checks `multicast` and `udp`, from the paths (see `io.datagrams`) on which each side heard the other."""
+    ports = {"discovery": network.discovery_port, "gossip": network.gossip_port}
+    lost = [
+        f"UDP {port} of {network.group} does not arrive {where}"
+        for path, port in ports.items()
+        if (where := _sides(path not in here, path not in there))
+    ]
+    if not network.multicast:
+        multicast = Finding("multicast", "skipped", "it is switched off")
+    elif not lost:
+        multicast = Finding("multicast", "ok", f"{network.group}, UDP {ports['discovery']} and {ports['gossip']}")
+    elif has_seeds:
+        multicast = Finding("multicast", "skipped", "it does not pass, but the seeds or the map take its place")
+    else:
+        cure = "allow that group and IGMP in the firewall and the switch, or set [network] seeds on this node"
+        multicast = Finding("multicast", "failed", f"{', '.join(lost)}; {cure}")
+    where = _sides("unicast" not in here, "unicast" not in there)
+    failure = f"UDP {network.gossip_port} does not arrive {where}; open that port in the firewall"
+    return [multicast, *judged("udp", [failure] if where else [], f"port {network.gossip_port}, both ways")]
+
+
+def streams(there: Mapping[int, str], here: Mapping[int, str], untried: Sequence[str]) -> list[Finding]:
+    """The check `tcp`, from each port that was tried on either side and its error, empty for none."""
+    failures = [
+        f"TCP {', '.join(map(str, closed))} cannot be reached {where} ({tried[closed[0]]}); "
+        "open the peer port, the MFS port and the whole range for guests in the firewall"
+        for where, tried in (("there", there), ("here", here))
+        if (closed := sorted(port for port, error in tried.items() if error))
+    ]
+    return judged("tcp", [*failures, *untried], f"ports {', '.join(map(str, sorted({*there, *here})))}, both ways")
+
+
+def _sides(here: bool, there: bool) -> str:
+    return " or ".join(side for side, is_so in (("here", here), ("there", there)) if is_so)

@@ -1,0 +1,23 @@
+"""A TCP port for a short while, borrowed from the range for guests, which firewalls between nodes already pass."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Iterable
+
+from omprotocol.errors import MosixError
+
+
+def listen_on_first_free(address: str, ports: Iterable[int]) -> socket.socket:
+    """A non-blocking listener on the first of `ports` that is free. Raises MosixError `no-port`, OSError."""
+    for port in ports:
+        try:
+            listener = socket.create_server((address, port))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+        else:
+            listener.setblocking(False)
+            return listener
+    raise MosixError("no-port", "All TCP ports for guests are in use ([migration] first_port, last_port).")

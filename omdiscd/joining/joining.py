@@ -1,0 +1,209 @@
+"""The new machine's side of a join: the verbs `cluster.join` and `cluster.seed`.
+
+Takes over the cluster's key, map and network settings, then lets the daemon start anew with them. Settings that the
+administrator has written are never overwritten: a conflict refuses the join. A join that fails changes no file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from ipaddress import AddressValueError, IPv4Address
+from typing import Any, TypeVar
+
+import msgspec
+
+from migrated.journal import Journal
+from migrated.known import known_guests
+from omdiscd.config import SEEDS_MAX, Network
+from omdiscd.control.registry import Caller, Registry
+from omdiscd.io.interfaces import present_interfaces
+from omdiscd.io.peer_server import PeerRegistry
+from omdiscd.joining.file_changes import FileChanges
+from omdiscd.joining.network_section import network_keys, with_network_keys
+from omdiscd.joining.protocol import INVITER, JOINER, KEY_VERB, SHARED_SETTINGS, TERMS_VERB, Key, Terms, require_root
+from omdiscd.node import PEER_TIMEOUT_S, MemberView, Node
+from omdiscd.settings import Settings
+from omprotocol import cluster_key, peer
+from omprotocol.certificates import Identity
+from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError, PeerRefused, PeerUnreachable
+from omprotocol.join_token import JoinToken
+from omprotocol.routes import route_to
+from omprotocol.static_map import render_map
+
+log = logging.getLogger(__name__)
+_Answer = TypeVar("_Answer")
+
+
+@dataclass(frozen=True)
+class Restart:
+    """`reread` returns the settings on disk, or raises MosixError, and blocks. `now` starts the daemon anew."""
+
+    reread: Callable[[], Settings]
+    now: Callable[[], None]
+
+
+class Joining:
+    """A service (see `service.Service`) that only answers. No process may arrive or leave while `is_under_way`."""
+
+    def __init__(self, node: Node, settings: Settings, restart: Restart) -> None:
+        self.is_under_way = False
+        self._node = node
+        self._settings = settings
+        self._restart = restart
+
+    def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
+        """Add the verbs."""
+        verbs.add("cluster.join", self._join, "admin")
+        verbs.add("cluster.seed", self._seed, "admin")
+
+    async def run(self) -> None:
+        """Return at once."""
+
+    def on_member_change(self, member: MemberView, before: str | None) -> None:
+        """Ignore it."""
+
+    def refusal_of_guests(self) -> str | None:
+        """Why this node takes no guests now, or None."""
+        return f"Node {self._node.number} takes no guests: it is joining a cluster." if self.is_under_way else None
+
+    async def _join(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        require_root(caller)
+        token = JoinToken.parse(str(args.get("token")))
+        if self.is_under_way:
+            raise MosixError("busy", "This node is joining a cluster already.", EXIT_REFUSED)
+        self.is_under_way = True
+        try:
+            with FileChanges() as changes:
+                answer = await self._adopt(token, changes, args.get("keep_interface") is True)
+        except BaseException:
+            self.is_under_way = False
+            raise
+        log.warning("join.joined", extra={"inviter": token.address, "key_fingerprint": answer["key_fingerprint"]})
+        self._restart.now()
+        return answer
+
+    async def _adopt(self, token: JoinToken, changes: FileChanges, keeps_interface: bool) -> dict[str, Any]:
+        """`keeps_interface`: the daemon was given its interface for this start only, and needs it at the next."""
+        paths = self._node.paths
+        self._require_no_migrated_process()
+        interface, address = route_to(token.address)
+        is_used = interface in self._settings.interfaces
+        terms = await _ask(token, TERMS_VERB, {"address": self._node.address if is_used else address}, Terms)
+        network = _network_of(terms, token.address)
+        optional: dict[str, list[str]] = {}
+        if not terms.map and (network.seeds or not network.multicast):
+            optional["seeds"] = list(dict.fromkeys((token.address, *network.seeds)))[:SEEDS_MAX]
+        if keeps_interface or not is_used:
+            optional["interfaces"] = [interface]
+        self._configure(changes, {key: getattr(network, key) for key in SHARED_SETTINGS}, optional)
+        self._install_map(changes, terms.map)
+        await asyncio.to_thread(self._require_usable, interface, token.address)
+        self._require_no_migrated_process()  # a move may have been on its way
+
+        key = (await _ask(token, KEY_VERB, {}, Key)).key
+        if key != self._settings.key:
+            previous = paths.cluster_key.with_suffix(".key.old")
+            changes.write(previous, cluster_key.encoded(self._settings.key), cluster_key.KEY_MODE)
+            changes.write(paths.cluster_key, cluster_key.encoded(key), cluster_key.KEY_MODE)
+        return {
+            "inviter": terms.node,
+            "boot_id": self._node.boot_id,
+            "key_fingerprint": cluster_key.fingerprint(key),
+            "changed": [str(path) for path in changes.paths],
+        }
+
+    async def _seed(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        """Add an address as the only seed and start anew; nothing happens when seeds are set already."""
+        require_root(caller)
+        try:
+            address = str(IPv4Address(str(args.get("address"))))
+        except AddressValueError:
+            raise MosixError("bad-request", "The address of the seed is missing.", EXIT_USAGE) from None
+        with FileChanges() as changes:
+            self._configure(changes, {}, {"seeds": [address]})
+            await asyncio.to_thread(self._restart.reread)
+        if changes.paths:
+            self._restart.now()
+        return {"changed": [str(path) for path in changes.paths]}
+
+    def _require_no_migrated_process(self) -> None:
+        paths, boot_id = self._node.paths, self._node.machine_boot_id
+        away = sum(record.boot_id == boot_id for record in Journal(paths.journal_dir).records())
+        guests = len(known_guests(paths.run_dir))
+        if away or guests:
+            raise _refused(
+                f"it has migrated processes ({away} away, {guests} as guests), which would be cut off. "
+                "Run 'mosctl stop', join, then 'mosctl start'"
+            )
+
+    def _configure(self, changes: FileChanges, wanted: Mapping[str, Any], optional: Mapping[str, Any]) -> None:
+        """Make [network] have the `wanted` values, and the `optional` ones for keys that it does not set."""
+        path = self._node.paths.config_file
+        text = path.read_bytes().decode("utf-8", "surrogateescape") if path.exists() else ""
+        defaults = msgspec.structs.asdict(Network())
+        added = {key: value for key, value in wanted.items() if value != defaults[key]} | dict(optional)
+        try:
+            present = network_keys(text)
+            for key, value in wanted.items():
+                if present.get(key, value) != value:
+                    ours, theirs = json.dumps(present[key]), json.dumps(value)
+                    raise _refused(f"{path} sets {key} = {ours}, but the cluster has {theirs}. Remove that line")
+            added = {key: value for key, value in added.items() if key not in present}
+            changed = with_network_keys(text, added)
+        except ValueError as error:
+            lines = ", ".join(f"{key} = {json.dumps(value)}" for key, value in added.items()) or "nothing"
+            raise _refused(f"{path} cannot be edited ({error}). Correct it; [network] needs {lines}") from None
+        if added:
+            changes.write(path, changed.encode("utf-8", "surrogateescape"), 0o644)
+
+    def _install_map(self, changes: FileChanges, text: str) -> None:
+        own = self._settings.numbering.table
+        if own is None and text:
+            changes.write(self._node.paths.map_file, text.encode(), 0o644)
+        elif own is not None and render_map(own) != text:
+            theirs = "another one" if text else "none"
+            raise _refused(f"it has a static map, and the cluster has {theirs}. Drop it with 'setpe -off'")
+
+    def _require_usable(self, interface: str, inviter: str) -> None:
+        """Raise MosixError unless the daemon can start with the files as they are now, and reach the inviter."""
+        settings = self._restart.reread()
+        found = present_interfaces(settings.interfaces, settings.config.network.address)
+        if interface not in (one.name for one in found):
+            raise _refused(
+                f"{inviter} is reached through {interface}, but omdiscd is told to use "
+                f"{', '.join(settings.interfaces)}. Change its option -i or [network] interfaces"
+            )
+        settings.numbering.own(found)
+
+
+def _network_of(terms: Terms, inviter: str) -> Network:
+    try:
+        return msgspec.convert({key: terms.network[key] for key in (*SHARED_SETTINGS, "seeds")}, Network)
+    except (KeyError, msgspec.ValidationError) as error:
+        raise _refused(f"the settings of {inviter} are not understood ({error}). Install the same release") from None
+
+
+async def _ask(token: JoinToken, verb: str, args: dict[str, Any], form: type[_Answer]) -> _Answer:
+    identity = Identity.create(token.secret, JOINER)
+    try:
+        answer = await peer.call(token.address, token.port, identity, INVITER, verb, args, PEER_TIMEOUT_S)
+        return msgspec.convert(answer, form)
+    except PeerRefused:
+        message = f"{token.address} does not know this token: it is mistyped or old. Get another with 'mosctl invite'."
+        raise MosixError("bad-token", message, EXIT_REFUSED) from None
+    except PeerUnreachable as error:
+        message = (
+            f"No invitation answers at {token.address}:{token.port}: the token is used or has expired, omdiscd was "
+            "restarted there, or a firewall blocks that TCP port. Get another token with 'mosctl invite'."
+        )
+        raise MosixError("no-invitation", message, error.exit_status) from None
+    except msgspec.ValidationError as error:
+        raise MosixError("bad-answer", f"The answer of {token.address} is not understood: {error}.") from None
+
+
+def _refused(why: str) -> MosixError:
+    return MosixError("cannot-join", f"This node cannot join: {why}. The token is still valid.", EXIT_REFUSED)
