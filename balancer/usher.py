@@ -25,7 +25,7 @@ def usher(view: View, trace: Trace | None = None) -> Choice | None:
     if short <= 0:
         return _move_held(view)
     if trace is not None:
-        trace.note("memory", "bytes too many in use here, or soon", value=short)
+        trace.note("memory", "memory is short here, or soon will be, by this many bytes", value=short)
     limits = view.limits
     short_now = shortage_bytes(own.mem_used, own.mem_total)
     movable: list[ProcessFacts] = []

@@ -49,7 +49,10 @@ def parser() -> CommandParser:
     made.add_argument("-off", dest="off", action="store_true", help="stop the daemon and forget the map")
     made.add_argument("--keep-map", action="store_true", help="with -off: keep a map that setpe has installed")
     made.add_argument(
-        "-f", dest="file", metavar="FILE", help="the map, or where -r writes it; - or none: stdin, stdout"
+        "-f",
+        dest="file",
+        metavar="FILE",
+        help="the map (default: stdin), or where -r writes it (-: stdout)",
     )
     made.add_argument(
         "-p", dest="node", metavar="ID", help="this node's number, if the map has several of its addresses"

@@ -181,7 +181,7 @@ def _make_missing_key(path: Path) -> None:
     cluster_key.make(path)
     sys.stderr.write(
         f"omdiscd: made a new cluster key, {path}. This node is a cluster of its own until all nodes "
-        "have the same key: copy the file to the others.\n"
+        "have the same key: use mosctl invite and mosctl join, or copy the file to the others.\n"
     )
 
 

@@ -120,4 +120,4 @@ def _convert(raw: Any, form: Any) -> Any:
     try:
         return msgspec.convert(raw, form)
     except msgspec.ValidationError as error:
-        raise MosixError("bad-request", f"What was seen is not said: {error}.", EXIT_USAGE) from None
+        raise MosixError("bad-request", f"Bad position in the log of moves: {error}.", EXIT_USAGE) from None

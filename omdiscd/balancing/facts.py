@@ -17,6 +17,7 @@ from migrated.survey.facts import ProcessVanished, children
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Selection, exempt_reason, is_part_of_openmosix
+from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.programs import DesktopClients, control_group, program_names
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.core.admin_process import ProcessRules
@@ -96,7 +97,11 @@ class ProcessFactsOfHere:
 
     def obstacles(self, pid: int, now: float) -> tuple[list[str], str]:
         """What keeps the balancer from moving this process, busy or not, as of now; and what its user can do."""
-        entry, guest = Sampler().look_at(pid, now), self._guests.get(pid)
+        guests = self._migration.guests()  # also those that have come since the last tick
+        guest = next((one for one in guests if one.pid == pid), None)
+        if guest is None and guest_group(pid) is not None:
+            return ["it is a descendant of a guest, and moves only together with that guest"], ""
+        entry = Sampler().look_at(pid, now) if guest is None else None
         found, cure = [], ""
         if guest is None and (reasons := self._migration.cantmove(pid)):
             found, cure = [listed(reasons)], advice(pid, reasons[0])

@@ -11,6 +11,7 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
+from migrated.jail.guest_limits import PREFIX as _JAIL_PREFIX
 from omdiscd.balancing.cgroups import groups_of, read_file
 from omdiscd.balancing.guest_groups import GUEST_PREFIX, guest_members
 from omprotocol.timeouts import scaled
@@ -19,10 +20,9 @@ log = logging.getLogger(__name__)
 SLICE = "openmosix.slice"
 """Holds all guests under systemd. A weight only counts among siblings, so it is the slice that must be idle."""
 V1_GROUP = "openmosix-idle"
-_JAIL_PREFIX = "openmosix-jail-"
 _SYSTEMCTL_S = scaled(10.0)
-_WEIGHTS = (("cpu.idle", "1", "0"), ("cpu.weight", "1", "100"), ("cpu.shares", "2", "1024"))
-"""File, idle value, normal value; the first that exists is used. cpu.idle came with Linux 5.15."""
+_IDLE_VALUES = {"cpu.idle": "1", "cpu.weight": "1", "cpu.shares": "2"}
+"""By file; the first that exists is used. cpu.idle came with Linux 5.15."""
 
 
 class IdlePriority:
@@ -30,22 +30,22 @@ class IdlePriority:
 
     def __init__(self, record: Path) -> None:
         self._record = record
-        self._idle = {Path(line) for line in read_file(record.parent, record.name).splitlines()}
+        lines = (line.partition(" ") for line in read_file(record.parent, record.name).splitlines())
+        self._idle = {Path(group): weight for weight, _, group in lines}  # with the weight that each had before
         self._failed: set[int] = set()
 
     def lower(self, guests: Iterable[int]) -> None:
         """Give these guests, and their descendants, idle priority. A failure is logged once per guest."""
-        before, failed = set(self._idle), set()
+        before, failed = dict(self._idle), set()
         for group in before:
             if group.name == V1_GROUP:
                 with contextlib.suppress(OSError):  # it is not empty
                     group.rmdir()
-        self._idle = {group for group in before if group.name == SLICE or group.exists()}
+        self._idle = {group: was for group, was in before.items() if group.name == SLICE or group.exists()}
         for pid in guests:
             try:
                 if pid not in self._failed and (found := _group_for(pid)) is not None and found not in self._idle:
-                    _set_idle(found, is_idle=True)
-                    self._idle.add(found)
+                    self._idle[found] = _make_idle(found)
             except (OSError, subprocess.SubprocessError) as error:
                 failed.add(pid)
                 log.warning("lending.guest_keeps_normal_priority", extra={"pid": pid, "error": str(error)})
@@ -58,18 +58,18 @@ class IdlePriority:
         """Give all guests normal priority."""
         if not self._idle:
             return
-        for group in self._idle:
+        for group, weight in self._idle.items():
             try:
-                _set_idle(group, is_idle=False)
+                _restore(group, weight)
             except (OSError, subprocess.SubprocessError) as error:
                 if group.exists():
                     log.warning("lending.group_stays_idle", extra={"group": str(group), "error": str(error)})
-        self._idle = set()
+        self._idle = {}
         self._store()
 
     def _store(self) -> None:
         try:
-            self._record.write_text("".join(f"{group}\n" for group in self._idle))
+            self._record.write_text("".join(f"{weight} {group}\n" for group, weight in self._idle.items()))
         except OSError as error:
             log.warning("lending.not_stored", extra={"path": str(self._record), "error": error.strerror})
 
@@ -77,7 +77,8 @@ class IdlePriority:
 def _group_for(pid: int) -> Path | None:
     """The group whose weight is that of the guest, made if need be; None if the guest is gone. Raises OSError."""
     if version_1 := groups_of(pid, "cpu"):
-        return _move_below(version_1[0], guest_members(pid))
+        jail = next((group for group in version_1 if group.name.startswith(_JAIL_PREFIX)), None)
+        return jail or _move_below(version_1[0], guest_members(pid))
     groups = groups_of(pid, "")
     for group in reversed(groups):
         if group.name == SLICE:
@@ -92,7 +93,7 @@ def _group_for(pid: int) -> Path | None:
 
 
 def _move_below(present: Path, members: Iterable[int]) -> Path:
-    """In version 1 a guest has no group of its own for the CPU: all guests share one."""
+    """In version 1 only a guest with a CPU quota has a group of its own for the CPU: the others share one."""
     group = present if present.name == V1_GROUP else present / V1_GROUP
     group.mkdir(mode=0o755, exist_ok=True)
     for pid in set(members) - set(map(int, read_file(group, "cgroup.procs").split())):
@@ -101,17 +102,32 @@ def _move_below(present: Path, members: Iterable[int]) -> Path:
     return group
 
 
-def _set_idle(group: Path, is_idle: bool) -> None:
+def _make_idle(group: Path) -> str:
+    """Returns the value that `_restore` needs."""
     if group.name == SLICE:
+        weight = "idle" if read_file(group, "cpu.idle") == "1" else read_file(group, "cpu.weight") or "100"
         try:
-            _set_slice_weight("idle" if is_idle else "")
+            _set_slice_weight("idle")
         except subprocess.CalledProcessError:  # "idle" came with systemd 252
-            _set_slice_weight("1" if is_idle else "")
-        return
-    for name, idle, normal in _WEIGHTS:
+            _set_slice_weight("1")
+        return weight
+    path = _weight_file(group)
+    weight = path.read_text().strip()
+    path.write_text(_IDLE_VALUES[path.name])
+    return weight
+
+
+def _restore(group: Path, weight: str) -> None:
+    if group.name == SLICE:
+        _set_slice_weight(weight)
+    else:
+        _weight_file(group).write_text(weight)
+
+
+def _weight_file(group: Path) -> Path:
+    for name in _IDLE_VALUES:
         if (group / name).exists():
-            (group / name).write_text(idle if is_idle else normal)
-            return
+            return group / name
     raise OSError(f"{group} has no cpu controller")
 
 

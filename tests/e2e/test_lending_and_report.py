@@ -55,6 +55,9 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
 
         job = spin(home)
         migrate(home, job, 2)
+        first = ask(home, "explain", pid=job.pid)["text"][0]
+        assert first.startswith("It runs on node 2")
+        assert first.endswith(("is off (stay).", "moves only busy processes.")), first
         lent.wait_for(lambda: "1" in lent.run(["sh", "-c", IDLE], check=False).stdout.split(), "idle priority")
         home.wait_for(lambda: report()["total"]["cpu_s"] > 0, "CPU time on node 2")
         assert not ask(lent, "balancing.lending")["owner_active"]

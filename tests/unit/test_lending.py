@@ -36,13 +36,14 @@ def test_a_jail_is_made_idle_and_a_later_daemon_resets_it(tmp_path: Path, monkey
 
 def test_the_slice_is_set_through_systemd_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     in_groups(monkeypatch, tmp_path / "openmosix.slice/guests.scope/openmosix-jail-1")
+    (tmp_path / "openmosix.slice/cpu.weight").write_text("20\n")
     weights: list[str] = []
     monkeypatch.setattr(idle_priority, "_set_slice_weight", weights.append)
     priority = IdlePriority(tmp_path / "record")
     priority.lower([1, 2])
     priority.lower([])
     priority.reset()
-    assert weights == ["idle", ""]
+    assert weights == ["idle", "20"]
 
 
 def test_a_missing_controller_is_logged_once(

@@ -64,7 +64,7 @@ async def test_a_node_is_asked_when_it_counts_more_migrations() -> None:
 
 
 async def test_a_cursor_that_is_none_is_refused() -> None:
-    with pytest.raises(MosixError, match="What was seen"):
+    with pytest.raises(MosixError, match="position in the log"):
         await TwoNodes().news({"2": 7})
 
 
