@@ -23,12 +23,18 @@ def ensure_kdat(place: CriuPlace) -> None:
     MosixError("no-criu") if not even CRIU as root can make one.
     """
     if not _usable(place):
-        content = _probe(place)
-        temporary = f"{KDAT_PATH}.{os.getpid()}"
-        fd = os.open(temporary, os.O_CREAT | os.O_WRONLY | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
-        with open(fd, "wb") as file:
-            file.write(content)
-        os.rename(temporary, KDAT_PATH)
+        _store(_probe(place))
+
+
+def _store(content: bytes) -> None:
+    """Rewrite the file in place. Every jail of this node's processes has a mount on it, and replacing the file
+    would detach those mounts: CRIU there would lose its cache, and with it the ability to dump.
+    """
+    fd = os.open(KDAT_PATH, os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600)
+    with open(fd, "wb") as file:
+        os.fchown(fd, 0, 0)
+        file.write(content)
+        file.truncate()
 
 
 def _usable(place: CriuPlace) -> bool:

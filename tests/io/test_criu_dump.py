@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from migrated.criu import kdat
 from migrated.criu.dump import DumpRequest, run_dump, start_dump
 from migrated.criu.error import CriuError
 from migrated.criu.images import tasks
@@ -148,3 +149,15 @@ def test_the_kernel_feature_cache_is_made_once(tmp_path: Path) -> None:
     before = Path(KDAT_PATH).stat()
     ensure_kdat(find_criu())
     assert Path(KDAT_PATH).stat().st_ino == before.st_ino
+
+
+def test_an_outdated_kernel_feature_cache_is_renewed_in_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Jails have a mount on this file, which a new file under its name would detach."""
+    cache = tmp_path / "criu.kdat"
+    cache.write_bytes(b"from the previous CRIU")
+    os.utime(cache, (1, 1))
+    monkeypatch.setattr(kdat, "KDAT_PATH", str(cache))
+    monkeypatch.setattr(kdat, "_probe", lambda _place: b"new")
+    with cache.open("rb") as mounted:
+        ensure_kdat(find_criu())
+        assert mounted.read() == b"new"
