@@ -11,6 +11,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/.." && pwd)
 . "$here/say.sh"
 . "$here/venv.sh"
+. "$here/daemon.sh"
 
 action=${1:-}
 prefix=${2:-/usr/local}
@@ -61,7 +62,6 @@ build_environment() {
 install_library() {
     replace 755 "$root/.criu/bin/criu" "$destination$library/criu/bin/criu"
     replace 644 "$root/.criu/lib/libcriu.so.2" "$destination$library/criu/lib/libcriu.so.2"
-    replace 755 "$here/restart-daemon" "$destination$library/restart-daemon"
     if [ -e "$destination$library/venv" ]; then mv "$destination$library/venv" "$new/previous"; fi
     mv "$new/venv" "$destination$library/venv"
 }
@@ -102,31 +102,38 @@ install_support_files() {
 # Removes the files named on standard input.
 remove_files() { while IFS= read -r file; do rm -f "$destination$file"; done; }
 
-has_systemd() { [ -z "$destination" ] && [ -d /run/systemd/system ]; }
+has_systemd() { [ -d /run/systemd/system ]; }
 
 # Makes the running system use what was installed.
 activate() {
-    install -d -m 755 /etc/openmosix /var/lib/openmosix
-    start="/etc/init.d/openmosix start"
+    start=$prefix/sbin/omdiscd
     if has_systemd; then
         systemctl daemon-reload
         start="systemctl enable --now omdiscd openmosix"
     fi
-    status=0
-    "$library/restart-daemon" || status=$?
-    case $status in
-    0) say "installed; omdiscd was restarted" ;;
-    3) say "installed; '$start' starts the node" ;;
-    *) fail "installed, but omdiscd was not restarted" "guests and processes that are away keep running" ;;
-    esac
+    if daemon_is_paused; then
+        resume_daemon || fail "installed, but omdiscd is not running"
+        say "installed; omdiscd was restarted"
+    elif find_daemon "$library"; then
+        fail "installed, but omdiscd (pid $daemon) still is the previous release"
+    else
+        say "installed; '$start' starts the node"
+    fi
+}
+
+clean_up() {
+    rm -rf "$new"
+    [ -n "$destination" ] || resume_daemon
 }
 
 install_all() {
     say "making $library"
     rm -rf "$new"
     mkdir -p "$new"
-    trap 'rm -rf "$new"' EXIT
+    trap clean_up EXIT
+    trap 'exit 1' HUP INT TERM
     build_environment
+    [ -n "$destination" ] || pause_daemon "$library" || true
     install_library
     install_commands
     install_support_files
@@ -136,10 +143,20 @@ install_all() {
     [ -n "$destination" ] || activate
 }
 
+# Guests leave and local processes come home while the commands and CRIU are still there.
+deactivate() {
+    if has_systemd; then
+        systemctl disable --quiet --now openmosix.service && systemctl disable --quiet --now omdiscd.service || return
+    fi
+    if find_daemon "$library"; then PATH=$prefix/sbin:$prefix/bin:$PATH /etc/init.d/openmosix stop; fi
+}
+
 uninstall_all() {
     [ -e "$list" ] || fail "nothing of ours is installed below $base"
+    [ -n "$destination" ] || deactivate || fail "could not stop openMosix; nothing was removed"
     remove_files <"$list"
     rm -rf "$destination$library"
+    if [ -z "$destination" ] && has_systemd; then systemctl daemon-reload; fi
     say "removed; /etc/openmosix and /var/lib/openmosix, which hold your key and journal, were kept"
 }
 

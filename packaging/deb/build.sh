@@ -17,7 +17,7 @@ python=$(basename "$(echo "$stage"/usr/lib/openmosix/venv/lib/python3.*)")
 documents=$stage/usr/share/doc/openmosix
 install -d -m 755 "$documents"
 install -m 644 "$here/copyright" "$documents/copyright"
-for page in README.md docs/SECURITY.md docs/FOLLOWING-THE-HOWTO.md; do
+for page in README.md docs/INSTALL.md docs/SECURITY.md docs/FOLLOWING-THE-HOWTO.md; do
     [ -f "$root/$page" ] && install -m 644 "$root/$page" "$documents/"
 done
 printf 'openmosix (%s) unstable; urgency=medium\n\n  * openMosix in user space.\n\n -- %s  %s\n' "$version" \
@@ -56,7 +56,10 @@ Description: cluster of Linux machines that share processors and memory
  of openMosix: migrate, mosctl, mosrun, mosmon, mps, mtop, setpe, showmap.
 CONTROL
 printf '/etc/init.d/omdiscd\n/etc/init.d/openmosix\n/etc/profile.d/openmosix.sh\n' >"$control/conffiles"
-for script in postinst prerm postrm; do install -m 755 "$here/$script" "$control/$script"; done
+for script in preinst postinst prerm postrm; do
+    sed -e "/^#DAEMON.SH#\$/{r $root/setup/daemon.sh" -e 'd}' "$here/$script" >"$control/$script"
+    chmod 755 "$control/$script"
+done
 (cd "$stage" && find . -type f ! -path './DEBIAN/*' -printf '%P\0' | LC_ALL=C sort -z | xargs -0 md5sum) >"$control/md5sums"
 chmod 644 "$control/control" "$control/conffiles" "$control/md5sums"
 

@@ -12,4 +12,5 @@ version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/pyproject.toml")
 sh "$root/packaging/stage.sh" "$work/stage"
 python=$(basename "$(echo "$work"/stage/usr/lib/openmosix/venv/lib/python3.*)")
 rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $output" --define "stage $work/stage" \
-    --define "om_version $version" --define "om_python $python" "$here/openmosix.spec"
+    --define "om_version $version" --define "om_python $python" --define "om_daemon_sh $root/setup/daemon.sh" \
+    "$here/openmosix.spec"

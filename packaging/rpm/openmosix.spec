@@ -23,12 +23,16 @@ mkdir -p %{buildroot}/usr/lib/systemd
 mv %{buildroot}/lib/systemd/system %{buildroot}/usr/lib/systemd/system
 rm -rf %{buildroot}/lib
 
+%pre
+%include %{om_daemon_sh}
+if [ "$1" -gt 1 ]; then pause_daemon /usr/lib/openmosix || :; fi
+
 %post
 getent group openmosix >/dev/null || groupadd --system openmosix
 install -d -m 755 /etc/openmosix /var/lib/openmosix
 if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 if [ "$1" -gt 1 ]; then
-    if [ -d /run/openmosix ]; then touch /run/openmosix/restart-after-upgrade; fi
+    : # The daemon starts again after the transaction.
 elif [ -d /run/systemd/system ]; then
     systemctl enable --now omdiscd.service openmosix.service || :
 elif command -v chkconfig >/dev/null; then
@@ -49,11 +53,8 @@ fi
 %posttrans
 # Release 0.1.0 deletes all bytecode when it is replaced, after this package has been unpacked.
 /usr/lib/openmosix/venv/bin/python -m compileall -q --invalidation-mode checked-hash /usr/lib/openmosix/venv/lib || :
-# Only the daemon: stopping openmosix.service would empty the node.
-if [ -e /run/openmosix/restart-after-upgrade ]; then
-    rm -f /run/openmosix/restart-after-upgrade
-    /usr/lib/openmosix/restart-daemon || :
-fi
+%include %{om_daemon_sh}
+resume_daemon || :
 
 %files
 %config(noreplace) /etc/init.d/*
