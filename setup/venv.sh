@@ -1,18 +1,27 @@
 # The virtual environment .venv with exactly what requirements.lock names. Sourced by setup.sh.
 
-# The system's own interpreter first: other users' processes can reach it, one below /root they cannot.
+# Builds for old C libraries, such as conda's, lack these system calls.
+PYTHON_CHECK='import os, sys; sys.exit(sys.version_info < (3, 11) or not {"pidfd_open", "memfd_create"} <= set(dir(os)))'
+
+# $PYTHON if set, else the system's own first: other users' processes can reach it, one below /root they cannot.
 find_python() {
-    for candidate in /usr/bin/python3 python3 python3.13 python3.12 python3.11; do
+    for candidate in ${PYTHON:-/usr/bin/python3 python3 python3.13 python3.12 python3.11}; do
         path=$(command -v "$candidate" 2>/dev/null) || continue
-        if "$path" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+        if "$path" -c "$PYTHON_CHECK" 2>/dev/null; then
             printf '%s' "$path"
             return
         fi
     done
-    fail "no Python 3.11 or newer found" "Debian 12 and 13 have it: apt-get install python3"
+    [ -z "${PYTHON:-}" ] || fail "PYTHON=$PYTHON is not a Python 3.11 or newer with os.pidfd_open and os.memfd_create"
+    fail "no Python 3.11 or newer with os.pidfd_open and os.memfd_create found" "Debian 12 and 13 have it: apt-get install python3"
 }
 
 set_up_venv() {
+    # An environment keeps its interpreter until $PYTHON names another.
+    if [ -n "${PYTHON:-}" ]; then
+        python=$(find_python)
+        [ "$(readlink -f "$python")" = "$(readlink -f .venv/bin/python)" ] || rm -rf .venv
+    fi
     wanted=$(cat requirements.lock pyproject.toml setup/venv.sh | sha256sum | cut -d' ' -f1)" $root"
     if [ -x .venv/bin/python ] && [ "$(cat .venv/.stamp 2>/dev/null)" = "$wanted" ]; then return; fi
     python=$(find_python)
