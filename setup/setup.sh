@@ -17,4 +17,4 @@ if command -v flock >/dev/null; then flock 9; fi
 
 set_up_packages
 set_up_venv
-set_up_criu
+set_up_criu "$root/.criu"
