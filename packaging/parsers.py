@@ -18,6 +18,7 @@ COMMANDS: dict[str, tuple[str, list[str]]] = {
     "mtop": ("moscmd.mtop", []),
     "omdiscd": ("omdiscd.main", []),
     "omlab": ("omlab.main", []),
+    "omsetup": ("omsetup.main", []),
     "openmosixanalyzer": ("openmosixview.main:analyzer_main", []),
     "openmosixcollector": ("openmosixview.collector.command", []),
     "openmosixhistory": ("openmosixview.main:history_main", []),

@@ -69,7 +69,7 @@ install_library() {
 install_commands() {
     for script in "$destination$library"/venv/bin/*; do
         name=$(basename "$script")
-        grep -qsE '^from (omdiscd|moscmd|openmosixview|omlab)\.' "$script" || continue
+        grep -qsE '^from (omdiscd|moscmd|openmosixview|omlab|omsetup)\.' "$script" || continue
         directory=bin
         [ "$name" = omdiscd ] && directory=sbin
         mkdir -p "$base/$directory"

@@ -27,7 +27,7 @@ apt_install() {
     shift
     command -v apt-get >/dev/null || fail "missing for $purpose: $*" \
         "this is no Debian; install their equivalents and run again"
-    [ "$(id -u)" = 0 ] || fail "missing for $purpose: $*" "run 'make setup' as root once, or: apt-get install $*"
+    [ "$(id -u)" = 0 ] || fail "missing for $purpose: $*" "run this as root once, or: apt-get install $*"
     say "installing for $purpose: $*"
     log=$(mktemp)
     if [ -z "${apt_updated:-}" ]; then

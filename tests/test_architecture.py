@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
-ROOMS = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab")
+ROOMS = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
 HEAVY = ("aiohttp.web", "cryptography.x509", "msgspec", "netifaces", "psutil", "uvloop")

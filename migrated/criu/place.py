@@ -1,6 +1,6 @@
 """Which CRIU is used on this node.
 
-Looks in OPENMOSIX_CRIU_DIR, <checkout>/.criu, beside an installed environment, /usr/lib/openmosix/criu, and
+Looks in OPENMOSIX_CRIU_DIR, in this installation's own directory, in those of other kinds of installation, and
 then for the system's own, and takes the first that is complete and at least 4.1. A directory of ours holds
 bin/criu and lib/libcriu.so.2. Always absolute paths: neither the binary nor the library is searched for by the
 loader. Blocks for one `criu --version`.
@@ -14,6 +14,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from omprotocol.errors import EXIT_FAILED, MosixError
 from omprotocol.timeouts import scaled
 
 MINIMUM_VERSION = (4, 1)
+_SOURCE_ROOT = Path(__file__).resolve().parents[2]
 _SYSTEM_LIBRARIES = (
     "/usr/lib/x86_64-linux-gnu",
     "/usr/lib64",
@@ -72,17 +74,29 @@ def find_criu() -> CriuPlace:
             if version >= MINIMUM_VERSION:
                 return CriuPlace(str(binary), str(library), version)
             looked.append(f"{binary}: version {'.'.join(map(str, version)) or 'unknown'}, 4.1 or newer is needed")
+    setup = Path(sysconfig.get_path("scripts")) / "omsetup"
     raise MosixError(
-        "no-criu", "No usable CRIU on this node, so nothing can migrate: " + "; ".join(looked), EXIT_FAILED
+        "no-criu",
+        f"No usable CRIU on this node, so nothing can migrate. Run {setup} as root, then restart omdiscd "
+        f"({'; '.join(looked)}).",
+        EXIT_FAILED,
     )
 
 
+def own_directory() -> Path:
+    """Where set-up puts the CRIU of this installation: a checkout, `make install` or a package, or pip."""
+    environment = Path(sys.prefix)
+    if (_SOURCE_ROOT / "setup" / "criu.sh").exists():
+        return _SOURCE_ROOT / ".criu"
+    if environment.match("lib/openmosix/venv"):
+        return environment.parent / "criu"
+    return environment / "lib" / "openmosix" / "criu"
+
+
 def _candidates() -> list[tuple[Path, Path]]:
-    directories = [
-        Path(__file__).resolve().parents[2] / ".criu",
-        Path(sys.prefix).parent / "criu",
-        Path("/usr/lib/openmosix/criu"),
-    ]
+    others = [_SOURCE_ROOT / ".criu", Path(sys.prefix).parent / "criu", Path("/usr/lib/openmosix/criu")]
+    own = own_directory()
+    directories = [own, *(directory for directory in others if directory != own and directory.is_dir())]
     if given := os.environ.get("OPENMOSIX_CRIU_DIR"):
         directories.insert(0, Path(given).resolve())
     pairs = [(directory / "bin" / "criu", directory / "lib" / "libcriu.so.2") for directory in directories]

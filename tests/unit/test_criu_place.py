@@ -1,5 +1,6 @@
 """Which CRIU is taken, and what is said when there is none; what is read from its log."""
 
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -45,6 +46,22 @@ def test_what_was_looked_at_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyP
     with pytest.raises(MosixError, match=r"version 3\.17\.1, 4\.1 or newer.*bin/criu: not there") as caught:
         place.find_criu()
     assert caught.value.code == "no-criu"
+    assert f"Run {Path(sys.executable).with_name('omsetup')} as root" in caught.value.message
+
+
+@pytest.mark.parametrize(
+    ("environment", "directory"),
+    [("opt/cluster", "opt/cluster/lib/openmosix/criu"), ("usr/lib/openmosix/venv", "usr/lib/openmosix/criu")],
+    ids=["pip", "package"],
+)
+def test_criu_is_found_where_set_up_puts_it(
+    environment: str, directory: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("OPENMOSIX_CRIU_DIR", raising=False)
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / environment))
+    monkeypatch.setattr(place, "_SOURCE_ROOT", tmp_path / environment / "lib/python3/site-packages")
+    made_up(place.own_directory(), "4.2.1")
+    assert place.find_criu().binary == str(tmp_path / directory / "bin/criu")
 
 
 def test_the_log_tells_the_reason(tmp_path: Path) -> None:
