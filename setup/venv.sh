@@ -22,7 +22,7 @@ set_up_venv() {
         python=$(find_python)
         [ "$(readlink -f "$python")" = "$(readlink -f .venv/bin/python)" ] || rm -rf .venv
     fi
-    wanted=$(cat requirements.lock pyproject.toml setup/venv.sh | sha256sum | cut -d' ' -f1)" $root"
+    wanted=$(cat requirements.lock pyproject.toml setup/venv.sh scripts/* | sha256sum | cut -d' ' -f1)" $root"
     if [ -x .venv/bin/python ] && [ "$(cat .venv/.stamp 2>/dev/null)" = "$wanted" ]; then return; fi
     python=$(find_python)
     if ! [ -x .venv/bin/pip ] || [ "$(cat .venv/.home 2>/dev/null || echo "$root")" != "$root" ]; then
