@@ -108,7 +108,7 @@ def _guarded(prog: str, body: Body, arguments: Sequence[str]) -> int:
     except Exception as error:
         if os.environ.get("OPENMOSIX_DEBUG"):
             raise
-        _complain(prog, f"failed on an error of its own, {type(error).__name__}: {error}")
+        _complain(prog, f"internal error (OPENMOSIX_DEBUG=1 shows where): {type(error).__name__}: {error}")
         return EXIT_FAILED
 
 

@@ -65,32 +65,39 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     "nolstay": _switch("nolstay", "local processes may leave again", "-lstay"),
     "block": _switch("block", "accept no guests"),
     "noblock": _switch("noblock", "accept guests again", "-block"),
-    "quiet": _switch("quiet", "stop telling the load and balancing"),
-    "noquiet": _switch("noquiet", "tell the load and balance again", "-quiet"),
+    "quiet": _switch("quiet", "stop reporting this node's load, and stop balancing"),
+    "noquiet": _switch("noquiet", "report the load and balance again", "-quiet"),
     "nomfs": _switch("nomfs", "serve no files to other nodes over MFS", "-mfs"),
     "mfs": _switch("mfs", "serve files over MFS again", "-nomfs", "nonomfs"),
     "expel": _evacuate("expel", "send all guests away and accept no more; returns when done"),
     "bring": _evacuate("bring", "bring all local processes home and keep them; returns when done"),
     "drain": _evacuate("drain", "send all guests away and stay empty, also after a restart, until undrain"),
-    "undrain": Subcommand("", 0, 0, "end draining", lambda i: undrain(i.node, i.as_json)),
-    "stop": _evacuate("stop", "take no part in the cluster: guests leave, local processes come home, until start"),
+    "undrain": Subcommand("", 0, 0, "accept guests again after drain", lambda i: undrain(i.node, i.as_json)),
+    "stop": _evacuate("stop", "send guests away, bring local processes home, and move nothing until start"),
     "start": Subcommand("", 0, 0, "take part again after stop", lambda i: start(i.node, i.as_json)),
     "getload": _query("getload", "load: 100 is one process on one standard processor"),
     "getspeed": _query("getspeed", "speed of a processor of the node", "speedof"),
-    "status": _query("status", "up or down, and the switches that are on", "stat"),
+    "status": _query("status", "up or down, the switches that are on, and why it cannot take guests", "stat"),
     "isup": _query("isup", "whether the node is up: yes or no"),
-    "getmem": _query("getmem", "logically free memory in bytes", "memory", "mem"),
+    "getmem": _query("getmem", "available memory in bytes, reclaimable caches included", "memory", "mem"),
     "getfree": _query(
-        "getfree", "physically free memory in bytes", "getrawmem", "getrawfree", "rawfree"
+        "getfree", "unused memory in bytes", "getrawmem", "getrawfree", "rawfree"
     ),
-    "getutil": _query("getutil", "utilizability", "util", "getutilizability", "utilizability"),
-    "getyard": Subcommand("", 0, 0, "the yardstick", lambda i: getyard(i.node, i.as_json)),
+    "getutil": _query(
+        "getutil", "CPU capacity that paging leaves usable, in %", "util", "getutilizability", "utilizability"
+    ),
+    "getyard": Subcommand(
+        "", 0, 0, "the yardstick: the processor speed to which loads refer", lambda i: getyard(i.node, i.as_json)
+    ),
     "getdecay": Subcommand(
-        "", 0, 0, "how statistics decay", lambda i: getdecay(i.node, i.as_json), ("decay",)
+        "", 0, 0, "how fast the balancer forgets a process's past CPU and I/O use",
+        lambda i: getdecay(i.node, i.as_json), ("decay",),
     ),
-    "gettune": Subcommand("", 0, 0, "the overhead parameters", lambda i: gettune(i.node, i.as_json)),
+    "gettune": Subcommand(
+        "", 0, 0, "openMosix's cost parameters, which have no effect here", lambda i: gettune(i.node, i.as_json)
+    ),
     "whois": Subcommand(
-        "[NODE|ADDRESS|HOST]", 0, 1, "number of this node, address of a node, number of a host",
+        "[NODE|ADDRESS|HOST]", 0, 1, "the number of this node or of a host, or the address of a node",
         lambda i: whois(i.words[0] if i.words else None, i.as_json),
     ),
     "setspeed": Subcommand(
@@ -102,7 +109,7 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         lambda i: setyard(i.words[0] if i.words else None, i.node, i.as_json),
     ),
     "setdecay": Subcommand(
-        "INTERVAL SLOW FAST", 3, 3, "decay every INTERVAL s (1-65535); leave SLOW and FAST of 1000, SLOW >= FAST",
+        "INTERVAL SLOW FAST", 3, 3, "every INTERVAL s, keep SLOW or FAST thousandths of a process's statistics",
         lambda i: setdecay(i.words, i.node, i.as_json),
     ),
     "explain": Subcommand(

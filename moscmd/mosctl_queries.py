@@ -145,22 +145,35 @@ def _standing(name: str, node: int, as_json: bool) -> int:
             words.append("drain")
             shown = [word for word in words if word != "block" or settings["block"]]
     problem = problems_of_nodes().get(node, "") if name == "status" and is_up else ""
+    owner_active = name == "status" and node == 0 and _is_owner_active()
     if as_json:
         data: dict[str, Any] = {"node": node, "up": is_up, "answered": silence is None, "flags": words}
         if name == "status":
             data["problem"] = problem
         if name == "status" and node == 0:
-            data["daemon"] = request("status")
+            data |= {"daemon": request("status"), "owner_active": owner_active}
         print_json(name, data)
     elif name == "status":
         unable = f", but cannot take guests: {printable(problem).rstrip('.')}" if problem else ""
         print(",".join(["up" if is_up else "down", *shown]) + unable + ".")
+        if owner_active:
+            print("Takes no guests now: its owner is using it ([balancing] lend).")
     elif silence is None:
         print("yes" if is_up else "no")
     else:
         sys.stderr.write("no (it seems)\n")
         return silence.exit_status
     return EXIT_OK
+
+
+def _is_owner_active() -> bool:
+    """Whether this node is a lent workstation that its owner is using."""
+    try:
+        return bool(request("balancing.lending")["owner_active"])
+    except MosixError as error:
+        if error.code != "unknown-verb":
+            raise
+        return False
 
 
 def _guess(speed: int, node: int) -> str:

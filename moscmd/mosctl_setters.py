@@ -76,5 +76,5 @@ def setdecay(words: list[str], node: int, as_json: bool) -> int:
     if as_json:
         print_json("setdecay", answer | {"interval_s": interval, "slow": slow, "fast": fast})
     else:
-        print("Decay settings were so already." if answer["already"] else "Decay settings changed.")
+        print("Decay settings already have these values." if answer["already"] else "Decay settings changed.")
     return EXIT_OK

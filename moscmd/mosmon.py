@@ -62,9 +62,17 @@ def parser() -> CommandParser:
     what.add_argument("-l", dest="quantity", action="store_const", const="load", help="load (the default)")
     what.add_argument("-L", dest="quantity", action="store_const", const="log", help="load, logarithmic")
     what.add_argument("-s", dest="quantity", action="store_const", const="speed", help="speed")
-    what.add_argument("-m", dest="quantity", action="store_const", const="memory", help="used of total memory")
-    what.add_argument("-r", dest="quantity", action="store_const", const="raw", help="raw used of total memory")
-    what.add_argument("-u", dest="quantity", action="store_const", const="util", help="utilizability")
+    what.add_argument("-m", dest="quantity", action="store_const", const="memory", help="used and total memory")
+    what.add_argument(
+        "-r", dest="quantity", action="store_const", const="raw", help="the same, counting caches as used"
+    )
+    what.add_argument(
+        "-u",
+        dest="quantity",
+        action="store_const",
+        const="util",
+        help="utilizability: CPU capacity that paging leaves usable",
+    )
     what.add_argument("-d", dest="dead", action="store_true", help="dead nodes, too")
     what.add_argument("-t", dest="total", action="store_true", help="the total of all nodes")
     how = made.add_argument_group("how to show it")

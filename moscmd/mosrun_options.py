@@ -101,7 +101,7 @@ def parse_wishes(arguments: list[str]) -> Wishes:
         raise usage("no program is named")
     if takes_argv0:
         if len(wishes.program) < 2:
-            raise usage("-z needs the program and what it shall be called")
+            raise usage("-z needs the program and its argv[0]")
         wishes.argv0 = wishes.program.pop(1)
     wishes.lock = _lock(wishes, lock)
     return wishes

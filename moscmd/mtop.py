@@ -125,7 +125,7 @@ def _order(text: str) -> tuple[str, bool]:
     name = text.lstrip("+-")
     sort = TOP_NAMES.get(name.upper(), name.lower())
     if sort not in SORTS:
-        raise MosixError("usage", f"-o: there is no order {text[:20]!r}; there are {', '.join(SORTS)}", EXIT_USAGE)
+        raise MosixError("usage", f"-o: unknown sort key {text[:20]!r}; use one of {', '.join(SORTS)}", EXIT_USAGE)
     return sort, text.startswith("-")
 
 

@@ -30,7 +30,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _showmap(arguments: Sequence[str]) -> int:
     parser = CommandParser(
         "showmap",
-        "Show the nodes of the cluster: number, address, and how many consecutive ones begin there.",
+        "Show the nodes of the cluster: number (hexadecimal) and address.",
         "showmap          the nodes that are up\nshowmap --all    also those that are down or left",
     )
     parser.add_argument("-a", "--all", action="store_true", help="list nodes that are down or left, too")

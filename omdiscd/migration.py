@@ -294,7 +294,7 @@ class Migration:
         try:
             hints = msgspec.convert(args.get("hints", {}), Hints)
         except msgspec.ValidationError as error:
-            raise MosixError("bad-request", f"The hints are none: {error}.", 255) from None
+            raise MosixError("bad-request", f"The hints are invalid: {error}.", 255) from None
         advisor, to = self._advisor, args.get("to", "home")
         by_itself = hints != NO_HINTS  # that node's balancer wants it, and nobody else
         objection = advisor.objection(facts.pid, self._target(to)) if advisor is not None and by_itself else ""
@@ -352,7 +352,7 @@ class _Facts:
         if member is None:
             raise unknown_node(node)
         if not member.is_up:
-            raise MosixError("node-down", f"Node #{node} is down.", EXIT_NOT_FOUND)
+            raise MosixError("node-down", f"Node #{node} is down: see 'mosctl doctor {node}'.", EXIT_NOT_FOUND)
         return member.address
 
 

@@ -72,7 +72,7 @@ class UsersElsewhere:
         try:
             user = msgspec.convert(args.get("user"), AskedUser)
         except msgspec.ValidationError as error:
-            raise MosixError("bad-request", f"Who asks is not said: {error}.", EXIT_USAGE) from None
+            raise MosixError("bad-request", f"The request names no valid user: {error}.", EXIT_USAGE) from None
         caller = await self._caller(user, peer)
         if verb in STEERING:
             if why_not := self._why_nobody():
@@ -92,7 +92,7 @@ class UsersElsewhere:
     def _why_nobody(self) -> str:
         if self._node.config.steering.from_other_nodes != "nothing":
             return ""
-        return f"Node {self._node.number} lets nobody of another node steer its processes ([steering])."
+        return f"Node {self._node.number} does not let users of other nodes control its processes ([steering])."
 
 
 def _verb(args: dict[str, Any]) -> str:
@@ -105,5 +105,5 @@ def _verb(args: dict[str, Any]) -> str:
 def _inner(args: dict[str, Any]) -> dict[str, Any]:
     inner = args.get("args", {})
     if not isinstance(inner, dict):
-        raise MosixError("bad-request", "The arguments of the question are none.", EXIT_USAGE)
+        raise MosixError("bad-request", "The arguments of the request are not an object.", EXIT_USAGE)
     return inner

@@ -28,7 +28,10 @@ def load(path: Path) -> bytes:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError:
-        raise MosixError("no-key", f"There is no cluster key at {path}: make one with 'mosctl key init'.") from None
+        raise MosixError(
+            "no-key",
+            f"There is no cluster key at {path}: get one with 'mosctl join', or make one with 'mosctl key init'.",
+        ) from None
     except OSError as error:
         raise _refused(path, f"it cannot be opened ({error.strerror})") from None
     try:
@@ -95,7 +98,7 @@ def _check_file(path: Path, status: os.stat_result) -> None:
         raise _refused(path, f"it belongs to uid {status.st_uid}, not to root", f"chown root:root {path}")
     if status.st_mode & 0o077:
         mode = stat.S_IMODE(status.st_mode)
-        raise _refused(path, f"its mode {mode:04o} lets others at it", f"chmod 0400 {path}")
+        raise _refused(path, f"its mode {mode:04o} gives other users access", f"chmod 0400 {path}")
 
 
 def _check_parents(path: Path) -> None:

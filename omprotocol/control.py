@@ -100,7 +100,7 @@ def _parsed(line: bytes) -> dict[str, Any]:
     except (ValueError, RecursionError):
         answer = None
     if not isinstance(answer, dict):
-        raise MosixError("bad-answer", "The openMosix daemon gave an answer that makes no sense: see its log.")
+        raise MosixError("bad-answer", "The openMosix daemon gave an invalid answer: see its log.")
     return answer
 
 

@@ -57,7 +57,7 @@ async def call(
         ) from None
     except ssl.SSLCertVerificationError as error:
         why = "is another node" if "ostname" in error.verify_message else "has another cluster key"
-        raise PeerRefused("peer-stranger", f"Who answers as {where} {why}.", EXIT_REFUSED) from None
+        raise PeerRefused("peer-stranger", f"The machine at the address of {where} {why}.", EXIT_REFUSED) from None
     except ssl.SSLError as error:
         raise PeerRefused("peer-refused", f"{where} refused the connection: {error.reason}.", EXIT_REFUSED) from None
     except OSError as error:

@@ -67,7 +67,9 @@ def not_configured(node: int) -> MosixError:
 
 def no_response(node: int) -> MosixError:
     """The error for a configured node that gives no answer."""
-    return MosixError("no-response", f"Error: no response from node #{node}", EXIT_TIMEOUT)
+    return MosixError(
+        "no-response", f"Error: no response from node #{node}; 'mosctl doctor {node}' says why", EXIT_TIMEOUT
+    )
 
 
 def facts_from_plain(plain: Mapping[str, Any], node: int) -> NodeFacts:

@@ -69,7 +69,7 @@ class ProcessVerbs:
     async def _renice(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid, nice = check_steering(caller, args), whole(args, "value")
         if not -20 <= nice <= 19:
-            raise MosixError("improper-value", "A nice value is within -20 and 19.", EXIT_USAGE)
+            raise MosixError("improper-value", "A nice value must be between -20 and 19.", EXIT_USAGE)
         try:
             if nice < os.getpriority(os.PRIO_PROCESS, pid) and not caller.is_admin:
                 message = f"Process {pid}: only an administrator may lower a nice value."
@@ -100,7 +100,7 @@ class ProcessVerbs:
         """Ask for a guest to go `home` or where it is best (`balance`); returns before it has gone."""
         pid, to = check_steering(caller, args), args.get("to")
         if to != "home" and to != "balance":
-            raise MosixError("improper-value", "A guest is sent home or balance.", EXIT_USAGE)
+            raise MosixError("improper-value", "A guest can only be sent to 'home' or 'balance'.", EXIT_USAGE)
         self._send_guest(pid, to)
         return {"pid": pid, "to": to}
 
@@ -124,7 +124,7 @@ def _why_not(caller: Caller, owners: frozenset[int]) -> str:
         return ""
     if not caller.is_admin:
         return "belongs to another user"
-    return "belongs to the system: it is for root of its own node" if min(owners) < FIRST_ORDINARY_UID else ""
+    return "belongs to the system: only root on its own node may control it" if min(owners) < FIRST_ORDINARY_UID else ""
 
 
 def _wanted(args: dict[str, Any]) -> Wanted:

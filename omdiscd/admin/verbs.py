@@ -66,7 +66,7 @@ class AdminVerbs:
         async def handler(caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
             async def progress(body: dict[str, Any]) -> None:
                 if caller.is_gone:
-                    raise MosixError("interrupted", "Nobody waits any more: no further process is moved.")
+                    raise MosixError("interrupted", "The caller has gone, so no further move is started.")
                 await caller.progress(body)
 
             node = whole(args, "node", 0)
@@ -177,7 +177,9 @@ class AdminVerbs:
     async def _peer_action(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         action, inner = self._actions.get(str(args.get("action"))), args.get("args")
         if action is None or not isinstance(inner, dict):
-            raise MosixError("bad-request", "This node does not know that order.", EXIT_USAGE)
+            raise MosixError(
+                "bad-request", "That node does not know this request: upgrade openMosix there.", EXIT_USAGE
+            )
         return await action(inner, _no_progress)
 
 

@@ -70,7 +70,9 @@ class Registry:
         """
         entry = self._verbs.get(verb)
         if entry is None:
-            raise MosixError("unknown-verb", f"The daemon knows no request '{verb[:40]}'.", EXIT_FAILED)
+            raise MosixError(
+                "unknown-verb", f"omdiscd knows no request '{verb[:40]}': if it was upgraded, restart it.", EXIT_FAILED
+            )
         handler, access = entry
         if access == "admin" and not caller.is_admin:
             message = "Permission denied: this needs root or membership of the group openmosix."

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import os
 import ssl
+import time
 from collections.abc import Callable
 from typing import Annotated, Any, TypeVar
 
@@ -25,6 +26,7 @@ from omprotocol.timeouts import scaled
 
 CONNECT_VERB = "doctor.connect"
 CONNECT_S = scaled(3.0)
+_LOOK_S = 0.2
 _Ports = Annotated[list[Port], msgspec.Meta(max_length=2)]
 _Form = TypeVar("_Form")
 Tried = list[tuple[int, str]]
@@ -49,6 +51,9 @@ class PortTests:
     async def tried_by(self, other: int) -> Tried:
         """Have that node connect to the ports of this one. Raises MosixError if it cannot be asked."""
         network = self._node.config.network
+        serves_files = self._serves_files()
+        if serves_files:
+            await self._until_listening(network.mfs_port)
         with contextlib.ExitStack() as listeners:
             plain = []
             for ports in (self._guest_ports, reversed(self._guest_ports)):
@@ -56,7 +61,7 @@ class PortTests:
                     plain.append(listeners.enter_context(listen_on_first_free(self._node.address, ports)))
             request = _Request(
                 plain=[listener.getsockname()[1] for listener in plain],
-                tls=[network.peer_port, *([network.mfs_port] if self._serves_files() else [])],
+                tls=[network.peer_port, *([network.mfs_port] if serves_files else [])],
             )
             answer = await self._node.call_peer(other, CONNECT_VERB, msgspec.to_builtins(request), PEER_TIMEOUT_S)
         return checked(answer.get("tried"), Tried)
@@ -66,10 +71,19 @@ class PortTests:
         request = checked(args, _Request)
         member = self._node.member(peer.node)
         address = member.address if member is not None else peer.address
-        tls = {"ssl": client_context(self._node.identity), "server_hostname": node_name(peer.node)}
+        tls = self._tls_to(peer.node)
         ports = [*request.plain, *request.tls]
         errors = await asyncio.gather(*(_connect(address, port, tls if port in request.tls else {}) for port in ports))
         return {"tried": list(zip(ports, errors, strict=True))}
+
+    async def _until_listening(self, port: int) -> None:
+        """The MFS server starts a moment after the daemon; that must not look like a firewall."""
+        node, deadline = self._node, time.monotonic() + CONNECT_S
+        while await _connect(node.address, port, self._tls_to(node.number)) and time.monotonic() < deadline:
+            await asyncio.sleep(_LOOK_S)
+
+    def _tls_to(self, node: int) -> dict[str, Any]:
+        return {"ssl": client_context(self._node.identity), "server_hostname": node_name(node)}
 
 
 def checked(raw: object, form: type[_Form]) -> _Form:

@@ -105,7 +105,7 @@ class Inviting:
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verb."""
-        verbs.add("cluster.invite", self._invite, "admin")
+        verbs.add("cluster.invite", self._invite, "owner")  # the handler requires root
 
     async def run(self) -> None:
         """Serve invitations until cancelled."""

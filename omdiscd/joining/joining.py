@@ -24,7 +24,17 @@ from omdiscd.io.interfaces import present_interfaces
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.joining.file_changes import FileChanges
 from omdiscd.joining.network_section import network_keys, with_network_keys
-from omdiscd.joining.protocol import INVITER, JOINER, KEY_VERB, SHARED_SETTINGS, TERMS_VERB, Key, Terms, require_root
+from omdiscd.joining.protocol import (
+    ADVISED_SETTINGS,
+    INVITER,
+    JOINER,
+    KEY_VERB,
+    SHARED_SETTINGS,
+    TERMS_VERB,
+    Key,
+    Terms,
+    require_root,
+)
 from omdiscd.node import PEER_TIMEOUT_S, MemberView, Node
 from omdiscd.settings import Settings
 from omprotocol import cluster_key, peer
@@ -57,8 +67,8 @@ class Joining:
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
-        verbs.add("cluster.join", self._join, "admin")
-        verbs.add("cluster.seed", self._seed, "admin")
+        verbs.add("cluster.join", self._join, "owner")  # both handlers require root
+        verbs.add("cluster.seed", self._seed, "owner")
 
     async def run(self) -> None:
         """Return at once."""
@@ -94,7 +104,7 @@ class Joining:
         is_used = interface in self._settings.interfaces
         terms = await _ask(token, TERMS_VERB, {"address": self._node.address if is_used else address}, Terms)
         network = _network_of(terms, token.address)
-        optional: dict[str, list[str]] = {}
+        optional = _not_default({key: getattr(network, key) for key in ADVISED_SETTINGS})
         if not terms.map and (network.seeds or not network.multicast):
             optional["seeds"] = list(dict.fromkeys((token.address, *network.seeds)))[:SEEDS_MAX]
         if keeps_interface or not is_used:
@@ -144,8 +154,7 @@ class Joining:
         """Make [network] have the `wanted` values, and the `optional` ones for keys that it does not set."""
         path = self._node.paths.config_file
         text = path.read_bytes().decode("utf-8", "surrogateescape") if path.exists() else ""
-        defaults = msgspec.structs.asdict(Network())
-        added = {key: value for key, value in wanted.items() if value != defaults[key]} | dict(optional)
+        added = _not_default(wanted) | dict(optional)
         try:
             present = network_keys(text)
             for key, value in wanted.items():
@@ -180,9 +189,15 @@ class Joining:
         settings.numbering.own(found)
 
 
+def _not_default(settings: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in settings.items() if value != getattr(Network(), key)}
+
+
 def _network_of(terms: Terms, inviter: str) -> Network:
     try:
-        return msgspec.convert({key: terms.network[key] for key in (*SHARED_SETTINGS, "seeds")}, Network)
+        return msgspec.convert(
+            {key: terms.network[key] for key in (*SHARED_SETTINGS, *ADVISED_SETTINGS, "seeds")}, Network
+        )
     except (KeyError, msgspec.ValidationError) as error:
         raise _refused(f"the settings of {inviter} are not understood ({error}). Install the same release") from None
 

@@ -22,10 +22,10 @@ from omprotocol.errors import EXIT_REFUSED, MosixError
 INVITER, JOINER = 1, 2
 """The two roles, as the node numbers in their certificates."""
 TERMS_VERB, KEY_VERB = "terms", "key"
-SHARED_SETTINGS = (
-    "label", "group", "multicast", "multicast_ttl", "discovery_port", "gossip_port", "peer_port", "mfs_port",
-)  # fmt: skip
-"""The keys of [network] that a new node takes over."""
+SHARED_SETTINGS = ("label", "group", "discovery_port", "gossip_port", "peer_port", "mfs_port")
+"""The keys of [network] in which all nodes must agree."""
+ADVISED_SETTINGS = ("multicast", "multicast_ttl")
+"""Those that a new node takes over unless it sets them itself."""
 
 
 class Terms(msgspec.Struct, frozen=True):

@@ -185,6 +185,20 @@ async def test_emptying_a_node(bench: CommandBench) -> None:
     assert not bench.service.settings.drain
 
 
+async def test_status_says_why_no_guests_are_taken(bench: CommandBench) -> None:
+    async def problems(_caller: object, _args: object) -> dict[str, object]:
+        return {"node": 1, "problems": {"2": ["/dev/fuse is missing"]}}
+
+    async def lending(_caller: object, _args: object) -> dict[str, object]:
+        return {"lent": True, "owner_active": True}
+
+    bench.registry.add("node.problems", problems, "anyone")
+    bench.registry.add("balancing.lending", lending, "anyone")
+    said = await bench.say(mosctl.main, "status", "2")
+    assert said.out == "up,lstay, but cannot take guests: /dev/fuse is missing.\n"
+    assert (await bench.say(mosctl.main, "status")).out.startswith("up.\nTakes no guests now: its owner is using it")
+
+
 async def test_json(bench: CommandBench) -> None:
     for words in ("getload 2", "status 3", "getyard", "getdecay", "gettune", "whois", "block", "setspeed 5"):
         said = await bench.say(mosctl.main, "--json", *words.split())

@@ -121,9 +121,9 @@ async def test_guests_are_told_and_sent_away_for_those_who_may(sleeper: Sleeper)
     who = {"pid": sleeper.pid, "start": sleeper.start}
     with pytest.raises(MosixError, match="another user"):
         await nodes.ask(STRANGER, "guest.send", to="home", **who)
-    with pytest.raises(MosixError, match="home or balance"):
+    with pytest.raises(MosixError, match="'home' or 'balance'"):
         await nodes.ask(OWNER, "guest.send", to=3, **who)
-    with pytest.raises(MosixError, match="lets nobody of another node"):
+    with pytest.raises(MosixError, match="does not let users of other nodes"):
         await TwoNodes("nothing").ask(ROOT, "guest.send", to="home", **who)
     assert nodes.sent == []
     await nodes.ask(OWNER, "guest.send", to="home", **who)
@@ -149,7 +149,7 @@ async def test_processes_of_the_system_are_for_root_of_their_own_node(system: Sl
     assert system.process.poll() is None
     await nodes.ask(ROOT, "process.signal", name="SIGCONT", pid=sleeper.pid, start=sleeper.start)
     await TwoNodes("everything").ask(ROOT, "process.signal", name="SIGCONT", **who)
-    with pytest.raises(MosixError, match="lets nobody of another node"):
+    with pytest.raises(MosixError, match="does not let users of other nodes"):
         await TwoNodes("nothing").ask(ROOT, "process.signal", name="SIGCONT", pid=sleeper.pid, start=sleeper.start)
 
 
@@ -187,5 +187,5 @@ async def test_nothing_else_can_be_asked(verb: Any) -> None:
 @pytest.mark.parametrize("user", [None, {}, {"uid": NOBODY, "name": "x", "is_admin": True}, {"uid": -1}])
 async def test_a_node_that_does_not_say_who_asks_is_refused(user: Any) -> None:
     body = {"verb": "process.table", "args": {}, "user": user}
-    with pytest.raises(MosixError, match="Who asks"):
+    with pytest.raises(MosixError, match="no valid user"):
         await TwoNodes().call_peer(2, "user-asks", body, 1, None)

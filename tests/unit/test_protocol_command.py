@@ -22,7 +22,7 @@ def _raising(error: BaseException) -> Callable[[Sequence[str]], int]:
     ("error", "status", "text"),
     [
         (MosixError("no-such-process", "No such process (7).", 4), 4, "prog: No such process (7).\n"),
-        (RuntimeError("a bug"), 1, "prog: failed on an error of its own, RuntimeError: a bug\n"),
+        (RuntimeError("a bug"), 1, "prog: internal error (OPENMOSIX_DEBUG=1 shows where): RuntimeError: a bug\n"),
         (FileNotFoundError(2, "No such file or directory", "/x"), 1, "prog: No such file or directory (/x)\n"),
         (KeyboardInterrupt(), 130, ""),
         (SystemExit(5), 5, ""),

@@ -1,0 +1,55 @@
+"""What the doctor makes of its observations."""
+
+from migrated.core.compatibility import PROTOCOL, Profile
+from omdiscd.config import Network
+from omdiscd.doctor import verdicts
+from omdiscd.doctor.absent import check_strangers
+from omdiscd.doctor.finding import Finding
+
+ALL_PATHS = ("discovery", "gossip", "unicast")
+SOUND = Profile(PROTOCOL, (4, 2, 1))
+
+
+def states(findings: list[Finding]) -> list[tuple[str, str]]:
+    return [(finding.check, finding.state) for finding in findings]
+
+
+def test_an_obstacle_is_put_down_to_its_cause() -> None:
+    def judge(theirs: Profile, obstacle: str, release: str = "0.2.0") -> list[tuple[str, str]]:
+        return states(verdicts.compatibility("0.2.0", SOUND, release, theirs, obstacle))
+
+    assert judge(SOUND, "") == [("release", "ok"), ("processor", "ok")]
+    assert judge(SOUND, "", "0.2.1") == [("release", "failed"), ("processor", "ok")]
+    assert judge(SOUND, "lacks avx2") == [("release", "ok"), ("processor", "failed")]
+    assert judge(Profile(), "protocol", "0.1.0") == [("release", "failed")]
+    assert judge(Profile(PROTOCOL, (4, 1)), "CRIU") == [("release", "failed")]
+    assert judge(Profile(PROTOCOL, problem="no CRIU"), "no CRIU") == [("release", "ok"), ("migration", "failed")]
+
+
+def test_accounts_conflict_by_name_and_by_uid_but_not_by_absence() -> None:
+    own = [(1000, "ann"), (1001, "bob"), (1002, "cy")]
+    assert states(verdicts.accounts(own, [(1000, "ann"), (1005, "dee")])) == [("users", "ok")]
+    (finding,) = verdicts.accounts(own, [(1003, "ann"), (1001, "eve")])
+    assert "ann is uid 1000 here and 1003 there" in finding.text
+    assert "uid 1001 is bob here and eve there" in finding.text
+
+
+def test_lost_multicast_fails_only_where_it_is_relied_on() -> None:
+    def multicast(network: Network, has_seeds: bool) -> str:
+        return verdicts.datagrams(network, has_seeds, ["unicast"], ALL_PATHS)[0].state
+
+    assert multicast(Network(), has_seeds=False) == "failed"
+    assert multicast(Network(), has_seeds=True) == multicast(Network(multicast=False), has_seeds=False) == "skipped"
+
+
+def test_the_side_with_the_closed_port_is_named() -> None:
+    udp = verdicts.datagrams(Network(), False, ALL_PATHS[:2], ALL_PATHS)[1]
+    assert udp.text.startswith("UDP 5428 does not arrive here;")
+    (tcp,) = verdicts.streams({723: "", 4660: ""}, {723: "no answer", 4660: ""}, [])
+    assert tcp.text.startswith("TCP 723 cannot be reached here (no answer)")
+
+
+def test_a_cluster_of_one_is_reported() -> None:
+    assert states(check_strangers([], True, Network())) == [("multicast", "failed")]
+    assert states(check_strangers(["10.0.0.3"], True, Network())) == [("key", "failed")]
+    assert check_strangers([], False, Network()) == []
