@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -89,15 +90,15 @@ class Row(msgspec.Struct, frozen=True):
         return next((int(word[5:]) for word in self.options if word.startswith("ends=")), 0)
 
 
-def build(directory: Path) -> None:
-    """Compile and copy the programs into `directory`, which is made.  Blocks."""
+def build(directory: Path, options: Sequence[str] = ()) -> None:
+    """Compile and copy the programs into `directory`, which is made; `options` are for gcc.  Blocks."""
     directory.mkdir(parents=True, exist_ok=True)
     for source in sorted(PROGRAMS.iterdir()):
         if source.suffix == ".py":
             (directory / source.name).write_bytes(source.read_bytes())
         elif source.suffix == ".c":
             target = directory / source.stem
-            command = ["gcc", "-O1", "-Wall", "-Wextra", "-pthread", "-o", str(target), str(source), "-lm"]
+            command = ["gcc", "-O1", "-Wall", "-Wextra", "-pthread", *options, "-o", str(target), str(source), "-lm"]
             newest = max(source.stat().st_mtime, (PROGRAMS / "conformance.h").stat().st_mtime)
             if not target.exists() or target.stat().st_mtime < newest:
                 subprocess.run(command, check=True, timeout=120)

@@ -1,7 +1,7 @@
 /* What every C program of the suite shares: its rows, and the words it exchanges with the runner.
  *
  * `program --list` prints name, options and property of each row; `program NAME` runs one. Words are described in
- * tests/conformance/conversation.py. A row ends by returning (all held) or by FAIL.
+ * tests/conformance/protocol.py. A row ends by returning (all held) or by FAIL.
  */
 #ifndef CONFORMANCE_H
 #define CONFORMANCE_H

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from steps import calm, equal, eventually, main, row, say_failure, turns
 
 Check = Callable[[], None]
+CHILDS_NODE = os.environ.get("CONFORMANCE_CHILDS_NODE", "3")
+"""A cluster of two nodes has to name its only other one."""
 
 
 def with_child_away(begin: Callable[[], Check], *places: str) -> None:
@@ -80,14 +82,14 @@ def pipeline() -> Check:
 
 @row("its children born away come along, with their programs, pipes, offsets, groups and statuses")
 def from_away() -> None:
-    with_child_away(pipeline, "3")
+    with_child_away(pipeline, CHILDS_NODE)
 
 
 @row("the same when it lives behind its deputy at home")
 def from_behind() -> None:
     # Shared memory of others at home is nothing to it.  It goes with the node.
     subprocess.run(["ipcmk", "-M", "4096"], stdout=subprocess.DEVNULL, check=True)
-    with_child_away(pipeline, "3", "home")
+    with_child_away(pipeline, CHILDS_NODE, "home")
 
 
 @row("a lock that it shares with a child born away is held until both have given it up")
@@ -108,7 +110,7 @@ def shared_lock() -> None:
 
         return check
 
-    with_child_away(begin, "3")
+    with_child_away(begin, CHILDS_NODE)
 
 
 @row("a child born away keeps its threads, its CPU time, and the time that it has left to sleep")
@@ -132,7 +134,7 @@ sys.exit(time.process_time() < used_s)"""
 
         return check
 
-    with_child_away(begin, "3")
+    with_child_away(begin, CHILDS_NODE)
 
 
 @row("a child born away that is stopped stays so, and its parent does not hear of that again")
@@ -150,7 +152,7 @@ def stopped_child() -> None:
 
         return check
 
-    with_child_away(begin, "3")
+    with_child_away(begin, CHILDS_NODE)
 
 
 if __name__ == "__main__":

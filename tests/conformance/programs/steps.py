@@ -1,6 +1,6 @@
 """What every Python program of the suite shares: its rows, and the words it exchanges with the runner.
 
-The same words as conformance.h; see tests/conformance/conversation.py.  A row is a function decorated with `row`;
+The same words as conformance.h; see tests/conformance/protocol.py.  A row is a function decorated with `row`;
 it ends by returning (all held) or by an exception.
 """
 

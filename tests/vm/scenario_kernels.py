@@ -1,0 +1,85 @@
+"""Stock kernels: conformance rows on 6.1, and what takes a fallback on 6.1 or 6.12 (docs/KERNELS.md)."""
+
+import functools
+import shlex
+from collections.abc import Sequence
+
+import msgspec
+
+from tests.conformance import sample
+from tests.conformance.on_node import Order
+from tests.conformance.protocol import HOME_DIRECTORY, Verdict
+from tests.conformance.rows import Row, all_rows, build
+from tests.vm.cache import CHECKOUT
+from tests.vm.debian import tree
+from tests.vm.machine import Machine
+from tests.vm.pair import Pair, on
+from tests.vm.waiting import PATIENCE_S
+
+BUILT = "build/conformance-bookworm"
+PYTHON = "/usr/lib/openmosix/venv/bin/python"
+IN_PLACE = Verdict("pass", behind=False)
+# POSIX timers, eventfd semaphores, FUSE_EXPIRE_ONLY, MAP_DROPPABLE, and the vdso.
+FALLBACKS = [
+    "clocks/posix_timer",
+    "clocks/timers_changed",
+    "queues/semaphores",
+    "filesystem/renamed_directory",
+    "namesakes/rotated",
+    "vdso/droppable",
+    "vdso/differs",
+    "vdso/differs_after_exec",
+]
+
+
+@functools.cache
+def rows() -> dict[str, Row]:
+    build(CHECKOUT / BUILT, [f"--sysroot={tree(12)}"])
+    return {row.title: row for row in all_rows(CHECKOUT / BUILT)}
+
+
+def run(home: Machine, parties: Sequence[Sequence[str]], *moves: int | str) -> dict[str, Verdict]:
+    """The verdict of each row, which the user `om` starts at `home`."""
+    order = Order([[rows()[title] for title in party] for party in parties], list(map(str, moves)), 2, PATIENCE_S)
+    home.root(
+        f"""
+        if [ ! -d {HOME_DIRECTORY} ]; then
+            install -d -o om {HOME_DIRECTORY} {HOME_DIRECTORY}/tests/conformance
+            cp -r /mnt/{BUILT} {HOME_DIRECTORY}/programs
+            cp /mnt/tests/conformance/*.py {HOME_DIRECTORY}/tests/conformance
+            ln -s ../../programs {HOME_DIRECTORY}/tests/conformance
+        fi
+        """
+    )
+    command = shlex.join([PYTHON, "-m", "tests.conformance.on_node", msgspec.json.encode(order).decode()])
+    output = home.user(f"cd {HOME_DIRECTORY}; {command}", timeout=10 * PATIENCE_S)
+    return msgspec.json.decode(output.splitlines()[-1], type=dict[str, Verdict])
+
+
+def not_passed(verdicts: dict[str, Verdict]) -> dict[str, Verdict]:
+    return {title: verdict for title, verdict in verdicts.items() if verdict.result != "pass"}
+
+
+@on("12+12")
+def test_two_rows_of_every_group_pass_on_the_oldest_kernel(pair: Pair) -> None:
+    one, two = pair
+    assert two.root("uname -r").startswith("6.1.")
+    assert not_passed(run(one, sample.PARTIES, two.number, "home")) == {}
+
+
+@on("12+13")
+def test_a_process_comes_home_in_place_from_another_kernel(pair: Pair) -> None:
+    for home, host in (list(pair), reversed(list(pair))):
+        assert run(home, [FALLBACKS], host.number, "home") == dict.fromkeys(FALLBACKS, IN_PLACE)
+
+
+@on("12+13")
+def test_threads_inside_the_vdso_come_home_in_place(pair: Pair) -> None:
+    for home, host in (list(pair), reversed(list(pair))):
+        assert run(home, [["vdso/threads_inside"]], host.number, "home") == {"vdso/threads_inside": IN_PLACE}
+
+
+@on("12+13")
+def test_a_job_that_ends_away_on_either_kernel_has_its_status(pair: Pair) -> None:
+    for home, host in (list(pair), reversed(list(pair))):
+        assert not_passed(run(home, [["exits/status"], ["exits/by_signal"]], host.number)) == {}
