@@ -1,4 +1,4 @@
-"""Whether this node may take the process of an offer: protocol, CRIU, processor and user accounts.
+"""Whether this node may take the process of an offer: protocol, CRIU, processor, kernel and user accounts.
 
 All of it is decided before a guest shim is started, and so before the process is frozen.
 """
@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from migrated import kernel_features
 from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, Profile, obstacle, protocol_obstacle
 from omprotocol.errors import MosixError
 
@@ -24,6 +25,7 @@ class _Conditions(msgspec.Struct):
     profile: Profile
     waived: tuple[str, ...]
     users: Annotated[tuple[tuple[_Uid, str], ...], msgspec.Meta(max_length=USERS_MAX)]
+    guard_regions: bool = False
 
 
 class Incompatible(MosixError):
@@ -47,6 +49,8 @@ async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> No
     except msgspec.ValidationError as error:
         raise MosixError("bad-request", f"The offer is not valid: {error}.", 255) from None
     why = obstacle(home, conditions.profile, node, own, conditions.waived)
+    if not why and conditions.guard_regions and not kernel_features.has(kernel_features.Feature.GUARD_REGION_SCAN):
+        why = f"its memory has guard regions, for which node {node} needs Linux 6.15 or later"
     if not why and home != node:
         why = await asyncio.to_thread(_account_conflict, conditions.users, home, node)
     if why:

@@ -16,6 +16,7 @@ import msgspec
 
 from migrated.admission import Incompatible, account_name
 from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, protocol_obstacle
+from migrated.deputy.guards import read_guards
 from migrated.shim.home_state import Destination, HomeSpec
 from migrated.shim.link import connect
 from migrated.shim.messages import Hello, Refuse
@@ -73,6 +74,7 @@ async def book(
         "profile": msgspec.to_builtins(home.profile),
         "waived": home.waived,
         "users": await asyncio.to_thread(_users, facts),
+        "guard_regions": await asyncio.to_thread(_has_guard_regions, facts.pid),
         "migration_id": hello.migration_id,
         "token": hello.token,
         "root": root,
@@ -103,6 +105,15 @@ def _users(facts: ProcessFacts) -> list[tuple[int, str]]:
         with contextlib.suppress(ProcessVanished):
             uids.update(read_facts(pid).uids)
     return [(uid, account_name(uid)) for uid in sorted(uids)]
+
+
+def _has_guard_regions(root: int) -> bool:
+    """Whether the process or a descendant has any.  Walks their page tables."""
+    for pid in (root, *descendants(root)):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            if read_guards(pid):
+                return True
+    return False
 
 
 @contextlib.asynccontextmanager

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -74,7 +73,7 @@ def run(
             return row
 
         began = time.monotonic()
-        with oldest_kernel(cluster) if is_oldest else contextlib.nullcontext(), ThreadPoolExecutor(jobs) as pool:
+        with oldest_kernel(cluster.nodes.values() if is_oldest else []), ThreadPoolExecutor(jobs) as pool:
             for row in pool.map(one, rows):
                 _print(row, verdicts[row], time.monotonic() - began)
         if logs:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from migrated.kernel_features import SWITCH_DIRECTORY, Feature, FuseFeature
-from omlab.cluster import Cluster
+from omlab.node import Node
 
 
 @contextlib.contextmanager
-def oldest_kernel(cluster: Cluster) -> Iterator[None]:
-    """Every optional feature is switched off on all nodes, for moves that begin meanwhile."""
-    directories = [node.path_of(f"/run/openmosix/{SWITCH_DIRECTORY}") for node in cluster.nodes.values()]
+def oldest_kernel(nodes: Iterable[Node]) -> Iterator[None]:
+    """Every optional feature is switched off on these nodes, for moves that begin meanwhile."""
+    directories = [node.path_of(f"/run/openmosix/{SWITCH_DIRECTORY}") for node in nodes]
     try:
         for directory in directories:
             directory.mkdir()

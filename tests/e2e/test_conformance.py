@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from migrated import kernel_features
 from omlab.cluster import Cluster
 from tests.conformance.conversation import Run, Verdict, install
 from tests.conformance.old_kernel import oldest_kernel
@@ -169,8 +170,18 @@ def test_it_comes_home_in_place(cluster: Cluster, rows: dict[str, Row], title: s
 
 @pytest.mark.parametrize(("title", "way"), ON_THE_OLDEST_KERNEL, ids=[title for title, _ in ON_THE_OLDEST_KERNEL])
 def test_it_needs_no_new_kernel(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
-    with oldest_kernel(cluster):
+    with oldest_kernel(cluster.nodes.values()):
         assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
+
+
+def test_an_old_kernel_refuses_guard_regions(cluster: Cluster, rows: dict[str, Row]) -> None:
+    with oldest_kernel([cluster.nodes[2]]):
+        verdict = Run(cluster, rows["limits/guard_regions"], "away").verdict()
+    if kernel_features.has(kernel_features.Feature.GUARD_REGION_SCAN):
+        assert verdict.result == "refused"
+        assert "guard regions, for which node 2 needs Linux 6.15" in verdict.text
+    else:  # then the program has none
+        assert verdict == Verdict("pass")
 
 
 def test_what_is_refused_goes_on_at_home(cluster: Cluster, rows: dict[str, Row]) -> None:
