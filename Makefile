@@ -36,7 +36,8 @@ faults: setup ## every fault at every step of a move, as a table; about ten minu
 
 vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; half an hour (root, installs)
 	@sh setup/vm.sh
-	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -vv tests/vm $(ARGS)
+	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -o log_level=INFO \
+		--log-format='%(asctime)s %(message)s' -vv tests/vm $(ARGS)
 
 demo: setup ## three virtual nodes, six jobs, about a minute (root)
 	$(BIN)/python -m omlab.demo

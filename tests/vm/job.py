@@ -55,6 +55,11 @@ class Job:
         """Fail unless it writes two more lines; one may have been on its way already."""
         self._line("more output", len(self.lines) + 1, "")
 
+    def assert_no_line_lost(self) -> None:
+        """For a job that prints 1, 2, 3 and so on."""
+        lines = list(self.lines)
+        assert lines == [str(number) for number in range(1, len(lines) + 1)], f"{self} has written {lines}"
+
     def _line(self, what: str, first: int, text: str) -> str:
         def found() -> list[str]:
             ended = not self._reader.is_alive()

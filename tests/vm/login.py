@@ -12,7 +12,7 @@ from tests.vm.waiting import wait_for
 
 class Login:
     def __init__(self, files: Path, port: int, user: str) -> None:
-        self._name = f"{user}@{files.name}"
+        self._user, self._name = user, f"{user}@{files.name}"
         self._socket = Path(f"{files}.{user}.{os.getpid()}")
         self._ssh = [
             *("ssh", "-F", "none", "-i", str(ssh_key()), "-p", str(port), "-l", user, "-S", str(self._socket)),
@@ -25,7 +25,9 @@ class Login:
         """The command line that runs a bash script in this login."""
         if not self.try_to_open():
             raise HarnessError(f"cannot log in as {self._name}")
-        return [*self._ssh, "-tt" if terminal else "-T", "127.0.0.1", f"exec bash -lc {shlex.quote(script)}"]
+        if self._user != "root":  # A login shell costs half a second, and root needs nothing from /etc/profile.
+            script = f"exec bash -lc {shlex.quote(script)}"
+        return [*self._ssh, "-tt" if terminal else "-T", "127.0.0.1", script]
 
     def try_to_open(self) -> bool:
         if self._master and self._master.poll() is None:

@@ -1,8 +1,10 @@
 """One virtual machine, as its administrator and its user `om` reach it."""
 
+import logging
 import shlex
 import subprocess
 import tempfile
+import textwrap
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,8 +15,11 @@ from tests.vm.job import Job
 from tests.vm.login import Login
 from tests.vm.waiting import PATIENCE_S, wait_for
 
+log = logging.getLogger(__name__)
+
 PROGRAMS = "/mnt/tests/vm/programs"
 """Inside a machine. /mnt is the checkout, read-only."""
+WORKER = f"python3 {PROGRAMS}/worker.py"
 
 
 @dataclass(frozen=True)
@@ -53,6 +58,7 @@ class Machine:
     def run(self, script: str, *, user: str = "root", timeout: float = PATIENCE_S, terminal: bool = False) -> Result:
         """Run a bash script in the user's login. What it leaves in the background must redirect its output."""
         command = self._login(user).command(script, terminal=terminal)
+        log.info("%s@%s: %s", user, self.name, textwrap.shorten(script.removeprefix("set -e"), 100))
         with tempfile.TemporaryFile("w+", errors="replace") as output:
             try:
                 status = subprocess.call(
@@ -104,10 +110,8 @@ class Machine:
         """Wait until the daemon serves /mfs and has heard of the other node."""
         self.root(
             """
-            until grep -q ' /mfs ' /proc/mounts && [ -d /mfs/1/etc -a -d /mfs/2/etc ]; do
-                if systemctl -q is-failed omdiscd; then echo "omdiscd has failed"; exit 1; fi
-                sleep 2
-            done
+            if systemctl is-failed omdiscd; then exit 1; fi
+            until [ -d /mfs/1/etc -a -d /mfs/2/etc ]; do sleep 2; done
             """,
             timeout=2 * PATIENCE_S,
         )

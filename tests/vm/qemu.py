@@ -28,7 +28,9 @@ def start(
     call("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image, f"{files}.qcow2")
     command = [
         *("setpriv", "--pdeathsig", "KILL", "qemu-system-x86_64"),
-        *("-accel", "tcg", "-cpu", cpu, "-m", "2048", "-nodefaults", "-display", "none", "-no-shutdown"),
+        *("-accel", "tcg", "-m", "2048", "-nodefaults", "-display", "none", "-no-shutdown"),
+        # With ERMS, the kernel and libc copy memory by `rep movsb`, which qemu emulates byte by byte.
+        *("-cpu", f"{cpu},-erms"),
         *("-machine", "pc,i8042=off", "-kernel", str(kernel), "-initrd", str(initrd)),
         *("-append", f"root=/dev/vda rw console=ttyS0 quiet systemd.hostname=node{number} {_FASTER} {cmdline}"),
         *("-serial", f"file:{files}.console", "-qmp", f"unix:{files}.qmp,server=on,wait=off"),

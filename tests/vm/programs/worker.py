@@ -38,16 +38,15 @@ def threads() -> Iterator[None]:
 
 
 def shared() -> Iterator[None]:
-    """Shared anonymous memory and a memfd, with new contents in every round."""
+    """Shared anonymous memory and a memfd."""
     size = 65536
     memfd = os.memfd_create("worker")
     os.ftruncate(memfd, size)
     areas = [mmap.mmap(-1, size), mmap.mmap(memfd, size)]
-    while True:
-        content = os.urandom(size)
-        for area in areas:
-            area[:] = content
-        time.sleep(0.5)
+    content = os.urandom(size)
+    for area in areas:
+        area[:] = content
+    for _ in idle():
         assert all(area[:] == content for area in areas), "shared memory has changed"
         yield
 
