@@ -13,6 +13,7 @@ from ipaddress import IPv4Address
 
 import msgspec
 
+from migrated.core.processor import WAIVABLE
 from omdiscd.balancing.programs import uid_of
 from omdiscd.balancing.settings import BalancingForm
 from omdiscd.cluster_files import FilesForm
@@ -25,6 +26,7 @@ from omprotocol import cluster_key
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 from omprotocol.static_map import StaticMap, refuse_loopback
+from omprotocol.text_files import suggestion
 from omprotocol.this_machine import find_own, own_addresses, resolve
 
 
@@ -97,6 +99,10 @@ def _check_sections(config: Config, paths: Paths, warnings: list[str]) -> None:
     if migration.first_port > migration.last_port:
         why = f"migration.first_port ({migration.first_port}) is above last_port ({migration.last_port})"
         raise bad_config(path, why, ("migration", "first_port" if "first_port" in config.migration else "last_port"))
+    if unknown := [name for name in migration.waive_cpu_features if name not in WAIVABLE]:
+        hint = suggestion(unknown[0], sorted(WAIVABLE))
+        why = f"{unknown[0][:40]!r} is no processor feature that can be waived; {hint}"
+        raise bad_config(path, why, ("migration", "waive_cpu_features"))
 
 
 def _interfaces_in_map(

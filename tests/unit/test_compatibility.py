@@ -11,8 +11,6 @@ from migrated.core.compatibility import PROBLEM_CHARACTERS, PROTOCOL, Profile, d
 from migrated.core.processor import FEATURES, Processor
 from migrated.cpuid import this_processor
 from migrated.shim.messages import AnyMessage
-from omdiscd.config import section
-from omdiscd.migration import MigrationForm
 from omdiscd.wire.messages import PROFILE_LIMIT_BYTES
 from omprotocol.errors import MosixError
 
@@ -60,12 +58,6 @@ def test_only_the_waived_features_may_differ():
     assert "lacks bmi2;" in obstacle(1, node(), 2, node(IVY_BRIDGE), ["avx2"])
     assert obstacle(1, node(), 2, node(IVY_BRIDGE), ["avx2", "bmi2"]) == ""
     assert obstacle(1, node(IVY_BRIDGE), 2, node(), ["avx2", "bmi2"]) == ""
-
-
-@pytest.mark.parametrize("name", ["avx3", "xsave"])
-def test_what_cannot_be_waived_is_an_error_of_the_configuration(name):
-    with pytest.raises(MosixError, match=f"{name} is no processor feature that can be waived"):
-        section({"waive_cpu_features": ["avx2", name]}, MigrationForm, Path("openmosix.toml"), "migration")
 
 
 def test_the_largest_profile_fits_an_announcement_and_is_read_back():

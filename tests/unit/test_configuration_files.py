@@ -64,6 +64,8 @@ def test_a_file_that_is_too_big_is_refused(tmp_path: Path, read: Callable[[Path]
         (b"[hpc]\nenabled = true\n[mfs]\nenabled = 'no'", 'line 4: mfs.enabled must be true or false, not "no"'),
         (b"# policy = 1\n[balancing]\npolicy = 'fast'", 'line 3: balancing.policy must be one of "mosix", '),
         (b"\nmigration = { lease = 3 }", "line 2: unknown key 'lease' in [migration]; did you mean lease_s?"),
+        (b"[migration]\nwaive_cpu_features = ['avx2', 'bmi3']", "line 2: 'bmi3' is no processor feature that can be"),
+        (b"[migration]\nwaive_cpu_features = ['xsave']", "line 2: 'xsave' is no processor feature that can be waived"),
         (b"[migration]\nlast_port = 2", "line 2: migration.first_port (4661) is above last_port (2)"),
         (b"\n[Network]\n", "line 2: unknown section [Network]; did you mean network?"),
         (b"[network.more]\n", "line 1: unknown key 'more' in [network]"),
