@@ -186,7 +186,7 @@ class MigrationService:
             raise MosixError("no-such-process", f"No such process ({pid}).", 255)
         return answer.value()
 
-    async def accept_guest(self, home: int, offer: dict[str, Any]) -> dict[str, Any]:
+    async def accept_guest(self, home: int, offer: dict[str, Any], home_address: str = "") -> dict[str, Any]:
         """Start a guest shim for the process that node `home` offers; returns its ports.  Raises MosixError."""
         refusal = None if home == self._node.number else self._veto(offer)  # its own process may always come home
         if refusal is not None:
@@ -197,6 +197,8 @@ class MigrationService:
         paths = self._node.paths
         own = {
             "home": home,
+            "home_address": home_address,
+            "home_port": self._node.peer_port,
             "node": self._node.number,
             "address": self._node.address,
             "ports": self._ports,
@@ -230,6 +232,13 @@ class MigrationService:
         if (directory / "ran").exists():
             return Fate.RUNNING
         return Fate.PENDING if directory.exists() else NEVER_RAN
+
+    async def wants(self, pid: int, migration_id: str) -> bool:
+        """Whether a guest that has lost its connection should go on waiting for it.  In doubt it should."""
+        try:
+            return migration_id in (await self.status(pid)).get("migrations", ())
+        except (MosixError, TimeoutError, OSError, ValueError):
+            return not is_free(self._work_dir(pid))
 
     def _head_of(self, pid: int) -> int:
         """The process with which `pid` has moved; `pid` itself when it is nobody's companion."""

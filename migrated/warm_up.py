@@ -13,6 +13,7 @@ import socket
 
 import msgspec
 
+from migrated.core.compatibility import PROTOCOL
 from migrated.cputime import hooks
 from migrated.criu import libcriu
 from migrated.criu.kdat import ensure_kdat
@@ -22,8 +23,8 @@ from migrated.jail.spec import JailSpec
 from migrated.journal import Record
 from migrated.shim.guest_spec import GuestSpec
 from migrated.shim.home_state import Destination, HomeSpec
-from migrated.shim.link import Link
-from migrated.shim.messages import LeaseAsked
+from migrated.shim.link import Connection, Link
+from migrated.shim.messages import Hello, LeaseAsked
 from migrated.survey.survey import survey
 from omprotocol.certificates import Identity, client_context, node_name, server_context
 from omprotocol.errors import MosixError
@@ -57,8 +58,9 @@ async def _talk() -> None:
     serving = loop.connect_accepted_socket(lambda: protocol, theirs, ssl=server_context(nobody))
     calling = asyncio.open_connection(sock=ours, ssl=client_context(nobody), server_hostname=node_name(1))
     (transport, _), (near, writer) = await asyncio.gather(serving, calling)
-    home = Link(near, writer)
-    guest = Link(reader, asyncio.StreamWriter(transport, protocol, reader, loop))
+    hello = Hello("", "", PROTOCOL)
+    home = Link(Connection(near, writer), hello)
+    guest = Link(Connection(reader, asyncio.StreamWriter(transport, protocol, reader, loop)), hello)
     for number in range(_TIMES):
         await home.send(LeaseAsked(number=number))
         await guest.send(await guest.receive())

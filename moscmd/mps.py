@@ -64,7 +64,11 @@ def _mps(arguments: Sequence[str]) -> int:
         return _ominfo(rest, "--ominfo" not in own, "--json" in own)
     order, rest = _own_sort(rest)
     listed = _ps(rest)
-    sys.stdout.write(with_column(listed.stdout, ask_places(with_cantmove="cant" in order), order))
+    places = ask_places(with_cantmove="cant" in order)
+    print(with_column(listed.stdout, places, order), end="", flush=True)
+    for pid, place in places.by_pid.items():
+        if place.is_waiting:
+            print(f"mps: process {pid} is waiting: its host, node {place.where}, cannot be reached", file=sys.stderr)
     return listed.returncode
 
 
@@ -187,6 +191,7 @@ def _row(line: str, names: tuple[str, ...], places: Places) -> dict[str, Any]:
         "node": node,
         "nmigs": place.nmigs,
         "lock": int(place.lock),
+        "waiting": place.is_waiting,
         "cantmove": "unknown" if places.failure else place.movability,
     }
 

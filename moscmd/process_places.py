@@ -21,7 +21,8 @@ NOT_CONFIGURED = -1
 class Place:
     """Where one process runs (0: here), how often it moved, whether it is locked, and why it cannot move.
 
-    `cpu_s` and `rss_bytes` are those of the body of a process that is away, where they are known.
+    `cpu_s` and `rss_bytes` are those of the body of a process that is away, where they are known.  `is_waiting`: its
+    host cannot be reached.
     """
 
     where: int = 0
@@ -30,10 +31,13 @@ class Place:
     cantmove: tuple[str, ...] = ()
     cpu_s: float | None = None
     rss_bytes: int | None = None
+    is_waiting: bool = False
 
     @property
     def movability(self) -> str:
         """The words of openMosix's CANTMOVE column."""
+        if self.is_waiting:
+            return "waiting for its host"
         if self.cantmove:
             return ",".join(self.cantmove)
         return "migratable but locked" if self.lock else "migratable"
@@ -75,6 +79,7 @@ def ask_places(with_cantmove: bool = False) -> Places:
                 tuple(row.get("cantmove", ())),
                 row.get("cpu_s"),
                 row.get("rss_bytes"),
+                row.get("waiting", False),
             )
             for row in rows
         },

@@ -16,14 +16,14 @@ import msgspec
 from migrated.core.compatibility import Profile, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, Terms
-from migrated.core.processor import WAIVABLE
 from migrated.holds import Holds
 from migrated.known import Guest
 from migrated.named import find_family, find_node, find_process
 from migrated.refusal import refusal
 from migrated.service import GUEST_PORTS, MigrationService
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
-from omdiscd.config import Seconds, bad_config, section
+from omdiscd.admin.verbs import whole
+from omdiscd.config import Seconds, section
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.move_attempt import Attempt
@@ -35,6 +35,8 @@ from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
+GRACE_MAX_S = 20 * GRACE_S
+"""poll(2) takes no longer time-out."""
 HOMEWARD_S = scaled(120.0)
 Balance = Callable[[int], int | None]
 Moved = Callable[[int, Mapping[str, Any]], None]
@@ -73,16 +75,12 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     lease_s: Seconds = scaled(LEASE_S)
-    grace_s: Seconds = scaled(GRACE_S)
+    grace_s: Annotated[float, msgspec.Meta(gt=0, le=GRACE_MAX_S)] = GRACE_S
     first_port: Port = GUEST_PORTS[0]
     last_port: Port = GUEST_PORTS[1]
     accept_root: bool = True
     carry_cpu_time: bool = True
     waive_cpu_features: tuple[str, ...] = ()
-
-    def __post_init__(self) -> None:
-        if unknown := [name for name in self.waive_cpu_features if name not in WAIVABLE]:
-            raise ValueError(f"waive_cpu_features: {', '.join(unknown)} is no processor feature that can be waived")
 
 
 class Migration:
@@ -98,8 +96,6 @@ class Migration:
         self._turns = Turns()
         self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
-        if form.first_port > form.last_port:
-            raise bad_config(node.paths.config_file, "migration: first_port is above last_port")
         terms, ports = Terms(form.lease_s, form.grace_s, form.carry_cpu_time), (form.first_port, form.last_port)
         self._accepts_root = form.accept_root
         self._facts = _Facts(node, form.waive_cpu_features)
@@ -141,6 +137,7 @@ class Migration:
         verbs.add("guests", self._list_guests, "anyone")
         peer_verbs.add("guest-offer", self._guest_offer)
         peer_verbs.add("guest-fate", self._guest_fate)
+        peer_verbs.add("guest-wanted", self._guest_wanted)
         peer_verbs.add("move-guest", self._move_guest)
 
     async def run(self) -> None:
@@ -183,10 +180,13 @@ class Migration:
         head = self._head_of(pid)
         try:
             status = await self.service.status(head)
+            is_waiting = bool(status.get("waiting"))
             if head != pid:
                 cpu_s, rss_bytes = status["member_uses"][str(pid)]
-                return Usage(float(cpu_s), int(rss_bytes))
-            return Usage(float(status["cpu_s"]), int(status["rss_bytes"]), float(status.get("run_delay_s", 0.0)))
+                return Usage(float(cpu_s), int(rss_bytes), is_waiting=is_waiting)
+            return Usage(
+                float(status["cpu_s"]), int(status["rss_bytes"]), float(status.get("run_delay_s", 0.0)), is_waiting
+            )
         except (MosixError, OSError, KeyError, TypeError, ValueError):
             return None
 
@@ -281,10 +281,13 @@ class Migration:
         return {"guests": [msgspec.to_builtins(guest) for guest in self.service.guests()]}
 
     async def _guest_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
-        return await self.service.accept_guest(peer.node, args)
+        return await self.service.accept_guest(peer.node, args, peer.address)
 
     async def _guest_fate(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return {"fate": self.service.fate(str(args.get("migration_id", "")))}
+
+    async def _guest_wanted(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+        return {"wanted": await self.service.wants(whole(args, "pid"), str(args.get("migration_id", "")))}
 
     async def _move_guest(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         """A host asks that its guest leave: only the host of the process may ask."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 LEASE_S = 10.0
-GRACE_S = 60.0
+GRACE_S = 24 * 3600.0
 RENEW_S = 2.0
 
 
@@ -63,6 +63,10 @@ class HomeLease:
     def answered(self, now: float) -> None:
         """A request of the guest was answered at `now`."""
         self.answered_at_s = now
+
+    def has_lapsed(self, now: float) -> bool:
+        """True when the guest has not been heard for a whole lease, and so waits."""
+        return now - self.answered_at_s > self.lease_s
 
     def certainly_stopped(self, now: float) -> bool:
         """True when the guest cannot be executing any more, whatever the network did."""

@@ -32,7 +32,7 @@ MS_PRIVATE = 1 << 18
 MS_SLAVE = 1 << 19
 MNT_DETACH = 2
 
-_PR_SET_PDEATHSIG = 1
+_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 _SYS_PIVOT_ROOT = 155  # x86-64, as the whole deputy is
 _SYS_PIDFD_GETFD = 438
 _SYS_SECCOMP = 317
@@ -101,6 +101,13 @@ def unmount(target: str, flags: int = 0) -> None:
 def pivot_root(new_root: str, put_old: str) -> None:
     """pivot_root(2); both may be "." (the old root is then stacked on the new one)."""
     _check(_libc.syscall(_SYS_PIVOT_ROOT, new_root.encode(), put_old.encode()), f"pivot_root {new_root}")
+
+
+def parent_death_signal() -> int:
+    """What `set_parent_death_signal` has set; 0 for none."""
+    signo = ctypes.c_int()
+    _check(_libc.prctl(_PR_GET_PDEATHSIG, ctypes.byref(signo), 0, 0, 0), "prctl PR_GET_PDEATHSIG")
+    return signo.value
 
 
 def set_parent_death_signal(signo: int) -> None:

@@ -6,13 +6,12 @@ interval. The server holds `stream_lock` whenever it uses the stream itself, so 
 
 from __future__ import annotations
 
-import socket
-import ssl
 import threading
 import time
 from typing import Final
 
 from migrated.mfs.fuse_wire import notification
+from migrated.mfs.resumable import Stream
 
 BUSY_LIMIT_S: Final = 600.0
 """After so long in one request this node counts as hung, whatever the reason, and is silent."""
@@ -23,7 +22,7 @@ ALIVE: Final = notification(0)
 class Heartbeat:
     """Context manager around the server's loop; `stream_lock` is held by the server on entry."""
 
-    def __init__(self, stream: socket.socket | ssl.SSLSocket, interval_s: float) -> None:
+    def __init__(self, stream: Stream, interval_s: float) -> None:
         self.stream_lock = threading.Lock()
         self.served = 0
         self._stream = stream

@@ -10,7 +10,6 @@ import contextlib
 import enum
 import errno
 import os
-import socket
 import ssl
 import struct
 import time
@@ -24,10 +23,10 @@ from migrated.mfs.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.fuse_wire import NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
 from migrated.mfs.news_order import ECHO
 from migrated.mfs.order import Counts
+from migrated.mfs.resumable import ResumableStream, pending
+from migrated.mfs.resumable import Stream as Stream
 from migrated.mfs.rosters import AMENDMENT, ROSTER, Rosters
 from migrated.mfs.written_ahead import CREDIT, DONE, JOINED_BYTES, WrittenAhead
-
-Stream = socket.socket | ssl.SSLSocket
 
 MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
 """Largest message in either direction: the kernel's largest write and room for its head."""
@@ -83,7 +82,7 @@ class Line:
         """The last request was one of many small writes: it is better to wait for the next before it is sent."""
         self._fuse_fd = fuse_fd
         self._stream = stream
-        self._secure = isinstance(stream, ssl.SSLSocket)
+        self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
         self._slowly = slowly
         self._out = buffer(BATCH_BYTES)
         self._out_start = self._out_end = self._out_retry = self._lazy_bytes = 0
@@ -212,7 +211,7 @@ class Line:
                 raise Ended(PumpReason.HOME_GONE)
             self._in_end += count
             self._deliver()
-            if self._in_end == 0 and not (isinstance(self._stream, ssl.SSLSocket) and self._stream.pending()):
+            if self._in_end == 0 and not pending(self._stream):
                 return False
         return True
 

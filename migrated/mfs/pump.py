@@ -15,6 +15,7 @@ from typing import Final, NoReturn
 
 from migrated.mfs.line import LAZY_S, Ended, Line, PumpReason, Stream
 from migrated.mfs.order import Order
+from migrated.mfs.resumable import pending
 from migrated.mfs.slow_news import SlowNews
 from migrated.mfs.written_ahead import SOON_S
 from omprotocol.timeouts import scaled
@@ -54,11 +55,11 @@ def pump(
         os.set_blocking(fuse_fd, False)
         if stream.family in (socket.AF_INET, socket.AF_INET6):
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        stream.setblocking(False)
+        stream.settimeout(0)
         news = SlowNews(fuse_fd)
         line = Line(fuse_fd, stream, order, news.tell)
         try:
-            _run(line, fuse_fd, stream.fileno(), news.echoes, stop_fd, stall_s)
+            _run(line, fuse_fd, stream, news.echoes, stop_fd, stall_s)
         except Ended as end:
             return PumpEnd(end.reason, line.requests, line.replies, line.refused)
         finally:
@@ -69,9 +70,9 @@ def pump(
 
 
 def _run(
-    line: Line, fuse_fd: int, stream_fd: int, echoes: socket.socket, stop_fd: int | None, stall_s: float | None
+    line: Line, fuse_fd: int, stream: Stream, echoes: socket.socket, stop_fd: int | None, stall_s: float | None
 ) -> NoReturn:
-    poller = select.poll()
+    poller, stream_fd = select.poll(), stream.fileno()
     if stop_fd is not None:
         poller.register(stop_fd, select.POLLIN)
     fuse_mask = stream_mask = -1
@@ -99,7 +100,7 @@ def _run(
                 line.take(echoes.recv_into(line.room()))
         if line.is_urgent() or not events:
             line.send()
-        if heard:
+        if heard or pending(stream):
             more = line.receive()
         elif stall_s is not None and (line.silent_s() or 0.0) >= stall_s:
             raise Ended(PumpReason.STALLED)

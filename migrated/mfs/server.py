@@ -14,12 +14,12 @@ import os
 import resource
 import select
 import socket
-import ssl
 import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from migrated.buffers import buffer
+from migrated.jail.kernel import parent_death_signal, set_parent_death_signal
 from migrated.mfs import ops_directories
 from migrated.mfs.asker import Asker
 from migrated.mfs.common_files import CommonFile
@@ -35,6 +35,7 @@ from migrated.mfs.heartbeat import ALIVE, Heartbeat
 from migrated.mfs.locks import Locks
 from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.old_events import OldEvents
+from migrated.mfs.resumable import Stream, pending
 from migrated.mfs.session import ServerOptions, Session
 from migrated.mfs.view import View
 
@@ -53,7 +54,7 @@ class ServeEnd(enum.Enum):
 
 
 def serve(
-    stream: socket.socket | ssl.SSLSocket,
+    stream: Stream,
     view: View,
     options: ServerOptions | None = None,
     before_change: Callable[[], None] | None = None,
@@ -81,7 +82,11 @@ def serve(
         for file in common:
             file.enter_view()
 
+    parent, death_signal = os.getppid(), parent_death_signal()
     root_fd, flush_matters = view.enter(take_files_along)
+    set_parent_death_signal(death_signal)  # a change of user has cleared it
+    if death_signal and os.getppid() != parent:
+        return ServeEnd.GUEST_GONE
     asker = Asker() if view.for_everybody else None
     stream.settimeout(None)
     if stream.family in (socket.AF_INET, socket.AF_INET6):
@@ -104,7 +109,7 @@ def serve(
         session.close()
 
 
-def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbeat: Heartbeat) -> ServeEnd:
+def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> ServeEnd:
     lock = heartbeat.stream_lock
     window = buffer(REQUESTS_AHEAD * connection.max_message)
     filled = 0
@@ -157,7 +162,7 @@ def _loop(stream: socket.socket | ssl.SSLSocket, connection: Connection, heartbe
         return ServeEnd.GUEST_GONE
 
 
-def _poller(stream: socket.socket | ssl.SSLSocket, session: Session) -> select.poll:
+def _poller(stream: Stream, session: Session) -> select.poll:
     watch, locks, doors = session.watch, session.locks, session.doors
     poller = select.poll()
     poller.register(stream, select.POLLIN)
@@ -174,14 +179,12 @@ def _poller(stream: socket.socket | ssl.SSLSocket, session: Session) -> select.p
     return poller
 
 
-def _await_request(stream: socket.socket | ssl.SSLSocket, connection: Connection, poller: select.poll) -> None:
+def _await_request(stream: Stream, connection: Connection, poller: select.poll) -> None:
     """Wait until the guest asks, and tell it meanwhile what home has changed, and what it waits for."""
     watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
-    if isinstance(stream, ssl.SSLSocket) and stream.pending():
-        return
     sign_s, rosters = connection.session.options.heartbeat_s, connection.session.rosters
     told_at = time.monotonic()
-    while True:
+    while not pending(stream):
         if watch is not None and doors is not None:
             doors.tell_renamed(watch.take_renamed())
         waits_s = [] if locks is None or not locks.waiting else [sign_s, locks.wait_s()]

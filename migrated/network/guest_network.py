@@ -42,6 +42,7 @@ _FRAME_BYTES = 10 + 65535
 _BUSY_S = 0.002
 _ANY = ("0.0.0.0", "::")
 _LAST_WORDS_S = scaled(10.0)
+_OUTAGE_S = 0.5
 _STILL_WRITING_S = 0.2
 """How long what a stopped body has said through its open sockets may take to reach home; it can travel as well."""
 _POLL_S = 0.01
@@ -117,11 +118,15 @@ class GuestNetwork:
             self._network = None
 
     async def written(self) -> None:
-        """Wait, not for ever, until home has all that a body which has ended had said."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_LAST_WORDS_S):
-                while self._has_spoken and any(map(_is_speaking, self._sockets(connections=True))):
-                    await asyncio.sleep(_POLL_S)
+        """Wait, not for ever, until home has all that a body which has ended had said.  An outage does not count."""
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + _LAST_WORDS_S
+        while self._has_spoken and any(map(_is_speaking, self._sockets(connections=True))) and loop.time() < end_s:
+            await asyncio.sleep(_POLL_S)
+            asked_s = loop.time()
+            await self._link.delivered()
+            if (waited_s := loop.time() - asked_s) > _OUTAGE_S:
+                end_s += waited_s
 
     async def said(self) -> None:
         """The body is stopped: wait until home has all that it has said, if home can take it."""

@@ -190,6 +190,8 @@ def _open_tunnel(name: str) -> int:
 
 def _settle(names: list[str]) -> None:
     Path("/proc/sys/net/ipv4/tcp_rmem").write_text(_UNREAD_BYTES)
+    # The most there is, 8 hours instead of 15 minutes: an outage between home and host must not end these connections.
+    Path("/proc/sys/net/ipv4/tcp_retries2").write_text("255")
     for name in ("all", *names):
         for setting, value in _SETTINGS.items():
             Path(f"/proc/sys/net/ipv4/conf/{name}/{setting}").write_text(value)

@@ -71,6 +71,7 @@ class AwayLife:
         self._closed: set[int] = set()
         self._begun: BodyEvent | None = None
         self._late_modes = 0
+        self._was_waiting = False
         self.ended = asyncio.Event()
 
     def on_body(self, event: BodyEvent) -> None:
@@ -128,12 +129,19 @@ class AwayLife:
                         return None
                 elif self._begun is None and (lost.done() or self._shim.lease.certainly_gone(now())):
                     return await self._guest_lost(conversation.why_lost)
+                self._log_waiting()
                 await self._watch_original()
                 self._close_what_the_body_closed()
         finally:
             for task in (lost, killed, event):
                 if task is not None:
                     task.cancel()
+
+    def _log_waiting(self) -> None:
+        if self._shim.is_waiting != self._was_waiting:
+            self._was_waiting = not self._was_waiting
+            event = "process.waiting_for_host" if self._was_waiting else "process.resumed"
+            _log.warning(event, extra={"pid": self._shim.pid, "node": self._shim.record.node})
 
     async def _next_event(self) -> BodyEvent:
         """One that was begun when a move came in between is the next one again: it may be the end of the process."""
@@ -307,8 +315,7 @@ class AwayLife:
             self._shim.residence.link.post(Signal(signo=signal.SIGKILL, info=b""))
             await self._serve_orphans(conversation)
         elif self._shim.residence is not None:
-            with contextlib.suppress(LinkLost):
-                await self._shim.residence.link.send(Finish())
+            self._shim.residence.link.post(Finish())
         self.ended.set()
 
     async def _guest_lost(self, why: str) -> None:

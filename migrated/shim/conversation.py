@@ -148,7 +148,7 @@ class Conversation:
         dropped, self._answers = self._answers, asyncio.Queue(_QUEUE_LENGTH)
         while not dropped.empty():
             dropped.get_nowait()
-        await self._link.send(Resume())
+        self._link.post(Resume())
 
     async def _take(self, message: AnyMessage) -> None:
         match message:

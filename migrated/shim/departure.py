@@ -23,6 +23,7 @@ from migrated.criu.dump import local_helper
 from migrated.criu.ghost_names import ghost_directories
 from migrated.criu.pagemap import Run
 from migrated.criu.standby import Standby
+from migrated.deputy.amx import USES_AMX, has_amx, is_permitted
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.cut_short import finish_transfers, go_on
 from migrated.deputy.error import ProcessGone
@@ -43,6 +44,7 @@ from migrated.shim.home_dump import Dump, dumping
 from migrated.shim.home_family import HomeFamily
 from migrated.shim.home_locks import Phase
 from migrated.shim.home_memory import carried, certain
+from migrated.shim.home_reconnect import survive_outages
 from migrated.shim.home_relays import HomeRelays
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence, now
 from migrated.shim.home_stops import after_hollowing, stop_reasons, stopped_of
@@ -202,7 +204,6 @@ async def _move_frozen(
         except (MosixError, OSError):
             conversation.blame()
             raise
-    conversation.patience_s = None  # from now on it is the lease that counts
     shim.residence = residence
     report.bytes = residence.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.survey.everyone)
     return report
@@ -221,6 +222,8 @@ async def _take_frozen(
     if found.reasons == [IN_VFORK] or (found.members and streamed):
         raise _NotNow
     shim.survey = _movable(shim.pid, found)
+    if has_amx():
+        _refuse_amx(shim.pid, [one.facts.pid for one in found.everyone], freezer)
     shim.family = _take_family(shim, shim.survey)
     shim.objects = OwnObjects.of([one.facts for one in found.everyone])
     shim.record.members = shim.family.born
@@ -268,6 +271,8 @@ async def _commit(shim: HomeState, residence: Residence, conversation: Conversat
     await shim.at("home-committed")
     assert residence.locks is not None
     residence.locks.enter(Phase.HELD_UP)
+    conversation.patience_s = None  # from now on it is the lease that counts
+    survive_outages(shim, residence)
     await residence.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
     await shim.at("home-gone")
     await until_running(shim, conversation)
@@ -332,6 +337,14 @@ def _movable(pid: int, found: Survey) -> Survey:
     if found.reasons:
         raise CannotMove(pid, found.reasons)
     return found
+
+
+def _refuse_amx(pid: int, family: list[int], freezer: Freezer) -> None:
+    uses_amx = is_permitted(family, freezer)
+    freezer.freeze(FREEZE_TIMEOUT_S)
+    until_asleep(family)
+    if uses_amx:
+        raise CannotMove(pid, [USES_AMX])
 
 
 def _take_family(shim: HomeState, found: Survey) -> HomeFamily:

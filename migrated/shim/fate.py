@@ -47,7 +47,7 @@ async def ask_node(identity: Identity, address: str, port: int, node: int, migra
     try:
         async with asyncio.timeout(within_s):
             while True:
-                fate = await _ask_once(identity, address, port, node, migration_id)
+                fate = await ask_once(identity, address, port, node, migration_id)
                 if fate in ENDED:
                     return fate
                 await asyncio.sleep(_PAUSE_S)
@@ -55,7 +55,8 @@ async def ask_node(identity: Identity, address: str, port: int, node: int, migra
         return Fate.UNKNOWN
 
 
-async def _ask_once(identity: Identity, address: str, port: int, node: int, migration_id: str) -> Fate:
+async def ask_once(identity: Identity, address: str, port: int, node: int, migration_id: str) -> Fate:
+    """What `node` knows of a migration now; UNKNOWN when it does not answer."""
     args = {"migration_id": migration_id}
     try:
         answer = await call(address, port, identity, node, "guest-fate", args, timeout_s=_ASK_TIMEOUT_S)

@@ -59,7 +59,8 @@ class LeaseKeeper:
         self._asked[self._number] = now()
         while len(self._asked) > _ASKED_MAX:
             del self._asked[min(self._asked)]
-        self._link.post(LeaseAsked(number=self._number))
+        if self._link.is_connected:
+            self._link.post(LeaseAsked(number=self._number))
         return self._settle(awake=awake)
 
     def _settle(self, *, awake: bool = True) -> bool:

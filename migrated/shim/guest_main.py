@@ -16,27 +16,31 @@ import shutil
 import signal
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
+from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.criu.page_server import start_page_server
 from migrated.jail.kernel import set_parent_death_signal
 from migrated.known import write_guest
 from migrated.mfs.line import PumpReason
 from migrated.mfs.order import Order
 from migrated.mfs.pump import pump
+from migrated.mfs.resumable import ResumableStream, Stream
 from migrated.processes import answer_daemon
 from migrated.shim.children import Child, fork_child
 from migrated.shim.guest_files import Files
 from migrated.shim.guest_memory import ImagedMemory, Memory, StreamedMemory
+from migrated.shim.guest_reconnect import answer_again
 from migrated.shim.guest_shim import GuestShim
 from migrated.shim.guest_spec import GuestSpec
-from migrated.shim.link import Link, introduced
+from migrated.shim.link import Connection, Link, introduced, peers_count
 from migrated.shim.logs import log_to_syslog
 from migrated.shim.memory_stream import keys_of
 from migrated.shim.messages import Hello
-from migrated.shim.streams import answer, join, tune
+from migrated.shim.streams import answer, join, notice_outages, tune
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -108,35 +112,32 @@ async def _serve(
     memory: Memory,
     order: Order | None,
 ) -> None:
-    link = await _accept_home(spec, identity, hello, listener, order)
-    if link is None:
-        files.end()
-        memory.end()
-        return
-    await GuestShim(spec, identity, directory, link, files, memory).run()
-
-
-async def _accept_home(
-    spec: GuestSpec, identity: Identity, hello: Hello, listener: socket.socket, order: Order | None
-) -> Link | None:
-    """The control connection of the home shim, or None when it does not come in time."""
-    arrived: asyncio.Queue[Link] = asyncio.Queue(1)
+    first: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
 
     async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        tune(writer.get_extra_info("socket"))
-        link = Link(reader, writer, order)
-        if arrived.empty() and await introduced(link, spec.home, hello):
-            arrived.put_nowait(link)
-        else:
-            link.close()
+        connection = Connection(reader, writer)
+        try:
+            if not await introduced(connection, spec.home, hello) or first.cancelled():
+                connection.abort()
+                return
+            tune(writer.get_extra_info("socket"))
+            if first.done():
+                first.result().resume(connection, await peers_count(connection))
+            else:
+                first.set_result(Link(connection, hello, order))
+        except (MosixError, OSError) as error:
+            _log.info("link.not_restored", extra={"pid": spec.pid, "why": str(error)})
+            connection.abort()
 
     server = await asyncio.start_server(accepted, sock=listener, ssl=server_context(identity))
     try:
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            return await arrived.get()
-    except TimeoutError:
-        _log.warning("guest.home_never_came", extra={"home": spec.home, "pid": spec.pid})
-        return None
+        if (await asyncio.wait({first}, timeout=CONNECT_TIMEOUT_S))[0]:
+            await GuestShim(spec, identity, directory, first.result(), files, memory).run()
+        else:
+            _log.warning("guest.home_never_came", extra={"home": spec.home, "pid": spec.pid})
+            first.cancel()
+            files.end()
+            memory.end()
     finally:
         server.close()
 
@@ -166,8 +167,12 @@ def _carry_files(
     mounted: int,
     order: Order,
 ) -> int:
-    stream = answer(listener, identity, spec.home, hello, CONNECT_TIMEOUT_S)
-    listener.close()
+    connection = answer(listener, identity, spec.home, hello, CONNECT_TIMEOUT_S)
+    stream: Stream = connection
+    if spec.protocol != FIRST_PROTOCOL:
+        stream = ResumableStream(
+            notice_outages(connection), partial(answer_again, spec, hello, listener, mounted), leads=False
+        )
     if not os.read(mounted, 1):
         return 0
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: the end of the pipe stops it, and it frees who waits

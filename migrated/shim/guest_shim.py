@@ -2,7 +2,7 @@
 
 Owns the jail, the guest ends of the relays and the lease.  Never decides that its copy runs: it waits at the gate
 for home's GO and kills the copy when that does not come; it freezes the body when the lease lapses and kills it
-after the grace time, or at once when the connection to home is gone.
+after the grace time, or when home has given it up.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import signal
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ from migrated.shim.guest_frozen import facts_of, furnish_frozen, furnish_network
 from migrated.shim.guest_hearing import Hearing
 from migrated.shim.guest_lease import LeaseKeeper
 from migrated.shim.guest_memory import Memory
+from migrated.shim.guest_reconnect import until_given_up
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.guest_reports import report
 from migrated.shim.guest_signals import pass_signal
@@ -103,7 +105,8 @@ class GuestShim:
         self._calls = GuestCalls(link.post, self._network, files.watches)
         self._captured: GuestCapture | None = None
         self._departing: Departing | None = None
-        self._orphaned = False
+        self._orphaned = self._was_killed = False
+        self._leaving: asyncio.Task[None] | None = None
         self._events: JailEvents | None = None
 
     async def run(self) -> None:
@@ -162,6 +165,7 @@ class GuestShim:
         if self._lease.standing(now()) is not Standing.RUN:
             return False  # the order is too old: home may have given this copy up
         assert self._jail is not None
+        self._link.survive_outages(lambda: until_given_up(self._spec))
         write_guest(self._directory, self._spec, os.getpid(), self._body)
         (self._directory / "ran").touch()
         await self._at("guest-ran")
@@ -259,21 +263,30 @@ class GuestShim:
                         return
                     order = asyncio.create_task(hearing.order(), name="order")
         finally:
-            beside |= {order, event}
+            beside |= {order, event} if self._leaving is None else {order, event, self._leaving}
             for task in beside:
                 task.cancel()
             await asyncio.wait(beside)
 
     def _tick(self) -> bool:
         """Between two leases: tell what the body uses; false when it cannot go on."""
-        if self._orphaned and not self._link.is_behind and self._jail is not None and not self._jail.family():
-            return False
+        assert self._jail is not None
+        assert self._keeper is not None
+        if self._was_killed and self._keeper.held and not self._jail.family():
+            return False  # home reports SIGKILL for a guest that is gone, so nothing is left to tell it
+        if self._orphaned and self._leaving is None and not self._jail.family():
+            self._leaving = asyncio.create_task(self._leave(), name="last orphan has ended")
         if self._files.lost(self._body):
             _log.error("guest.files_lost", extra={"pid": self._spec.pid, "home": self._spec.home})
             return False
         self._relays.tend()
-        self._link.post(usage_of(self._body, self._family.host_pids))
+        if self._link.is_connected:
+            self._link.post(usage_of(self._body, self._family.host_pids))
         return True
+
+    async def _leave(self) -> None:
+        await self._link.delivered()
+        self._link.close()
 
     def _hold(self) -> None:
         assert self._jail is not None
@@ -292,9 +305,12 @@ class GuestShim:
         """Report what happened to the body; True when that was its end, and nobody is left."""
         if event["ev"] in ("told", "refused-op"):
             self._go_on()
+        self._was_killed |= event["ev"] == "gone" or (event["ev"] == "signaled" and event["signo"] == signal.SIGKILL)
         left = await report(event, self._link, self._relays, self._network, self._files, self._cpu_time)
         if left is not None:
             self._orphaned = left > 0
+        if left == 0:
+            await self._link.delivered()
         return left == 0
 
     async def _from_home(self, message: AnyMessage) -> bool:

@@ -67,6 +67,9 @@ class GuestSpec(msgspec.Struct):
     run_dir: str
     state_dir: str
     identity: Identity
+    home_address: str = ""
+    home_port: int = 0
+    """Where the daemon of its home is asked."""
     protocol: int = FIRST_PROTOCOL
     hints: Hints = Hints()
     silence_s: float = LEASE_S + GRACE_S

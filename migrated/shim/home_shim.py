@@ -264,6 +264,9 @@ class HomeShim:
     def _away_conversation(self) -> Conversation:
         if self._shim.state is not State.AWAY or self._conversation is None:
             raise MosixError("at-home", f"Process {self._shim.pid} is at home already.", 255)
+        if self._shim.is_waiting:
+            text = f"Process {self._shim.pid} waits on node {self._shim.record.node}, which cannot be reached"
+            raise MosixError("waiting", f"{text}; it goes on by itself when the network is back.", 255)
         return self._conversation
 
     def _converse(self, residence: Residence) -> Conversation:
@@ -306,6 +309,8 @@ class HomeShim:
             "member_uses": {str(pid): use for pid, use in shim.member_uses.items()},
             "shim_pid": os.getpid(),
             "protocol": PROTOCOL,
+            "waiting": shim.is_waiting,
+            "migrations": [residence.migration_id for residence in shim.residences if residence.is_open],
         }
 
     def _whereabouts(self) -> str:

@@ -114,11 +114,17 @@ class Residence:
     doors: HomeDoors
     file_server: Child | None
     locks: HomeLocks | None
+    control_port: int
     pages_port: int
     files_port: int
     streamed: bool = False
     ghosts: list[str] = field(default_factory=list)
     """Directories that its restore makes at home for a moment."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether home still serves the guest, or will again after an outage."""
+        return not self.link.is_closed and (self.file_server is None or not self.file_server.ended())
 
 
 @dataclass
@@ -141,6 +147,8 @@ class HomeState:
     new_fifos: HomeFifos | None = None
     old_events: OldEvents = field(default_factory=OldEvents)
     residence: Residence | None = None
+    residences: list[Residence] = field(default_factory=list)
+    """That one, and the one that a move under way has opened."""
     doors: HomeDoors | None = None
     lease: HomeLease = field(init=False)
     fifos: PrivateFifos = field(init=False)
@@ -190,6 +198,11 @@ class HomeState:
     def state(self) -> State:
         """Where it is in its journey."""
         return self.record.state
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the body stands still because its host and home cannot reach each other."""
+        return self.residence is not None and self.lease.has_lapsed(now())
 
     @property
     def work_dir(self) -> Path:

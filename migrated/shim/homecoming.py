@@ -91,7 +91,7 @@ async def come_home(
         await progress({"phase": "freeze"})
         await shim.at("home-returning")
         await shim.network.settled()
-        await residence.link.send(Capture())
+        residence.link.post(Capture())
         captured = await conversation.answer(Captured, CAPTURE_TIMEOUT_S)
         states = [_decoded(shim.pid, raw) for raw in (captured.state, *captured.members)]
         if residence.file_server is not None:
@@ -110,7 +110,7 @@ async def come_home(
         newborns.send(shim.born_away.last_signals(), os.getpgid(shim.pid))
         refill.begin()
         await shim.at("home-refilling")
-        await residence.link.send(WantPages())
+        residence.link.post(WantPages())
         while not isinstance(part := await conversation.next_answer(PAGE_TIMEOUT_S), PagesEnd):
             if isinstance(part, Pages):
                 refill.write_pages(part.pid or shim.pid, part.address, part.data)
@@ -152,8 +152,7 @@ async def come_home(
     report.bytes = residence.link.bytes_received - received
     report.fed = bool(feeds)
     report.terminal = next((relay.descriptor.target for relay in shim.relays.relays if relay.is_terminal), "")
-    with contextlib.suppress(LinkLost):
-        await residence.link.send(Finish())
+    residence.link.post(Finish())
     return report, feeds
 
 

@@ -22,6 +22,7 @@ from migrated.network.socket_states import SocketState
 from migrated.shim.channel_state import OwnMemory, OwnPipe, OwnSocket
 from migrated.shim.fifo_messages import FifoMessage
 from migrated.shim.input_messages import InputAnswer, InputOffer
+from migrated.shim.link_messages import LinkMessage
 from migrated.shim.network_messages import NetworkMessage
 from migrated.shim.new_names import Named
 from migrated.shim.packet_pipes import PacketPipe
@@ -372,6 +373,7 @@ AnyMessage = (
     | OffsetMoved
     | EndOfInput
     | Broken
+    | LinkMessage
     | SocketMessage
     | NetworkMessage
     | FifoMessage

@@ -27,6 +27,7 @@ from migrated.shim.departure import GATE_TIMEOUT_S, ProcessLost, until_running
 from migrated.shim.fate import ask_fate
 from migrated.shim.home_locks import HoldsLock, Phase
 from migrated.shim.home_memory import PAGES_TIMEOUT_S
+from migrated.shim.home_reconnect import survive_outages
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence, now
 from migrated.shim.image_parts import receive_dumped, send_images
 from migrated.shim.link import LinkLost
@@ -108,7 +109,7 @@ async def _transfer(
     target = residence.destination
     await shim.network.settled()
     names = names_in_use(shim)
-    await origin.link.send(
+    origin.link.post(
         SendOn(
             address=target.address,
             port=residence.pages_port,
@@ -201,6 +202,7 @@ async def _commit(
     shim.attach_ends(residence)
     if residence.locks is not None:
         residence.locks.enter(Phase.RUNNING)
+    survive_outages(shim, residence)
     try:
         await residence.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
         await until_running(shim, conversation)
@@ -223,11 +225,8 @@ async def _commit(
         origin.locks.enter(Phase.OVER)
     shim.relays.left_behind(dumped.keys)
     shim.resume_ends()
-    try:
-        await origin.link.send(Finish())
-        await origin.link.finish(FAREWELL_S)
-    except LinkLost:
-        pass  # the old host kills what it holds when the connection is gone
+    origin.link.post(Finish())  # a host that does not get it asks, and hears that its copy is not wanted
+    await origin.link.finish(FAREWELL_S)
     close_residence(origin)
 
 

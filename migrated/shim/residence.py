@@ -24,20 +24,21 @@ from migrated.mfs.foretelling import NAMES_OF_A_JAIL
 from migrated.mfs.grants import Grants, uses_of
 from migrated.mfs.news_order import NewsOrder
 from migrated.mfs.old_events import OldEvents
+from migrated.mfs.resumable import ResumableStream
 from migrated.mfs.server import serve
 from migrated.mfs.session import Credentials, ServerOptions
 from migrated.mfs.view import View
 from migrated.network.user import acting_as
-from migrated.readiness import readable
 from migrated.shim.booking import Booking
 from migrated.shim.changed_names import Names, names_held, names_served
 from migrated.shim.children import Child, fork_child
 from migrated.shim.home_doors import HomeDoors
 from migrated.shim.home_locks import HomeLocks
+from migrated.shim.home_reconnect import dial_again
 from migrated.shim.home_state import Destination, HomeState, Residence
 from migrated.shim.link import connect
 from migrated.shim.messages import Hello
-from migrated.shim.streams import dial
+from migrated.shim.streams import dial, notice_outages
 from migrated.survey.facts import descendants
 from omprotocol.errors import MosixError
 
@@ -68,7 +69,7 @@ async def open_residence(shim: HomeState, booking: Booking) -> Residence:
         locks.server_end.close()
         theirs.close()
     os.close(news.tell)
-    return Residence(
+    residence = Residence(
         destination=destination,
         migration_id=hello.migration_id,
         token=hello.token,
@@ -77,11 +78,14 @@ async def open_residence(shim: HomeState, booking: Booking) -> Residence:
         news=news,
         file_server=server,
         locks=locks,
+        control_port=ports.control,
         pages_port=ports.pages,
         files_port=ports.files,
         streamed=booking.streamed,
         doors=HomeDoors(ours, link.post),
     )
+    shim.residences = [*(other for other in shim.residences if other.is_open), residence]
+    return residence
 
 
 async def while_served(residence: Residence, waiting: Coroutine[Any, Any, _Answer]) -> _Answer:
@@ -165,10 +169,11 @@ def _serve_files(
 ) -> int:
     assert shim.survey is not None
     facts = shim.survey.facts
-    stream = dial(destination.address, port, shim.identity, destination.node, hello)
+    connection = notice_outages(dial(destination.address, port, shim.identity, destination.node, hello))
+    stream = ResumableStream(connection, partial(dial_again, destination, port, shim.identity, hello), leads=True)
     whose = Credentials(*facts.file_ids, facts.groups)
     # It opens files and has children until it is frozen; the first request comes after that.
-    readable([stream])
+    stream.wait_for_bytes()
     at_home = [facts.pid, *descendants(facts.pid)]
     family = [*at_home, *_bodies_here(shim)]
     in_use = [use for pid in family for use in uses_of(pid)]

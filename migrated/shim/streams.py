@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
+from collections.abc import Iterator
+from typing import TypeVar
 
 from migrated.buffers import buffer
 from migrated.readiness import readable
@@ -22,6 +24,13 @@ CONNECT_TIMEOUT_S = scaled(10.0)
 KEEPALIVE_IDLE_S = 20
 KEEPALIVE_INTERVAL_S = 10
 KEEPALIVE_PROBES = 5
+OUTAGE_S = scaled(8)
+"""After so long without an acknowledgement, a connection that can be made anew is dropped: TCP would wait up to two
+minutes between its own attempts.
+"""
+_OUTAGE_PROBE_S = 2
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 2.0
+_Socket = TypeVar("_Socket", bound=socket.socket)
 _CHUNK_BYTES = 256 << 10
 STALL_S = scaled(20.0)
 """How long a page stream may stand still: its process is frozen meanwhile."""
@@ -74,6 +83,23 @@ def tune(connection: socket.socket) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+
+
+def notice_outages(connection: _Socket) -> _Socket:
+    """Have the connection fail after OUTAGE_S of silence, also while it is idle."""
+    with contextlib.suppress(OSError):  # it has failed already, which its next use shows
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, OUTAGE_S // 2)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _OUTAGE_PROBE_S)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, OUTAGE_S * 1000)
+    return connection
+
+
+def pauses(first_s: float = _FIRST_PAUSE_S) -> Iterator[float]:
+    """The times between attempts to reach a peer, growing to two seconds."""
+    pause_s = first_s
+    while True:
+        yield pause_s
+        pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
 
 def join(local: socket.socket, remote: ssl.SSLSocket) -> int:

@@ -57,6 +57,8 @@ class Usage:
     cpu_s: float
     rss_bytes: int
     run_delay_s: float = 0.0
+    is_waiting: bool = False
+    """Its host cannot be reached, so it stands still there."""
 
 
 class MigrationControl(Protocol):

@@ -124,7 +124,7 @@ class ProcessSettings:
         uses = await asyncio.gather(*(self._migration.usage(row["pid"]) for row in asked))
         for row, usage in zip(asked, uses, strict=True):
             if usage is not None:
-                row |= {"cpu_s": usage.cpu_s, "rss_bytes": usage.rss_bytes}
+                row |= {"cpu_s": usage.cpu_s, "rss_bytes": usage.rss_bytes, "waiting": usage.is_waiting}
         if with_cantmove:
             async with self._looking:
                 await asyncio.to_thread(self._add_reasons, rows)

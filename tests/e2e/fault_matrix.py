@@ -8,9 +8,11 @@ there is one copy or a death that is reported; nobody is frozen for ever, nothin
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
@@ -18,7 +20,7 @@ from dataclasses import dataclass
 
 from omlab.cluster import Cluster
 from omlab.node import Node
-from tests.support.fault_lab import FaultLab, Program, held
+from tests.support.fault_lab import LEASE_S, FaultLab, Program, held, resetting
 
 HOME, AWAY, KILLED, CLEAN = "at home", "away", "killed", "the host is clean"
 BEFORE = ("home-offered", "home-accepted", "home-frozen", "home-dumped", "home-prepared", "home-ready")
@@ -27,6 +29,9 @@ RUNS = ("home-running", "home-hollow-prepare", "home-hollow-pages", "home-hollow
 ARRIVING = ("guest-prepare", "guest-gate", "guest-go")
 ARRIVED = ("guest-ran", "guest-running")
 RETURN = ("home-returning", "home-captured", "home-refilling", "home-refilled", "home-home")
+RESET_S = 1.0
+OUTAGE_S = LEASE_S + 0.5
+"""Longer than the lease, and over well within the grace time; "cable" lasts longer than both."""
 
 
 @dataclass(frozen=True)
@@ -65,8 +70,11 @@ def cases() -> Iterator[Case]:
             known = step == "home-gone" and fault != "home shim"
             yield Case(step, fault, frozenset({HOME, KILLED} if known else {HOME}), quiet=True)
             yield Case(step, fault, frozenset({HOME, KILLED}), quiet=False)
-        yield Case(step, "cable mended", frozenset({HOME, AWAY, KILLED}), quiet=False)
+        yield Case(step, "cable mended", frozenset({HOME, AWAY}), quiet=False)
         yield Case(step, "process", frozenset({KILLED}), quiet=False)
+    for step in (*BEFORE, *ARRIVING, *DECIDED, *ARRIVED, *RUNS, *RETURN, "guest-captured"):
+        for fault in ("reset", "outage"):
+            yield Case(step, fault, frozenset({AWAY} if step in RUNS else {HOME, AWAY}), quiet=False)
     for step in RUNS:
         for fault in ("home shim", "guest shim", "cable"):
             if not (step.startswith("home-hollow") and fault == "cable"):
@@ -133,9 +141,28 @@ def make(lab: FaultLab, case: Case, program: Program, at: int) -> Callable[[], N
         case "cable mended":
             lab.host.link("down")
             lab.host.link("up")
+        case "reset":
+            firewall = contextlib.ExitStack()
+            firewall.enter_context(resetting(lab.host))
+            return _undone_after(lab, RESET_S, firewall.close)
+        case "outage":
+            lab.host.link("down")
+            return _undone_after(lab, OUTAGE_S, lambda: lab.host.link("up"))
         case "process":
             program.process.send_signal(signal.SIGKILL)
     return nothing
+
+
+def _undone_after(lab: FaultLab, seconds: float, undo: Callable[[], None]) -> Callable[[], None]:
+    """A fault that lasts while the move goes on; returns what waits for its end."""
+    timer = threading.Timer(seconds, undo)
+    timer.start()
+
+    def wait() -> None:
+        timer.join()
+        lab.wait_for_map()
+
+    return wait
 
 
 def _restart(lab: FaultLab, node: object) -> None:

@@ -15,12 +15,13 @@ from migrated.journal import Journal, Record
 from migrated.shim.claim import Claim
 from migrated.shim.conversation import Conversation
 from migrated.shim.home_state import HomeSpec, HomeState
-from migrated.shim.link import Link
-from migrated.shim.messages import LeaseAsked, LeaseGranted, Pages, Resume, Resumed
+from migrated.shim.link import Connection, Link
+from migrated.shim.messages import Hello, LeaseAsked, LeaseGranted, Pages, Resume, Resumed
 from omprotocol.certificates import Identity
 
 PID = os.getpid()
 PATIENCE_S = 30.0
+HELLO = Hello("", "")
 
 
 @pytest.fixture
@@ -34,7 +35,7 @@ def shim(tmp_path: Path) -> Iterator[HomeState]:
 
 
 async def test_an_order_called_off_costs_no_lease_and_answers_no_later_one(shim: HomeState) -> None:
-    ours, theirs = [Link(*await asyncio.open_connection(sock=end)) for end in socket.socketpair()]
+    ours, theirs = [Link(Connection(*await asyncio.open_connection(sock=end)), HELLO) for end in socket.socketpair()]
     conversation = Conversation(shim, ours, lambda _: None)
     talk = asyncio.create_task(conversation.run())
     for address in range(100):
@@ -54,7 +55,7 @@ async def test_an_order_called_off_costs_no_lease_and_answers_no_later_one(shim:
 
 
 async def test_patience_ends_also_for_what_is_being_waited_for(shim: HomeState) -> None:
-    ours, theirs = [Link(*await asyncio.open_connection(sock=end)) for end in socket.socketpair()]
+    ours, theirs = [Link(Connection(*await asyncio.open_connection(sock=end)), HELLO) for end in socket.socketpair()]
     conversation = Conversation(shim, ours, lambda _: None)
     conversation.patience_s = 0.1
     talk = asyncio.create_task(conversation.run())

@@ -54,6 +54,17 @@ def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
         reached.unlink(missing_ok=True)
 
 
+@contextlib.contextmanager
+def resetting(node: Node) -> Iterator[Callable[[], int]]:
+    """A firewall of the node answers every TCP segment from the cluster with a reset.  Yields a way to count them."""
+    chain = "type filter hook input priority 0; iifname eth1 meta l4proto tcp counter reject with tcp reset;"
+    node.run(["nft", "-f", "-"], data=f"table ip resetting {{\n chain input {{ {chain} }}\n}}\n".encode())
+    try:
+        yield lambda: int(node.run(["nft", "list", "table", "ip", "resetting"]).stdout.split("packets")[1].split()[0])
+    finally:
+        node.run(["nft", "delete", "table", "ip", "resetting"])
+
+
 class FaultLab:
     """A home node and a host.  The nodes in `brief` give short leases, and take no processes of root."""
 
