@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup check test browser demo conformance real faults vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup check test browser demo conformance real faults soak vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -38,6 +38,9 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 	@sh setup/vm.sh
 	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -o log_level=INFO \
 		--log-format='%(asctime)s %(message)s' -vv tests/vm $(ARGS)
+
+soak: setup ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
+	$(BIN)/python -m tests.soak $(ARGS)
 
 demo: setup ## three virtual nodes, six jobs, about a minute (root)
 	$(BIN)/python -m omlab.demo

@@ -1,0 +1,1 @@
+"""`make soak`: everyday programs under the balancer, random moves and faults, compared with unmoved runs."""

@@ -1,0 +1,112 @@
+"""`python -m tests.soak`: everyday programs on three nodes, with the balancer on, random moves and faults.
+
+Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if no job was wrong, lost
+or hung, and nothing is left behind.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+from omlab.cluster import Cluster
+from omlab.kernel import reset_ignored_internal_signals
+from tests.real.__main__ import install
+from tests.soak.disturbances import Disturbances
+from tests.soak.jobs import Jobs, Result
+from tests.soak.workloads import WORKLOADS, Workload
+from tests.support.fault_lab import FaultLab
+
+_QUOTA_PERCENT = 60
+"""Of one core for each node, so that two jobs are a reason to balance."""
+_began = time.monotonic()
+
+
+def say(text: str) -> None:
+    print(f"{time.monotonic() - _began:7.1f}  {text}", flush=True)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=30.0, help="for how long jobs are started (default: 30)")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--jobs", type=int, default=2, help="jobs at a time (default: 2)")
+    parser.add_argument("--only", action="append", choices=[one.name for one in WORKLOADS], help="repeatable")
+    parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
+    options = parser.parse_args()
+    workloads = [one for one in WORKLOADS if not options.only or one.name in options.only]
+    install(sorted({package for one in workloads for package in one.packages}))
+    reset_ignored_internal_signals()
+    with Cluster(3, name=f"soak{os.getpid()}", start_daemon=False, quota_percent=_QUOTA_PERCENT) as cluster:
+        is_clean = soak(FaultLab(cluster), workloads, options)
+        if options.logs:
+            print(cluster.logs())
+    return 0 if is_clean else 1
+
+
+def soak(lab: FaultLab, workloads: list[Workload], options: argparse.Namespace) -> bool:
+    jobs = Jobs(lab.home)
+    unmoved = {one: _unmoved(jobs, one) for one in workloads}
+    for node in lab.cluster.nodes.values():
+        node.run(["mosctl", "nostay"])
+    end_s = time.monotonic() + 60 * options.minutes
+
+    def keep_running(lane: int) -> Counter[str]:
+        rng, verdicts = random.Random(f"jobs {options.seed} {lane}"), Counter[str]()
+        while time.monotonic() < end_s:
+            workload = rng.choice(workloads)
+            result = jobs.run(workload)
+            verdicts[verdict := result.verdict(unmoved[workload])] += 1
+            say(f"{workload.name}: {verdict}" + ("" if verdict == "right" else _details(result)))
+        return verdicts
+
+    disturbances = Disturbances(lab, jobs, options.seed, say)
+    with ThreadPoolExecutor(options.jobs + 2) as threads:
+        loops = [threads.submit(disturbances.move_at_random), threads.submit(disturbances.make_faults)]
+        try:
+            verdicts = sum(threads.map(keep_running, range(options.jobs)), Counter())
+        finally:
+            disturbances.over.set()
+        for loop in loops:
+            loop.result()
+    lab.wait_for_map()
+    left = _left_behind(lab)
+    moves = lab.home.log().count("move.done ")
+    print(f"seed {options.seed}, {options.minutes:g} minutes: {moves} moves, {disturbances.faults.total()} faults")
+    print(f"faults: {_counts(disturbances.faults)}\nmigrate commands: {_counts(disturbances.commands)}")
+    bad = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("wrong", "lost", "hung"))
+    print(f"{verdicts.total()} jobs: {bad}; {left or 'nothing left behind'}")
+    return verdicts["right"] == verdicts.total() and not left
+
+
+def _unmoved(jobs: Jobs, workload: Workload) -> Result:
+    result = jobs.run(workload)
+    if result.status != 0:
+        sys.exit(f"{workload.name} fails although it is not moved{_details(result)}")
+    say(f"{workload.name}: ran unmoved")
+    return result
+
+
+def _left_behind(lab: FaultLab) -> str:
+    try:
+        lab.wait_clean()
+    except AssertionError as error:
+        return str(error)
+    return ""
+
+
+def _details(result: Result) -> str:
+    return f", status {result.status}\n" + (result.output[-500:] + result.errors[-4000:]).decode(errors="replace")
+
+
+def _counts(counts: Counter[str]) -> str:
+    return ", ".join(f"{count} {what}" for what, count in counts.most_common()) or "none"
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,58 @@
+"""What is done to the cluster while the jobs run: moves, interrupted commands, killed daemons, resets and cuts."""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+
+from tests.real.journey import family_at
+from tests.soak.jobs import Jobs
+from tests.support.fault_lab import FaultLab, resetting
+
+MOVE_EVERY_S, FAULT_EVERY_S = 2.0, 15.0
+_MOVE_TIMEOUT_S = 400.0
+
+
+class Disturbances:
+    """Both loops run until `over` is set.  The same seed makes the same choices, at other instructions."""
+
+    def __init__(self, lab: FaultLab, jobs: Jobs, seed: int, say: Callable[[str], None]) -> None:
+        self._lab, self._jobs, self._seed, self._say = lab, jobs, seed, say
+        self.over = threading.Event()
+        self.faults: Counter[str] = Counter()
+        self.commands: Counter[str] = Counter()
+
+    def move_at_random(self) -> None:
+        rng, home = random.Random(f"moves {self._seed}"), self._jobs.home
+        while not self.over.wait(rng.expovariate(1 / MOVE_EVERY_S)):
+            pids = [pid for shell in sorted(self._jobs.running) for pid, _ in family_at(home, shell)]
+            if not pids:
+                continue
+            command = ["migrate", str(rng.choice(pids)), rng.choice(["home", "2", "3"])]
+            if rng.random() < 0.2:
+                command = ["timeout", "--signal=INT", f"{rng.uniform(0.1, 1.0):.2f}", *command]
+            status = home.run(command, user="om", check=False, timeout_s=_MOVE_TIMEOUT_S).returncode
+            self.commands[{0: "done", 124: "interrupted"}.get(status, "refused or failed")] += 1
+
+    def make_faults(self) -> None:
+        rng = random.Random(f"faults {self._seed}")
+        while not self.over.wait(rng.expovariate(1 / FAULT_EVERY_S)):
+            node = rng.choice(list(self._lab.cluster.nodes.values()))
+            kind, longest_s = rng.choice([("killed daemon", 3.0), ("reset", 6.0), ("cut", 25.0)])
+            lasts_s = rng.uniform(0.1, longest_s)
+            self._say(f"{kind}, node {node.number}, {lasts_s:.1f} s")
+            self.faults[kind] += 1
+            if kind == "killed daemon":
+                assert node.kill_daemon() == -9, f"the daemon of node {node.number} had ended by itself"
+                time.sleep(lasts_s)
+                node.start_daemon()
+            elif kind == "reset":
+                with resetting(node):
+                    time.sleep(lasts_s)
+            else:
+                node.link("down")
+                time.sleep(lasts_s)
+                node.link("up")

@@ -1,0 +1,44 @@
+"""The programs of the soak test.  Each runs for some seconds in a directory of its own, and always prints the same."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.real.programs import SOURCES
+
+FILES = (*(Path(__file__).parent / "programs").glob("*.*"), SOURCES / "Makefile", SOURCES / "part.c.in")
+"""Copied into the directory of every job."""
+
+
+class Workload(NamedTuple):
+    name: str
+    packages: tuple[str, ...]
+    script: str
+    """For bash, with errexit and pipefail."""
+
+
+WORKLOADS = (
+    Workload(
+        "make",
+        ("make", "gcc", "libc6-dev"),
+        "for n in $(seq 16); do sed s/NUMBER/$n/g part.c.in > part$n.c; done; make -s -j3; sha256sum program said",
+    ),
+    *(Workload(method, (), f"/usr/bin/python3 pool.py {method}") for method in ("fork", "spawn", "forkserver")),
+    Workload("joblib", ("python3-joblib", "python3-numpy"), "/usr/bin/python3 arrays.py"),
+    Workload("mclapply", ("r-base-core",), "Rscript sums.R"),
+    Workload(
+        "mpirun",
+        ("openmpi-bin", "python3-mpi4py"),
+        "mpirun --oversubscribe --bind-to none --mca mpi_yield_when_idle 1 -n 2 /usr/bin/python3 ranks.py",
+    ),
+    Workload(
+        "xz", ("xz-utils",), "seq 1200000 > numbers; xz -T2 --block-size=2MiB numbers; xz -dc numbers.xz | sha256sum"
+    ),
+    Workload(
+        "pipeline",
+        (),
+        "seq 4000000 | awk '{ print ($1 * 7919) % 100003 }' | gzip | gunzip | sort -n | uniq -c | sha256sum",
+    ),
+    Workload("tcp", (), "/usr/bin/python3 digests.py serve & /usr/bin/python3 digests.py ask; wait $!"),
+)
