@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
+from omprotocol.at_home import come_home
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
 VERSION = "0.2.0"
@@ -58,7 +59,7 @@ def run(prog: str, body: Body, arguments: Sequence[str] | None = None) -> int:
 
     An error becomes one line on standard error, "prog: what happened"; with --json among the arguments,
     also an object of kind "error" on standard output. OPENMOSIX_DEBUG=1 lets tracebacks of the command's
-    own errors through.
+    own errors through. If a migrated process has started the command, both are brought home first.
     """
     given = sys.argv[1:] if arguments is None else arguments
     # Started with a closed output there is nobody to print for, and no object to print with.
@@ -89,6 +90,7 @@ def printable(text: str) -> str:
 
 def _guarded(prog: str, body: Body, arguments: Sequence[str]) -> int:
     try:
+        come_home()
         return body(arguments) or EXIT_OK
     except MosixError as error:
         if "--json" in arguments:

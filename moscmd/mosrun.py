@@ -18,6 +18,7 @@ from moscmd.mosctl_request import problems_of_nodes
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
+from omprotocol.at_home import NotAtHome, require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
@@ -80,7 +81,10 @@ def _mosrun(arguments: Sequence[str]) -> int:
         return EXIT_OWN_FAULT
     wishes = parse_wishes(list(arguments))
     try:
+        require_home()
         _prepare(wishes)
+    except NotAtHome as error:
+        warn(f"the program runs where its caller is, without these settings. {error.message}")
     except MosixError as error:
         if error.exit_status != EXIT_NO_DAEMON:
             raise MosixError(error.code, error.message, EXIT_OWN_FAULT) from None

@@ -15,6 +15,7 @@ from typing import Any
 from moscmd.command import VERSION, print_json, run
 from moscmd.process_places import Place, Places, ask_places
 from moscmd.process_use import use_of, with_true_use
+from omprotocol.at_home import require_home
 from omprotocol.errors import EXIT_USAGE, MosixError
 
 EXIT_NO_PS = 127
@@ -58,6 +59,7 @@ def _mps(arguments: Sequence[str]) -> int:
     if "--version" in arguments:
         print(f"mps (openMosix) {VERSION}")
         return 0
+    require_home()
     own = [word for word in arguments if word in ("--ominfo", "--ominfol", "--json")]
     rest = [word for word in arguments if word not in own]
     if own:
@@ -158,6 +160,7 @@ _TRUE_USE = {"time": "TIME", "pcpu": "%CPU", "rss": "RSS", "pmem": "%MEM"}
 
 def _own_sort(arguments: list[str]) -> tuple[str, list[str]]:
     """The order that ps does not know (the last one asked for, empty for none), and the arguments without it."""
+    require_home()
     own = [word for word in arguments if word.startswith("--sort=") and word[7:].lstrip("+-") in SORT_KEYS]
     return own[-1][7:] if own else "", [word for word in arguments if word not in own]
 

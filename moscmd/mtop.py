@@ -20,6 +20,7 @@ from moscmd.node_argument import node_number
 from moscmd.process_places import Places, ask_places
 from moscmd.process_table import SORTS, Process, ProcessTable
 from moscmd.processor_use import ProcessorUse
+from omprotocol.at_home import require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
@@ -85,6 +86,7 @@ def _mtop(arguments: Sequence[str]) -> int:
         place = words.index("-o")
         words[place : place + 2] = [f"-o{words[place + 1]}"]
     options = made.parse_args(words)
+    require_home()
     if not 0.1 <= options.delay <= 3600 or options.iterations < 0:
         raise MosixError("usage", "-d takes 0.1 to 3600 seconds, -n a number from 0", EXIT_USAGE)
     choice = Choice(*_order(options.sort), options.user, not options.idle, pids=_pids(options.pid))

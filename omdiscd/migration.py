@@ -7,7 +7,9 @@ before a process is touched.  The moves themselves are the business of `migrated
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, NamedTuple, Protocol
 
@@ -21,6 +23,7 @@ from migrated.known import Guest
 from migrated.named import find_family, find_node, find_process
 from migrated.refusal import refusal
 from migrated.service import GUEST_PORTS, MigrationService
+from migrated.survey.facts import ProcessVanished, read_facts
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
 from omdiscd.config import Seconds, section
@@ -29,6 +32,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.move_attempt import Attempt
 from omdiscd.node import MemberView, Node
 from omdiscd.precedence import Rank, Turns
+from omdiscd.recalls import RecallOrder, Recalls
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError, unknown_node
 from omprotocol.paths import Paths
@@ -94,6 +98,7 @@ class Migration:
         self._moved: list[Moved] = []
         self._attempted: list[Callable[[Attempt], None]] = []
         self._turns = Turns()
+        self.recalls = Recalls()
         self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
         terms, ports = Terms(form.lease_s, form.grace_s, form.carry_cpu_time), (form.first_port, form.last_port)
@@ -259,7 +264,20 @@ class Migration:
         facts = find_family(args.get("pid"))
         if not caller.may_act_for(facts.uid):
             raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
-        return dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
+        try:
+            recall = msgspec.convert(args.get("recall") if caller.is_admin else None, RecallOrder | None)
+        except msgspec.ValidationError as error:
+            raise MosixError("bad-request", f"The reason for the recall cannot be read: {error}.", 255) from None
+        report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
+        if recall is not None and (report.get("in_place") or report["origin"] != report["target"]):
+            self._note_recall(facts.pid, recall)
+        return report
+
+    def _note_recall(self, head: int, recall: RecallOrder) -> None:
+        log.info("process.recalled", extra={"pid": head, "why": recall.why})
+        for pid in {head, recall.pid}:
+            with contextlib.suppress(ProcessVanished):
+                self.recalls.note(pid, read_facts(pid).start_ticks, recall.why, time.monotonic())
 
     async def _where(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_family(args.get("pid"))

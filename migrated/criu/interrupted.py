@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
+from migrated.jail.heard_calls import RECALLING
 from migrated.survey.made_connections import CONNECT
 from migrated.survey.waits import RESTARTED, Wait
 
@@ -34,14 +35,17 @@ BEGUN_AGAIN = frozenset({7, 35, 202, 230})
 """poll, nanosleep, futex, clock_nanosleep: the calls with a restart block."""
 _TIMED_ON_SOCKETS = frozenset({0, 1, 19, 20, 42, 43, 44, 45, 46, 47, 288, 299, 307})
 """read, write, readv, writev, connect, accept, sendto, recvfrom, sendmsg, recvmsg, accept4, recvmmsg, sendmmsg."""
-ENDED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIMED_ON_SOCKETS
+WITH_A_PATH = frozenset({2, 4, 6, 21, 76, 80, 89, 137, 191, 192, 257, 262, 267, 269, 332, 437, 439})
+"""open, stat, lstat, access, truncate, chdir, readlink, statfs, getxattr, lgetxattr, openat, newfstatat, readlinkat,
+faccessat, statx, openat2, faccessat2: a freezing ends them with EINTR in the hpc tree (shim/guest_recalls.py)."""
+ENDED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIMED_ON_SOCKETS | WITH_A_PATH
 """semop, rt_sigtimedwait, io_getevents, semtimedop, epoll_wait, epoll_pwait, fallocate (on a tmpfs), io_pgetevents,
 epoll_pwait2: even a stop or a freezing ends them with EINTR, and those on sockets with SO_RCVTIMEO or SO_SNDTIMEO
 (signal(7))."""
 ALWAYS_INTERRUPTED = frozenset({7, 23, 34, 35, 65, 69, 70, 128, 130, 220, 230, 232, 270, 271, 281, 441})
 """Sleeping, and waiting for descriptors, signals or System V objects: whatever the handler's flags say (signal(7))."""
-NEVER_INTERRUPTED = frozenset({56, 57, 58, 435})
-"""clone, fork, vfork, clone3."""
+NEVER_INTERRUPTED = frozenset({56, 57, 58, 435}) | RECALLING
+"""clone, fork, vfork, clone3, and the calls that wait only because a jail holds them."""
 _SA_RESTART = 0x10000000
 _TASK, _ACTIONS = 3, 15
 _EINTR = (1 << 64) - 4

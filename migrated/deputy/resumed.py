@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from migrated.criu.interrupted import BEGUN_AGAIN, ENDED_BY_STOPS
+from migrated.criu.interrupted import BEGUN_AGAIN, ENDED_BY_STOPS, NEVER_INTERRUPTED
 from migrated.deputy.body_state import ThreadState
-from migrated.deputy.x86 import ERESTART_RESTARTBLOCK, ERESTARTNOHAND, WORD, Registers
+from migrated.deputy.x86 import ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, WORD, Registers
 from migrated.survey.waits import RESTARTED, Wait
 
 _EINTR = 4
@@ -25,6 +25,8 @@ def resumable(thread: ThreadState) -> Registers:
         call in ENDED_BY_STOPS and result == WORD + 1 - _EINTR
     ):
         registers.rax = WORD + 1 - ERESTARTNOHAND
+    elif call in NEVER_INTERRUPTED and result == WORD + 1 - ERESTARTSYS:  # the jail's filter was about to hold it
+        registers.rax = WORD + 1 - ERESTARTNOINTR
     return registers
 
 

@@ -14,6 +14,7 @@ TASK_TOP = 1 << 47
 WORD = 0xFFFF_FFFF_FFFF_FFFF
 ALL_SIGNALS = WORD
 ERESTARTSYS = 512
+ERESTARTNOINTR = 513
 ERESTART_RESTARTBLOCK = 516
 ERESTARTNOHAND = 514
 """What the kernel returns to itself, negative, for a call that it begins again unless a handler comes first."""

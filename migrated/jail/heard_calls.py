@@ -2,9 +2,10 @@
 
 These are kill(2) and sigqueue(3), as most of whom the guest may mean are at home, fstatfs(2), which tells where a file
 is, bind(2) and listen(2), since home must know where it is called, inotify_add_watch(2), open(2) of what may be a FIFO
-for writing without waiting, and for a guest that compares device numbers stat(2) and its kin.  A seccomp filter holds
-them up in everything in a jail, and nothing else, until the process behind its listener has answered.  It is inherited,
-so it must be there before the restore begins: `start_heard` starts a program under it.
+for writing without waiting, for a guest that compares device numbers stat(2) and its kin, and RECALLING, before which
+the guest may have to come home.  A seccomp filter holds them up in everything in a jail, and nothing else, until the
+process behind its listener has answered.  It is inherited, so it must be there before the restore begins: `start_heard`
+starts a program under it.
 Sources: seccomp(2), seccomp_unotify(2), linux/bpf_common.h.
 """
 
@@ -12,12 +13,15 @@ from __future__ import annotations
 
 import ctypes
 import fcntl
+import mmap
 import os
 import select
 import struct
 import threading
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
+
+from omprotocol.at_home import MARKER_PID
 
 from . import kernel
 
@@ -31,13 +35,19 @@ FSTATFS: Final = 138
 WATCH: Final = 254
 STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
+MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124
+MQ_OPEN, MQ_UNLINK, EXECVEAT, IO_URING_SETUP = 240, 241, 322, 425
+_WITH_ANY_ARGUMENT: Final = (SHMAT, EXECVE, EXECVEAT, MQ_OPEN, MQ_UNLINK, IO_URING_SETUP)
+_WITH_A_KEY: Final = (SHMGET, SEMGET, MSGGET)
+RECALLING: Final = frozenset({MMAP, GETSID, *_WITH_A_KEY, *_WITH_ANY_ARGUMENT})
+"""MMAP is heard only for a shared mapping of a file, GETSID only with MARKER_PID, and IPC_PRIVATE is no key."""
 FILTERS_OF_A_JAIL: Final = 1
 """How many seccomp filters a guest has that has made none itself."""
 NOTIFY: Final = 0x7FC00000
 _ALLOW: Final = 0x7FFF0000
 _X86_64: Final = 0xC000003E
 _LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06
-_NUMBER_AT, _ARCHITECTURE_AT, _TARGET_AT, _SECOND_AT, _THIRD_AT = 0, 4, 16, 24, 32
+_NUMBER_AT, _ARCHITECTURE_AT, _TARGET_AT, _SECOND_AT, _THIRD_AT, _FOURTH_AT = 0, 4, 16, 24, 32, 40
 _OPEN_FLAGS: Final = os.O_ACCMODE | os.O_NONBLOCK | os.O_CREAT
 """Who also creates is touch(1), which is not to wait for us."""
 _SET_MODE_FILTER: Final = 1
@@ -53,7 +63,7 @@ _ID: Final = struct.Struct("=Q")
 
 class HeardCall(NamedTuple):
     """A thread that waits in one of these calls. `tid`: as the listener counts; `number`: KILL, QUEUE, FSTATFS,
-    BIND, LISTEN, WATCH, OPEN, OPENAT or one of STATS; `words`: the registers of its arguments.
+    BIND, LISTEN, WATCH, OPEN, OPENAT, one of STATS or of RECALLING; `words`: the registers of its arguments.
     """
 
     id: int
@@ -76,32 +86,54 @@ def filter_program(members: Sequence[int], unborn: range, *, stats: bool) -> byt
     kill = 3 + len(always) + 7
     notify = kill + 4 + len(members)
     allow = notify + 1
-
-    def step(code: int, value: int, if_true: int = 0, if_false: int = 0) -> bytes:
-        return struct.pack("=HBBI", code, if_true, if_false, value)
-
-    return b"".join(
+    return _recalling_program() + b"".join(
         (
-            step(_LOAD, _ARCHITECTURE_AT),
-            step(_IF_EQUAL, _X86_64, 0, allow - 2),
-            step(_LOAD, _NUMBER_AT),
-            *(step(_IF_EQUAL, number, notify - at - 1) for at, number in enumerate(always, 3)),
-            step(_IF_EQUAL, OPEN, 0, 2),
-            step(_LOAD, _SECOND_AT),
-            step(_IF_AT_LEAST, 0, 2),
-            step(_IF_EQUAL, OPENAT, 0, 3),
-            step(_LOAD, _THIRD_AT),
-            step(_AND, _OPEN_FLAGS),
-            step(_IF_EQUAL, os.O_WRONLY | os.O_NONBLOCK, notify - kill, allow - kill),
-            step(_IF_EQUAL, KILL, 0, allow - kill - 1),
-            step(_LOAD, _TARGET_AT),
-            *(step(_IF_EQUAL, member, allow - at - 1) for at, member in enumerate(members, kill + 2)),
-            step(_IF_AT_LEAST, unborn.start, 0, 1),
-            step(_IF_AT_LEAST, unborn.stop, 0, 1),
-            step(_RETURN, NOTIFY),
-            step(_RETURN, _ALLOW),
+            _step(_LOAD, _ARCHITECTURE_AT),
+            _step(_IF_EQUAL, _X86_64, 0, allow - 2),
+            _step(_LOAD, _NUMBER_AT),
+            *(_step(_IF_EQUAL, number, notify - at - 1) for at, number in enumerate(always, 3)),
+            _step(_IF_EQUAL, OPEN, 0, 2),
+            _step(_LOAD, _SECOND_AT),
+            _step(_IF_AT_LEAST, 0, 2),
+            _step(_IF_EQUAL, OPENAT, 0, 3),
+            _step(_LOAD, _THIRD_AT),
+            _step(_AND, _OPEN_FLAGS),
+            _step(_IF_EQUAL, os.O_WRONLY | os.O_NONBLOCK, notify - kill, allow - kill),
+            _step(_IF_EQUAL, KILL, 0, allow - kill - 1),
+            _step(_LOAD, _TARGET_AT),
+            *(_step(_IF_EQUAL, member, allow - at - 1) for at, member in enumerate(members, kill + 2)),
+            _step(_IF_AT_LEAST, unborn.start, 0, 1),
+            _step(_IF_AT_LEAST, unborn.stop, 0, 1),
+            _step(_RETURN, NOTIFY),
+            _step(_RETURN, _ALLOW),
         )
     )
+
+
+def _recalling_program() -> bytes:
+    """The beginning of the filter: it holds up RECALLING, and passes all else on to what follows."""
+    notify = _step(_RETURN, NOTIFY)
+    first = _step(_LOAD, _TARGET_AT)
+    shared_file = (
+        _step(_LOAD, _FOURTH_AT),
+        _step(_AND, mmap.MAP_SHARED | mmap.MAP_ANONYMOUS),  # MAP_SHARED_VALIDATE has that bit, too
+        _step(_IF_EQUAL, mmap.MAP_SHARED, 0, 1),
+    )
+    conditions: dict[int, tuple[bytes, ...]] = {
+        MMAP: shared_file,
+        GETSID: (first, _step(_IF_EQUAL, MARKER_PID, 0, 1)),
+        **dict.fromkeys(_WITH_A_KEY, (first, _step(_IF_EQUAL, 0, 1, 0))),
+        **dict.fromkeys(_WITH_ANY_ARGUMENT, ()),
+    }
+    steps = [_step(_LOAD, _NUMBER_AT)]
+    for number, condition in conditions.items():
+        block = [*condition, notify, _step(_RETURN, _ALLOW)] if condition else [notify]
+        steps += [_step(_IF_EQUAL, number, 0, len(block)), *block]
+    return b"".join((_step(_LOAD, _ARCHITECTURE_AT), _step(_IF_EQUAL, _X86_64, 0, len(steps)), *steps))
+
+
+def _step(code: int, value: int, if_true: int = 0, if_false: int = 0) -> bytes:
+    return struct.pack("=HBBI", code, if_true, if_false, value)
 
 
 def is_jails(program: bytes) -> bool:

@@ -41,6 +41,7 @@ FORETOLD: Final = NO_LIST << 1
 """Code of the message, which is not for the kernel."""
 NAMES_OF_A_JAIL: Final = (
     "/proc", "/sys", "/dev/shm", "/usr", "/mfs", "/run/criu.kdat", "/selinux", "/etc/ld.so.preload",
+    "/run/openmosix/hpc",
 )  # fmt: skip
 """What is looked up to build a jail, and by CRIU as it starts there."""
 HELD_S: Final = 10.0

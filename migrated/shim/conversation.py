@@ -40,6 +40,7 @@ from migrated.shim.messages import (
 )
 from migrated.shim.network_messages import Bound, Frame, InputAsked, NotAccepted, PortAsked, PortFound, PortTried
 from migrated.shim.new_names import Named
+from migrated.shim.recall_messages import RecallWanted
 from migrated.shim.signal_messages import ChildBorn, SignalSent
 from migrated.shim.socket_messages import Answered, Called, CalledByName, Claim, Closed, DoorMade, Found, Listens
 from migrated.shim.steering import HomeSteering
@@ -170,6 +171,8 @@ class Conversation:
                 self._shim.born_away.are_there = True
                 if self._shim.state is State.AWAY:
                     self._shim.born_away.stand_in()
+            case RecallWanted():
+                self._shim.recalls.put_nowait((self._link, message, now()))
             case Named():
                 self._shim.names.hear(message)
                 if self._shim.state is State.AWAY:

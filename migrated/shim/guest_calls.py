@@ -1,23 +1,40 @@
 """The calls of the guest that are heard before this node's kernel acts on them, and who answers which.
 
 What has been taken up must be answered before anybody may be stopped for a move: `settle` sees to that.  A signal would
-be sent again at the next place otherwise, and nobody can be stopped while he waits.
+be sent again at the next place otherwise, and a thread cannot be stopped while it waits.  Calls that are held for a
+recall are the exception: they are restarted when the jail freezes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import select
 from collections.abc import Callable
+from pathlib import Path
 
 from migrated.core.devices import KnownDevices
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_status
-from migrated.jail.heard_calls import BIND, FSTATFS, LISTEN, OPEN, OPENAT, STATS, WATCH, HeardCall, answer, next_call
+from migrated.jail.heard_calls import (
+    BIND,
+    FSTATFS,
+    LISTEN,
+    OPEN,
+    OPENAT,
+    RECALLING,
+    STATS,
+    WATCH,
+    HeardCall,
+    answer,
+    next_call,
+)
 from migrated.jail.jail import Jail
 from migrated.network.guest_network import GuestNetwork
+from migrated.shim.guest_hpc import GuestHpc
+from migrated.shim.guest_recalls import GuestRecalls
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.guest_watches import GuestWatches
 from migrated.shim.heard_listening import tell_listening
@@ -29,6 +46,7 @@ from migrated.shim.told_file_systems import ToldFileSystems
 from migrated.shim.told_ports import ToldPorts
 from omprotocol.timeouts import scaled
 
+_log = logging.getLogger(__name__)
 _SETTLE_S = scaled(5.0)
 _READ_S = scaled(0.5)
 _LOOK_S = 0.001
@@ -40,6 +58,8 @@ class GuestCalls:
     def __init__(self, post: Callable[[AnyMessage], None], network: GuestNetwork, watches: GuestWatches) -> None:
         self._listener = -1
         self.signals = SentSignals(post)
+        self.recalls = GuestRecalls(post)
+        self._hpc = GuestHpc(self.recalls.enter_hpc)
         self.file_systems = ToldFileSystems()
         self.devices = ToldDevices()
         self.bindings = ToldBindings()
@@ -58,6 +78,19 @@ class GuestCalls:
         self._has_homes_files = jail.spec.root == "mfs"
         self.signals.begin(listener, jail)
         self.go_on()
+
+    async def cover_hpc(self, jail: Jail, path: Path) -> None:
+        """Have the guest recalled when it enters the hpc tree, which home does not export."""
+        if jail.spec.root == "mfs":
+            try:
+                await self._hpc.mount(jail.init_pid, path)
+            except OSError as error:  # the guest finds no tree then
+                _log.info("guest.hpc_not_covered", extra={"pid": jail.spec.pid, "why": str(error)})
+
+    def begin_recalls(self) -> None:
+        """The guest is about to run, and its home shim understands recalls."""
+        if self._listener >= 0:
+            self.recalls.begin(self._listener, self._family, has_remote_files=self._has_homes_files)
 
     def go_on(self) -> None:
         """Take up what waits.  Idempotent."""
@@ -79,8 +112,14 @@ class GuestCalls:
             asyncio.get_running_loop().remove_reader(self._listener)
         async with asyncio.timeout(_SETTLE_S):
             parts = self.signals, self.file_systems, self.devices, self.bindings, self._ports, self._watches
-            while any(one.is_busy for one in parts) or self.relays.new_fifos.is_busy:
+            while any(one.is_busy for one in (*parts, self.recalls)) or self.relays.new_fifos.is_busy:
                 await asyncio.sleep(_LOOK_S)
+
+    async def serve_for(self, seconds: float) -> None:
+        """After `settle`: answer calls for a moment more.  A parent in vfork(2) waits for its child's execve(2)."""
+        self.go_on()
+        await asyncio.sleep(seconds)
+        await self.settle()
 
     async def leave(self, jail: Jail) -> KnownDevices | None:
         """The guest stands still for a move: bring home up to date; the devices that it must go on seeing."""
@@ -93,6 +132,8 @@ class GuestCalls:
             asyncio.get_running_loop().remove_reader(self._listener)
             os.close(self._listener)
             self._listener = -1
+        self.recalls.end()
+        self._hpc.close()
         self.devices.close()
 
     def _hear(self) -> None:
@@ -120,6 +161,8 @@ class GuestCalls:
                     answer(self._listener, call, None)
             elif call.number in (OPEN, OPENAT):
                 self.relays.new_fifos.take(self._listener, call, self._family())
+            elif call.number in RECALLING:
+                self.recalls.take(self._listener, call)
             elif call.number in STATS:
                 self.devices.take(self._listener, call)
             else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 
+from migrated.core.recall import RUNS_32_BIT
 from migrated.deputy.cut_short import go_on
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.kin import read_kin
@@ -19,7 +20,8 @@ from migrated.jail.attributes import read_attributes
 from migrated.jail.jail import Jail
 from migrated.network.guest_network import GuestNetwork
 from migrated.network.options import Option, read_options
-from migrated.shim.guest_departing import freeze_settled, offsets_of
+from migrated.shim.guest_calls import GuestCalls
+from migrated.shim.guest_departing import Stays, freeze_settled, offsets_of
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.guest_signals import until_passed
 from migrated.shim.inner_pipes import filled_pipes
@@ -29,7 +31,7 @@ from migrated.shim.own_channels import bytes_in, read_pipes, read_sockets
 from migrated.shim.own_memory import read_memories
 from migrated.shim.own_terminals import MASTERS, fill_own_terminals, take_own_terminals
 from migrated.survey.descriptors import socket_links
-from migrated.survey.facts import EXIT_CODE, companions
+from migrated.survey.facts import EXIT_CODE, companions, is_32_bit
 from migrated.survey.open_sockets import OpenSocket, copy_socket, quiet_sockets
 from migrated.survey.passing import has_callers
 from migrated.survey.patience import until_asleep, until_settled
@@ -56,22 +58,25 @@ class GuestCapture:
         self._terminals: dict[str, OwnTerminal] = {}
 
     @classmethod
-    async def take(cls, jail: Jail, body: int, network: GuestNetwork) -> GuestCapture:
+    async def take(cls, jail: Jail, body: int, network: GuestNetwork, calls: GuestCalls) -> GuestCapture:
         """Stop everybody at one moment; `body` is its PID on this machine.
 
         Raises MosixError, OSError, TimeoutError with all of them running on.
         """
         await until_passed(jail)  # or a signal would end with the body, also one that lets it go on
-        waits = await freeze_settled(jail, body)
+        waits = await freeze_settled(jail, body, calls)
         for _ in range(_CALL_TRIES):
             if not network.is_unsettled(jail.family()):
                 break
             go_on(jail.family(), jail, waits)
             await until_settled(network.is_unsettled, jail.family())
-            waits = await freeze_settled(jail, body)
+            waits = await freeze_settled(jail, body, calls)
         is_called = has_callers(jail.family(), network.asking)
         everyone = [body, *(pid for pid in jail.family() if pid != body)]
         living = [pid for pid in everyone if read_stat(pid)[0] not in "ZX"]
+        if any(map(is_32_bit, living)):  # reading its state takes 64-bit system calls, which would kill it
+            go_on(jail.family(), jail, waits)
+            raise Stays(RUNS_32_BIT)
         zombies = _zombies(living)
         until_asleep(living)
         kin = read_kin({*living, *(child for pid in living for child in companions(pid))})

@@ -24,7 +24,7 @@ class GuestCpuTime:
         """Give the family, `held` by PID on this machine, its accounts (see `write_account`).  Raises OSError."""
         self._given = accounts_for(body, used)
         for pid, tracees in held.items():
-            if (number := own_number(f"/proc/{pid}")) in self._given:
+            if (number := own_number(f"/proc/{pid}")) in self._given and tracees[0].is_64_bit:
                 write_account(tracees[0], number, self._given[number], may_hook=may_hook)
 
     def used(self, body: int) -> dict[int, Used]:

@@ -23,6 +23,7 @@ from migrated.network.guest_network import GuestNetwork
 from migrated.network.socket_states import socket_states
 from migrated.shim.children import fork_child
 from migrated.shim.fault_points import fault_point
+from migrated.shim.guest_calls import GuestCalls
 from migrated.shim.guest_relays import GuestRelays
 from migrated.shim.guest_spec import GuestSpec
 from migrated.shim.image_parts import send_images
@@ -73,6 +74,7 @@ class Departing:
         spec: GuestSpec,
         relays: GuestRelays,
         network: GuestNetwork,
+        calls: GuestCalls,
         directory: Path,
         events: asyncio.Queue[dict[str, Any]],
     ) -> None:
@@ -80,6 +82,7 @@ class Departing:
         self._spec = spec
         self._relays = relays
         self._network = network
+        self._calls = calls
         # Its own, so that what is late of an earlier attempt is not taken for this one's.
         self._images = directory / "jail" / f"onward-{secrets.token_hex(4)}"
         self._events = events
@@ -120,6 +123,7 @@ class Departing:
         remote_end.close()
         try:
             external = [name for key in keys.values() if (name := external_name(key))]
+            self._calls.go_on()  # CRIU has the stopped processes map its parasite, and that call is heard
             with plain(packet_pipes, host_pids):
                 self._jail.send("dump", [local.fileno()], name=self._images.name, external=external, leave_running=True)
                 local.close()
@@ -168,7 +172,7 @@ class Departing:
         loop = asyncio.get_running_loop()
         soon_s = loop.time() + SETTLING_S
         for _ in range(_TRIES):
-            waits = await freeze_settled(self._jail, body)
+            waits = await freeze_settled(self._jail, body, self._calls)
             await self._network.said()
             family = self._jail.family()
             everybody = [*family, *(child for pid in family for child in companions(pid))]
@@ -191,7 +195,7 @@ class Departing:
         shutil.rmtree(self._images, ignore_errors=True)
 
 
-async def freeze_settled(jail: Jail, body: int) -> list[Wait]:
+async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]:
     """Freeze the family, `body` being its head, but not at a moment that passes: in the middle of a vfork, in which its
     parent cannot be held, or while somebody lives whose parent has ended, and who would be left without home.
 
@@ -202,15 +206,15 @@ async def freeze_settled(jail: Jail, body: int) -> list[Wait]:
         # It may be so for long: nobody is stopped to find that out.
         if not (why := _why_not_now(jail.family(), body)):
             waits = read_waits(jail.family())
-            await _stand_still(jail)
+            await _stand_still(jail, calls)
             waits = put_down(waits)
             why = _why_not_now(jail.family(), body)
             if not why and not (look < COMPARING_LOOKS and may_compare_files(jail.family())):
                 if finish_transfers([body, *(pid for pid in jail.family() if pid != body)], jail):
-                    await _stand_still(jail)
+                    await _stand_still(jail, calls)
                 return waits
             go_on(jail.family(), jail, waits)
-        await asyncio.sleep(_PAUSE_S if why else _LOOK_S)
+        await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_LOOK_S))
     raise Stays(why)
 
 
@@ -226,11 +230,12 @@ def _why_not_now(family: list[int], body: int) -> str:
     return f"it has started {', '.join(sorted(names))} in the background, which cannot come along" if names else ""
 
 
-async def _stand_still(jail: Jail) -> None:
+async def _stand_still(jail: Jail, calls: GuestCalls) -> None:
     jail.hold()
     try:
         async with asyncio.timeout(FREEZE_TIMEOUT_S):
             while not jail.is_frozen:
+                calls.recalls.restart(for_a_move=True)
                 await asyncio.sleep(_LOOK_S)
     except BaseException:
         jail.thaw()

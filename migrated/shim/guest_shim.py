@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.lease import GuestLease, Standing
 from migrated.criu.connections import uses_network
 from migrated.criu.droppable import adapt_droppable
@@ -69,10 +70,12 @@ from migrated.shim.messages import (
     TerminalSet,
     WantPages,
 )
+from migrated.shim.recall_messages import RecallDeclined
 from migrated.shim.shared_pages import write_back
 from migrated.shim.steering import steer
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -171,6 +174,8 @@ class GuestShim:
         await self._at("guest-ran")
         if prepare.devices is not None:
             self._calls.devices.begin(prepare.devices, self._jail)
+        if self._spec.protocol > FIRST_PROTOCOL:
+            self._calls.begin_recalls()
         self._network.before_it_runs()
         self._jail.send("go")
         await self._expect("restored")
@@ -199,6 +204,7 @@ class GuestShim:
         assert self._jail is not None
         await self._memory.before_restore(PAGES_TIMEOUT_S)
         await (furnished if uses_network(str(self._images)) else built)
+        await self._calls.cover_hpc(self._jail, Paths(run_dir=Path(self._spec.run_dir)).hpc_dir)
         if self._jail.spec.tty_index is not None:
             adopt_terminal(self._jail, self._relays)
         is_at_home = self._spec.root == "local"
@@ -292,6 +298,7 @@ class GuestShim:
         assert self._jail is not None
         if self._departing is None:  # otherwise it is frozen, and CRIU needs to move it
             self._jail.hold()
+            self._calls.recalls.restart(for_a_move=False)
 
     def _let_go(self) -> None:
         if self._jail is not None and self._departing is None:
@@ -324,6 +331,8 @@ class GuestShim:
                     pass_signal(self._jail, one, self._body, self._relays.master)
             case OffsetMoved():
                 await self._files.offsets.hear(message, self._link.post)
+            case RecallDeclined():
+                self._calls.recalls.declined(message)
             case Orphaned():
                 self._jail.send("leave")
             case TerminalSet(foreground=foreground):
@@ -359,7 +368,8 @@ class GuestShim:
             assert self._jail is not None
             self._go_on()
             await self._calls.settle(reads=True)
-            self._captured = await GuestCapture.take(self._jail, self._present()[self._spec.pid], self._network)
+            body = self._present()[self._spec.pid]
+            self._captured = await GuestCapture.take(self._jail, body, self._network, self._calls)
             await asyncio.to_thread(write_back, self._jail.family())
             await self._at("guest-captured")
             captured = await self._captured.message(self._relays, self._network)
@@ -373,7 +383,7 @@ class GuestShim:
     async def _send_on(self, order: SendOn) -> None:
         assert self._jail is not None
         assert self._events is not None
-        parts = self._relays, self._network
+        parts = self._relays, self._network, self._calls
         self._departing = Departing(self._jail, self._spec, *parts, self._directory, self._events.dumps)
         try:
             await self._calls.settle()

@@ -21,24 +21,23 @@ import msgspec
 
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.ledger import State
+from migrated.core.recall import RUNS_32_BIT
 from migrated.criu.error import PASSING_FAILURES
 from migrated.shim.away_life import AwayLife
-from migrated.shim.conversation import Conversation
+from migrated.shim.conversation import Conversation, GuestFailed
 from migrated.shim.departure import depart
 from migrated.shim.feeding import Feed
 from migrated.shim.home_locks import HoldsLock
+from migrated.shim.home_recalls import HomeRecalls, ask_daemon
 from migrated.shim.home_state import Destination, HomeState, MoveReport, Residence
 from migrated.shim.homecoming import NotInPlace, come_home
 from migrated.shim.onward import move_on
 from migrated.shim.residence import clear_directory, close_residence, until_unlocked
-from omprotocol import control
 from omprotocol.errors import MosixError
-from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 IDLE_S = scaled(20.0)
-CALLED_TIMEOUT_S = scaled(60.0)
 LOCK_PATIENCE_S = scaled(5.0)
 """How long a process may hold a lock before a move is given up for it."""
 LOCK_TRIES = 30
@@ -57,6 +56,7 @@ class HomeShim:
         self._shim = shim
         self._busy = asyncio.Lock()
         self._life = AwayLife(shim)
+        self._recalls = HomeRecalls(shim, self._busy)
         self._conversation: Conversation | None = None
         self._feeds: list[Feed] = []
         self._requests = 0
@@ -74,6 +74,7 @@ class HomeShim:
             helpers = [
                 tasks.create_task(self._end_when_idle(), name="idle"),
                 tasks.create_task(self._come_when_called(), name="called home"),
+                tasks.create_task(self._recalls.run(), name="recalls"),
             ]
             try:
                 await self._over.wait()
@@ -125,10 +126,8 @@ class HomeShim:
         """Have the daemon bring the process home, so that it knows of it."""
         while True:
             await self._shim.called_home.wait()
-            order = {"pid": self._shim.pid, "to": "home"}
-            paths = Paths(run_dir=Path(self._shim.spec.run_dir))
             try:
-                await asyncio.to_thread(control.request, "migrate", order, None, CALLED_TIMEOUT_S, paths)
+                await ask_daemon(self._shim, "input waited for it that cannot be relayed", self._shim.pid)
             except MosixError as error:
                 _log.warning("home.called_in_vain", extra={"pid": self._shim.pid, "why": error.message})
                 self._shim.relays.call_no_more()
@@ -230,6 +229,8 @@ class HomeShim:
 
     async def _home(self, here: Destination, progress: Any) -> dict[str, Any]:
         try:
+            if self._recalls.is_under_way:
+                return await self._rejoin(progress)
             return await self._in_place(progress, with_newborns=False)
         except NotInPlace as reasons:
             if self._shim.record.node == here.node:
@@ -238,7 +239,7 @@ class HomeShim:
             return await self._move_on(here, progress, root="local")
 
     async def _rejoin(self, progress: Any) -> dict[str, Any]:
-        """Home in place or not at all, for its parent is to move with it.  Much of what hinders that passes."""
+        """Home in place, children born away included, or not at all.  Much of what hinders that passes."""
 
         async def has_passed(error: MosixError) -> bool:
             return isinstance(error, NotInPlace) and await asyncio.sleep(REJOIN_PAUSE_S, True)
@@ -250,8 +251,10 @@ class HomeShim:
         await self._leave_alone()
         try:
             report, self._feeds = await come_home(self._shim, conversation, progress, with_newborns=with_newborns)
-        except BaseException:
+        except BaseException as error:
             self._look_after()
+            if isinstance(error, GuestFailed) and error.message.endswith(RUNS_32_BIT):
+                raise NotInPlace(self._shim.pid, [RUNS_32_BIT]) from error
             raise
         return _as_dict(report)
 

@@ -49,6 +49,7 @@ from migrated.shim.messages import TerminalState
 from migrated.shim.new_names import HomeNames
 from migrated.shim.own_objects import OwnObjects
 from migrated.shim.private_fifos import PrivateFifos
+from migrated.shim.recall_messages import RecallWanted
 from migrated.shim.terminal import read_state
 from migrated.survey.facts import ProcessVanished, parent_of, read_facts
 from migrated.survey.survey import Survey
@@ -175,6 +176,8 @@ class HomeState:
     """PIDs for processes that are born away."""
     called_home: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when something waits here that only the process itself can take."""
+    recalls: asyncio.Queue[tuple[Link, RecallWanted, float]] = field(default_factory=asyncio.Queue)
+    """What guest shims have asked, over which link, and when."""
     hints: dict[str, Any] = field(default_factory=dict)
     """What the balancer that asked for the present move wants its colleague at the destination to know."""
     booked: Callable[[], Awaitable[dict[str, Any]]] | None = None

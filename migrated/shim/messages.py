@@ -26,6 +26,7 @@ from migrated.shim.link_messages import LinkMessage
 from migrated.shim.network_messages import NetworkMessage
 from migrated.shim.new_names import Named
 from migrated.shim.packet_pipes import PacketPipe
+from migrated.shim.recall_messages import RecallMessage
 from migrated.shim.relay_spec import RelaySpec
 from migrated.shim.signal_messages import SignalMessage
 from migrated.shim.socket_messages import SocketMessage
@@ -378,6 +379,7 @@ AnyMessage = (
     | NetworkMessage
     | FifoMessage
     | SignalMessage
+    | RecallMessage
     | TerminalSet
     | ModesChanged
     | LeaseAsked

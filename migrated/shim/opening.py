@@ -18,7 +18,7 @@ from migrated.jail.heard_calls import OPEN, OPENAT
 from migrated.survey.descriptors import open_flags
 from migrated.survey.quiet_stat import quiet_stat
 
-_AT_FDCWD = -100
+AT_FDCWD = -100
 _PATH_BYTES = 4096
 _CALL_BYTES = 256
 _SYS_OPENAT2 = 437
@@ -120,25 +120,30 @@ def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -
     """The FIFO of home's that OPEN or OPENAT with these arguments is about, if one end is opened, and `is_waiting`
     or not as it blocks or not.  Raises OSError, ValueError.
     """
-    directory, address, flags = words[:3] if call == OPENAT else (_AT_FDCWD, *words[:2])
+    directory, address, flags = words[:3] if call == OPENAT else (AT_FDCWD, *words[:2])
     access = flags & (os.O_ACCMODE | os.O_NONBLOCK)
     if bool(flags & os.O_NONBLOCK) == is_waiting or flags & os.O_ACCMODE not in (os.O_RDONLY, os.O_WRONLY):
         return None
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         memory.seek(address)
         path = os.fsdecode(memory.read(_PATH_BYTES).partition(b"\0")[0])
+    device = quiet_stat(f"/proc/{pid}/root").st_dev
+    fd = open_as_seen_by(pid, ctypes.c_int(directory & 0xFFFFFFFF).value, path)
+    status = os.fstat(fd)
+    if stat.S_ISFIFO(status.st_mode) and status.st_dev == device:
+        return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), status.st_ino, access, fd)
+    os.close(fd)
+    return None
+
+
+def open_as_seen_by(pid: int, directory: int, path: str) -> int:
+    """An O_PATH descriptor for what these arguments of the process's openat(2) lead to.  Raises OSError."""
     if not path.startswith("/"):
-        number = ctypes.c_int(directory & 0xFFFFFFFF).value
-        start = "cwd" if number == _AT_FDCWD else f"fd/{number}"
+        start = "cwd" if directory == AT_FDCWD else f"fd/{directory}"
         path = f"{os.readlink(f'/proc/{pid}/{start}')}/{path}"
     root = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        fd = _open_below(root, path)
-        status = os.fstat(fd)
-        if stat.S_ISFIFO(status.st_mode) and status.st_dev == os.fstat(root).st_dev:
-            return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), status.st_ino, access, fd)
-        os.close(fd)
-        return None
+        return _open_below(root, path)
     finally:
         os.close(root)
 

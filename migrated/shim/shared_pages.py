@@ -20,14 +20,15 @@ def write_back(pids: Iterable[int]) -> None:
     """
     done: set[tuple[int, int]] = set()
     for pid in pids:
-        for path in _shared_for_writing(pid):
+        for path in shared_for_writing(pid):
             file = os.stat(path)
             if stat.S_ISREG(file.st_mode) and (file.st_dev, file.st_ino) not in done:
                 done.add((file.st_dev, file.st_ino))
                 _flush(path)
 
 
-def _shared_for_writing(pid: int) -> Iterable[Path]:
+def shared_for_writing(pid: int) -> Iterable[Path]:
+    """Links in /proc to what the process has mapped shared and may write to.  Raises OSError."""
     for line in read_lines(f"/proc/{pid}/maps"):
         where, permissions, _, _, inode = line.split(maxsplit=5)[:5]
         if permissions[3] == "s" and inode != "0":

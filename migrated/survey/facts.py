@@ -186,6 +186,12 @@ def personality_of(pid: int) -> int:
         raise ProcessVanished(pid) from gone
 
 
+def is_32_bit(pid: int) -> bool:
+    """In the auxiliary vector of such a program two small numbers stand where others have one.  Raises OSError."""
+    with open(f"/proc/{pid}/auxv", "rb") as vector:
+        return bool(int.from_bytes(vector.read(8), "little") >> 32)
+
+
 def read_lines(path: str) -> list[str]:
     """Of a file in /proc that has names of files in it, with any bytes but that of a new line.  Raises OSError."""
     return os.fsdecode(Path(path).read_bytes()).split("\n")[:-1]

@@ -25,6 +25,7 @@ from migrated.survey.facts import (
     ProcessFacts,
     ProcessVanished,
     descendants,
+    is_32_bit,
     namespaces,
     personality_of,
     read_facts,
@@ -247,10 +248,8 @@ def _execution_reasons(pid: int) -> list[str]:
     """What neither CRIU nor its restore can live with: another instruction set, another execution domain."""
     reasons = []
     try:
-        # In the vector of a 32-bit program two small numbers stand where others have one.
-        with open(f"/proc/{pid}/auxv", "rb") as vector:
-            if int.from_bytes(vector.read(8), "little") >> 32:
-                reasons.append("32-bit program")
+        if is_32_bit(pid):
+            reasons.append("32-bit program")
         if (personality := personality_of(pid)) & ~_CARRIED_PERSONALITY:
             reasons.append(f"personality {personality:#x}")
     except FileNotFoundError as gone:

@@ -64,8 +64,10 @@ class Explaining:
         pid, node = _asked(args)
         away = next((process for process in self._migration.away() if pid in process.family), None)
         if away is None:
-            process_facts.read_stat(pid)
-            return _plain(self._of_here(pid, node))
+            identity = process_facts.read_stat(pid).identity
+            here = self._of_here(pid, node)
+            here.text[1:1] = self._migration.recalls.history(pid, identity.start_ticks, time.monotonic())
+            return _plain(here)
         host = away.node
         if away.pid != pid:
             reason = f"it moves together with its ancestor, process {away.pid}"

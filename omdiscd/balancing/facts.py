@@ -21,6 +21,7 @@ from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.programs import DesktopClients, control_group, program_names
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.core.admin_process import ProcessRules
+from omdiscd.recalls import Recalls
 from omprotocol.errors import MosixError
 
 REASONS_FOR_S = 5.0
@@ -33,7 +34,14 @@ MAX_SURVEYS = 16
 class ProcessFactsOfHere:
     """Remembers reasons for a while; one per daemon."""
 
-    def __init__(self, administration: AdminService, migration: MigrationControl, lists: Selection = NO_LISTS) -> None:
+    def __init__(
+        self,
+        administration: AdminService,
+        migration: MigrationControl,
+        lists: Selection = NO_LISTS,
+        recalls: Recalls | None = None,
+    ) -> None:
+        self._recalls = recalls or Recalls()
         self._lists = lists
         self._admin = administration
         self._migration = migration
@@ -88,6 +96,8 @@ class ProcessFactsOfHere:
             vetoes: tuple[str, ...] = ()
             if entry.pid in self._refused:
                 vetoes = (f"a move of it failed a moment ago: {self._refused[entry.pid][1]}",)
+            elif rest := self._recalls.rest(entry.pid, entry.start_ticks, now):
+                vetoes = (rest,)
             elif guest is None and not exempt:
                 vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
                 exempt = self._exempt(entry, server) if server else ""
@@ -110,6 +120,8 @@ class ProcessFactsOfHere:
             found.append(LOCKED)
         if entry is not None and (exempt := self._exempt(entry, DesktopClients().server_of(pid))):
             found.append(f"the balancer leaves it alone because {exempt}")
+        if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now)):
+            found.append(rest)
         return found, cure
 
     def _exempt(self, entry: Seen, server: str = "") -> str:

@@ -78,7 +78,7 @@ class Balancing:
         self._admin = administration.service
         self._migration = migration
         self._form = form
-        self._facts = ProcessFactsOfHere(administration.service, migration, selection_of(form))
+        self._facts = ProcessFactsOfHere(administration.service, migration, selection_of(form), migration.recalls)
         self._lending = Lending(node.number, form, migration, node.paths.run_dir)
         migration.refuse_guests_when(self._lending.refusal_of_guests)
         self._delivery = Delivery()

@@ -1,0 +1,44 @@
+"""Why a process is recalled to its home node, and what happens to its call if it cannot come.  Pure."""
+
+from __future__ import annotations
+
+import enum
+import errno
+from typing import Final, NamedTuple
+
+
+class Cause(enum.StrEnum):
+    """The values are part of the shim protocol."""
+
+    MAPPING = "mapping"
+    MAPPED = "mapped"
+    SYSTEM_V = "system-v"
+    MESSAGE_QUEUE = "message-queue"
+    IO_URING = "io-uring"
+    PROGRAM_32_BIT = "32-bit"
+    COMMAND = "command"
+    HPC_TREE = "hpc"
+
+
+class Rule(NamedTuple):
+    """`text`: for people, with the name of the file.  `error`: the call's errno if the process cannot come home, 0 to
+    let it run away.  `is_retried`: whether the process waits for further attempts before that.
+    """
+
+    text: str
+    error: int
+    is_retried: bool
+
+
+RULES: Final = {
+    Cause.MAPPING: Rule("it was about to map {name}, which another process uses", errno.ENODEV, True),
+    Cause.MAPPED: Rule("another process opened {name}, which it has mapped shared and writable", 0, True),
+    Cause.SYSTEM_V: Rule("it was about to look up a System V object of its home node", errno.ENOSYS, True),
+    Cause.MESSAGE_QUEUE: Rule("it was about to use the name of a POSIX message queue", errno.ENOSYS, True),
+    Cause.IO_URING: Rule("it was about to create an io_uring", 0, False),
+    Cause.PROGRAM_32_BIT: Rule("it was about to start the 32-bit program {name}", 0, False),
+    Cause.COMMAND: Rule("it started the openMosix command {name}", errno.EREMOTE, False),
+    Cause.HPC_TREE: Rule("it was about to use the hpc tree", errno.EREMOTE, False),
+}
+RUNS_32_BIT: Final = "it runs a 32-bit program"
+"""Why a host cannot capture a process for a return in place."""
