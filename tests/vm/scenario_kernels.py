@@ -44,10 +44,9 @@ def run(home: Machine, parties: Sequence[Sequence[str]], *moves: int | str) -> d
     home.root(
         f"""
         if [ ! -d {HOME_DIRECTORY} ]; then
-            install -d -o om {HOME_DIRECTORY} {HOME_DIRECTORY}/tests/conformance
+            install -d -o om {HOME_DIRECTORY} {HOME_DIRECTORY}/tests
             cp -r /mnt/{BUILT} {HOME_DIRECTORY}/programs
-            cp /mnt/tests/conformance/*.py {HOME_DIRECTORY}/tests/conformance
-            ln -s ../../programs {HOME_DIRECTORY}/tests/conformance
+            cp -r /mnt/tests/conformance {HOME_DIRECTORY}/tests
         fi
         """
     )
