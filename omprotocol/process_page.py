@@ -11,6 +11,9 @@ from typing import Any, Literal, Protocol, TypeVar
 
 MAX_ROWS = 200
 """Rows of one page; a browser stays fluid with so many."""
+_HELPERS = (
+    "omdiscd", "openmosix", "migrated.", "om-zygote", "om-home", "om-guest", "om-hold", "om-mfs-", "om-children",
+)  # fmt: skip
 
 
 class Row(Protocol):
@@ -38,6 +41,8 @@ class Row(Protocol):
     def nice(self) -> int: ...
     @property
     def guest(self) -> int: ...
+    @property
+    def name(self) -> str: ...
 
 
 R = TypeVar("R", bound=Row)
@@ -64,7 +69,7 @@ class Wanted:
     """What the user wants to see. `node` None: wherever; 0: at home; -1: away. Empty texts: everybody.
 
     `count` rows make a page. `guests`: whether those whose home is another node are among them, or are
-    all that is wanted.
+    all that is wanted. `active_only` leaves out idle processes and openMosix's own.
     """
 
     sort: str = "cpu"
@@ -75,6 +80,19 @@ class Wanted:
     offset: int = 0
     count: int = MAX_ROWS
     guests: Literal["too", "none", "only"] = "too"
+    active_only: bool = False
+
+
+def is_idle(state: str, cpu_percent: float) -> bool:
+    """Whether a process is neither running nor in I/O, and has used less than 1% of a CPU since the last sample."""
+    return state not in ("R", "D") and cpu_percent < 1.0
+
+
+def is_helper(command: str, name: str = "") -> bool:
+    """Whether a process is a part of openMosix, judged by its names. For display only: any process can take them."""
+    words = [word.rpartition("/")[2] for word in command.split() if not word.startswith("-")]
+    program = words[1:2] if words and words[0].startswith("python") else words[:1]
+    return any(one.startswith(_HELPERS) for one in (name, *program))
 
 
 def page_of(rows: Sequence[R], wanted: Wanted) -> tuple[list[R], int]:
@@ -88,8 +106,15 @@ def page_of(rows: Sequence[R], wanted: Wanted) -> tuple[list[R], int]:
     return kept[offset : offset + wanted.count], len(kept)
 
 
+def _is_active(row: Row) -> bool:
+    """A process that has moved always counts."""
+    return bool(row.node or row.guest) or not (is_idle(row.state, row.cpu_percent) or is_helper(row.command, row.name))
+
+
 def _matches(row: Row, wanted: Wanted) -> bool:
     if (wanted.user and row.user != wanted.user) or wanted.guests == ("none" if row.guest else "only"):
+        return False
+    if wanted.active_only and not _is_active(row):
         return False
     if wanted.node is not None and (row.node == 0 if wanted.node == -1 else row.node != wanted.node):
         return False

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from aiohttp import web
 
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.process_page import is_helper, is_idle
 from omprotocol.process_rows import user_name
 from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
@@ -92,6 +93,9 @@ class CollectorOrders:
     async def _processes(self, request: web.Request) -> web.Response:
         node, t = int(query_number(request, "node", 0)), int(query_number(request, "t", 2**40))
         found = await self._asked(request, lambda connection: reading.processes_at(connection, node, t))
+        for row in found["rows"]:
+            is_quiet = is_idle(row["state"], row["cpu_percent"]) or is_helper(row["command"])
+            row["active"] = bool(row["node"]) or not is_quiet
         return web.json_response(found)
 
     async def _csv(self, request: web.Request) -> web.Response:

@@ -14,7 +14,7 @@ from typing import Any
 
 from omprotocol.errors import MosixError
 from openmosixview.control_client import ControlClient
-from openmosixview.core.cluster_figures import cluster_figures
+from openmosixview.core.cluster_figures import cluster_figures, with_details
 
 PERIOD_S = 1.0
 MAX_PAGES = 32
@@ -50,6 +50,7 @@ class Live:
         self._period_s = period_s
         self._pages: set[Page] = set()
         self._last: dict[str, str] = {}
+        self._details: dict[str, Any] = {}
         self._someone = asyncio.Event()
         self._now = asyncio.Event()
 
@@ -88,6 +89,24 @@ class Live:
 
     async def run(self) -> None:
         """Follow the cluster while somebody looks, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._follow_details())
+            tasks.create_task(self._follow_table())
+
+    async def _follow_details(self) -> None:
+        """Apart from the table, because the daemon asks the other nodes for these and may wait for a silent one."""
+        while True:
+            await self.watched()
+            try:
+                details = await self._client.request("node.details")
+            except MosixError:  # an older daemon lacks the verb, and `look` reports one that does not answer
+                details = {}
+            if details != self._details:
+                self._details = details
+                self.look_now()
+            await asyncio.sleep(self._period_s)
+
+    async def _follow_table(self) -> None:
         while True:
             await self.watched()
             self.tell("cluster", await self.look())
@@ -107,7 +126,7 @@ class Live:
             state = "no-daemon" if error.code in ("no-daemon", "bad-answer") else "failed"
             self.cluster = self.cluster | {"state": state, "message": error.message}
             return self.cluster
-        figures = cluster_figures(table, states)
+        figures = with_details(cluster_figures(table, states), self._details)
         state = "ok" if figures["own_node"] else "not-configured"
         message = "" if figures["own_node"] else "This node has no number in a cluster yet."
         self.cluster = {"state": state, "message": message} | figures

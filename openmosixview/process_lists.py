@@ -115,6 +115,7 @@ class ProcessLists:
             "text": wanted.text,
             "node": wanted.node,
             "guests": wanted.guests,
+            "active_only": wanted.active_only,
             "count": min(MAX_TOLD, wanted.offset + wanted.count),
             "cantmove": with_reasons,
         }

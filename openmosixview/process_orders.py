@@ -14,7 +14,7 @@ from typing import Any
 from aiohttp import web
 
 from omprotocol.errors import EXIT_REFUSED, MosixError
-from omprotocol.process_page import MAX_ROWS, Wanted
+from omprotocol.process_page import MAX_ROWS, Wanted, is_helper, is_idle
 from omprotocol.process_rows import FIRST_ORDINARY_UID, ProcessRow, as_plain, owner_of, same_process
 from openmosixview.json_requests import bad, body_of, path_number, query_number, whole, word
 from openmosixview.process_lists import MAX_TOLD
@@ -57,6 +57,7 @@ class ProcessOrders:
             node=int(query_number(request, "node", 0)) if query.get("node") else None,
             offset=int(query_number(request, "offset", 0)),
             guests="none" if query.get("home") == "all" else "too",  # they are listed by their homes
+            active_only=query.get("active") == "1",
         )
         nodes = [_home(query_number(request, "home", 0))] if wanted.guests == "too" else lists.nodes_up()
         found = await lists.of(nodes, wanted, query.get("reasons") == "1")
@@ -81,7 +82,8 @@ class ProcessOrders:
         rows = [row for row in found.rows if row.node or _is_work(row)]
         at_home = [row for row in rows if not row.node][:DRAWN_PROCESSES]
         shown = [row for row in rows if row.node] + at_home
-        body = {"rows": [as_plain(row) for row in shown], "away": found.away, "failures": found.failures}
+        drawn = [as_plain(row) | {"idle": not row.node and is_idle(row.state, row.cpu_percent)} for row in shown]
+        body = {"rows": drawn, "away": found.away, "failures": found.failures}
         return web.json_response(body)
 
     async def _get(self, request: web.Request) -> web.Response:
@@ -204,5 +206,5 @@ def _home(node: float) -> int:
 
 def _is_work(row: ProcessRow) -> bool:
     """Whether somebody might want to move it: neither init, nor a view, nor a part of openMosix itself."""
-    is_ours = row.name.startswith(("omdiscd", "openmosix")) or " -m migrated." in row.command
+    is_ours = is_helper(row.command, row.name)
     return row.pid != 1 and not is_ours and (not row.why_not or row.uid >= FIRST_ORDINARY_UID)

@@ -137,6 +137,7 @@ def _wanted(args: dict[str, Any]) -> Wanted:
         text=str(args.get("text", ""))[:MAX_FILTER],
         node=node,
         guests=guests if guests in ("none", "only") else "too",
+        active_only=args.get("active_only") is True,
         count=max(1, min(MAX_TOLD, whole(args, "count", MAX_TOLD))),
     )
 

@@ -59,6 +59,31 @@ def node_figures(row: Mapping[str, Any], yardstick: int, state: str = "") -> dic
     }
 
 
+def with_details(figures: Mapping[str, Any], details: Mapping[str, Any]) -> dict[str, Any]:
+    """`figures` with host names, problems and counts from the daemon's `node.details`. An unknown count is None."""
+    listed = details.get("nodes")
+    plain = [row for row in listed if isinstance(row, Mapping)] if isinstance(listed, list) else []
+    by_node = {_number(row.get("node")): row for row in plain}
+    rows = [row | _node_details(by_node.get(row["node"], {}), row["up"]) for row in figures["nodes"]]
+    totals = {name: _total([row[name] for row in rows]) for name in ("guests", "away")}
+    return {**figures, "nodes": rows, "all": figures["all"] | totals}
+
+
+def _node_details(details: Mapping[str, Any], is_up: bool) -> dict[str, Any]:
+    problems = details.get("problems")
+    counts = {name: _number(details.get(name), -1) for name in ("guests", "away")}
+    return {
+        "name": str(details.get("name") or "")[:64],
+        "problems": [str(one)[:500] for one in problems] if is_up and isinstance(problems, list) else [],
+        **{name: count if is_up and count >= 0 else None for name, count in counts.items()},
+    }
+
+
+def _total(counts: Sequence[int | None]) -> int | None:
+    known = [count for count in counts if count is not None]
+    return sum(known) if known else None
+
+
 def all_nodes(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """The row of the whole cluster, of the nodes that are up."""
     up = [row for row in rows if row["up"]]

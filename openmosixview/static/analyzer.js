@@ -1,6 +1,6 @@
 // openMosixanalyzer: load and memory over the collected time, for the cluster and for each node.
 
-import { follow, get, post } from "./api.js";
+import { follow, get, hostName, post } from "./api.js";
 import { Chart, lineColour, statistics } from "./chart.js";
 import { attribute, h, icon, replace, text } from "./dom.js";
 import { bytes, moment } from "./format.js";
@@ -98,9 +98,9 @@ function part(key, name) {
       chart.readout,
       stats,
       isNode ? h("label", { class: "soft no-print" }, compare, "Compare") : null,
-      h("button", { type: "button", class: "tool", title: "Minimum, maximum, average", "aria-label": `Statistics of ${name}`, onclick: () => openStatistics(key, name) }, icon("chart")),
-      h("button", { type: "button", class: "tool", title: "Save as PNG", "aria-label": `Save ${name} as PNG`, onclick: () => chart.png(`openmosix-${key}.png`) }, icon("save")),
-      h("button", { type: "button", class: "tool", title: "Print this graph", "aria-label": `Print ${name}`, onclick: () => printOnly(element) }, icon("print")),
+      h("button", { type: "button", class: "tool", title: "Minimum, maximum, average", "aria-label": `Statistics of ${name}`, onclick: () => openStatistics(key, name) }, icon("chart"), "Statistics"),
+      h("button", { type: "button", class: "tool", title: "Save as PNG", "aria-label": `Save ${name} as PNG`, onclick: () => chart.png(`openmosix-${key}.png`) }, icon("save"), "PNG"),
+      h("button", { type: "button", class: "tool", title: "Print this graph", "aria-label": `Print ${name}`, onclick: () => printOnly(element) }, icon("print"), "Print"),
     ),
     chart.canvas,
     h("div", { class: "legend" }),
@@ -158,7 +158,7 @@ function draw() {
   }
   for (const node of nodes) {
     const moves = answer.moves.filter((move) => move.from === node || move.to === node);
-    one(String(node), `Node ${node}${known.nodes[node] ? `, ${known.nodes[node].address}` : ""}`, answer.nodes[node][view.quantity], moves);
+    one(String(node), `Node ${node}${known.nodes[node] ? `, ${hostName(node) || known.nodes[node].address}` : ""}`, answer.nodes[node][view.quantity], moves);
   }
   wanted.forEach((element, index) => charts.children[index] !== element && charts.insertBefore(element, charts.children[index] ?? null));
   while (charts.children.length > wanted.length) charts.lastChild.remove();

@@ -64,6 +64,11 @@ export function known(topic) {
   return last.get(topic);
 }
 
+// The host name of a node of the running cluster; empty when it is not known.
+export function hostName(node) {
+  return known("cluster")?.nodes.find((row) => row.node === Number(node))?.name ?? "";
+}
+
 function tell(topic, body) {
   last.set(topic, body);
   for (const listener of listeners.get(topic) ?? []) listener(body);

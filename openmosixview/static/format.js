@@ -37,3 +37,8 @@ export function status(run) {
   if (run.message) return run.message;
   return run.status < 0 ? `ended by signal ${-run.status}` : `exit status ${run.status}`;
 }
+
+// "Node 2 (alpha)", or "Node 2" for a row without a host name.
+export function nodeTitle({ node, name }) {
+  return name ? `Node ${node} (${name})` : `Node ${node}`;
+}

@@ -1,8 +1,8 @@
 // openMosixhistory: the processes of a node at a past moment, chosen by a slider.
 
-import { get } from "./api.js";
+import { get, hostName } from "./api.js";
 import { h, replace, text } from "./dom.js";
-import { bytes, duration, moment } from "./format.js";
+import { bytes, duration, moment, nodeTitle } from "./format.js";
 import { startShell } from "./shell.js";
 
 const REFRESH_MS = 15000;
@@ -15,11 +15,12 @@ const users = h("select", { "aria-label": "User" });
 const search = h("input", { type: "search", placeholder: "command or pid", "aria-label": "Filter by command or pid" });
 const histories = h("select", { "aria-label": "History" });
 const away = h("input", { type: "checkbox" });
+const everything = h("input", { type: "checkbox" });
 const body = h("tbody");
 const empty = h("div", { class: "empty" }, h("strong", {}, "Reading the history…"));
 const COLUMNS = [
   ["pid", "pid", "number", "", (row) => row.pid],
-  ["node", "n#", "number", "", (row) => row.node],
+  ["node", "ran on", "place", "", (row) => (row.node ? `${row.node} ${hostName(row.node)}` : "home")],
   ["user", "user", "", "", (row) => row.user],
   ["state", "stat", "", "less", (row) => row.state],
   ["cpu_percent", "CPU %", "number", "", (row) => Math.round(row.cpu_percent)],
@@ -37,7 +38,7 @@ replace(
     "div",
     { class: "card" },
     h("div", { class: "slider-row" }, h("button", { type: "button", onclick: () => step(-1) }, "Earlier"), slider, h("button", { type: "button", onclick: () => step(1) }, "Later")),
-    h("div", { class: "filters" }, shown, h("label", {}, "Of", nodes), h("label", {}, "User", users), search, h("label", {}, away, "Only those elsewhere"), h("label", {}, "History", histories)),
+    h("div", { class: "filters" }, shown, h("label", {}, "Of", nodes), h("label", {}, "User", users), search, h("label", {}, away, "Only those elsewhere"), h("label", { "data-what": "everything" }, everything, "Show idle and helpers"), h("label", {}, "History", histories)),
     h("div", { class: "scroll" }, h("table", { class: "processes" }, h("thead", {}, h("tr", {}, headers)), body)),
     empty,
   ),
@@ -88,6 +89,7 @@ function show() {
   const kept = rows.filter(
     (row) =>
       (!users.value || row.user === users.value) &&
+      (row.active || everything.checked || words) &&
       (!away.checked || row.node) &&
       (!words || String(row.pid).includes(words) || row.command.toLowerCase().includes(words)),
   );
@@ -127,10 +129,10 @@ function fillUsers() {
 }
 
 function fillNodes({ nodes: known, node }) {
-  const key = known.join(" ");
+  const key = known.map((one) => `${one} ${hostName(one)}`).join(" ");
   if (nodes.dataset.key !== key) {
     nodes.dataset.key = key;
-    replace(nodes, known.map((one) => h("option", { value: String(one) }, one ? `node ${one}` : "this node")));
+    replace(nodes, known.map((one) => h("option", { value: String(one) }, one ? nodeTitle({ node: one, name: hostName(one) }) : "this node")));
   }
   nodes.value = String(node);
 }
@@ -144,6 +146,7 @@ function fillHistories(saved) {
 slider.addEventListener("input", look);
 users.addEventListener("change", show);
 search.addEventListener("input", show);
+everything.addEventListener("change", show);
 away.addEventListener("change", show);
 nodes.addEventListener("change", () => load());
 histories.addEventListener("change", () => {

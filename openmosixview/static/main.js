@@ -2,7 +2,7 @@
 
 import { follow, known, post } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { megabytes } from "./format.js";
+import { megabytes, nodeTitle } from "./format.js";
 import { openNodeWindow } from "./node_window.js";
 import { attempt, say, startShell } from "./shell.js";
 import { forbid } from "./window.js";
@@ -13,12 +13,15 @@ const page = document.getElementById("page");
 const rows = new Map();
 const banner = h("div", { class: "banner", role: "alert", hidden: true });
 const summary = h("span", { class: "soft" });
+const efficiency = meter("Load-balancing efficiency", "");
+const balance = h("div", { class: "balance", "data-what": "efficiency", hidden: true }, "Load-balancing efficiency", efficiency.element);
+const problems = h("div", { class: "banner problems", role: "status", hidden: true });
 const empty = h("div", { class: "card empty" }, h("strong", {}, "Asking the daemon…"));
 const body = h("tbody");
 const table = h(
   "table",
   { class: "nodes" },
-  h("colgroup", {}, ["c-id", "c-node", "c-speed", "", "", "c-all", "c-cpu"].map((name) => h("col", { class: name }))),
+  h("colgroup", {}, ["c-id", "c-node", "c-speed", "", "", "c-count", "c-count", "c-all", "c-cpu"].map((name) => h("col", { class: name }))),
   h(
     "thead",
     {},
@@ -26,19 +29,21 @@ const table = h(
       "tr",
       {},
       h("th", { scope: "col", "data-what": "id" }, "id"),
-      h("th", { scope: "col", "data-what": "node" }, "clusternodes"),
-      h("th", { scope: "col", "data-what": "efficiency" }, "load-balancing efficiency"),
-      h("th", { scope: "col", "data-what": "load" }, "overall load"),
-      h("th", { scope: "col", "data-what": "memory" }, "overall used memory"),
-      h("th", { scope: "col", class: "number", "data-what": "all-memory" }, "all memory"),
-      h("th", { scope: "col", class: "number", "data-what": "all-cpu" }, "all CPU"),
+      h("th", { scope: "col", "data-what": "node" }, "node"),
+      h("th", { scope: "col", "data-what": "speed" }, "speed"),
+      h("th", { scope: "col", "data-what": "load" }, "load"),
+      h("th", { scope: "col", "data-what": "memory" }, "used memory"),
+      h("th", { scope: "col", class: "number", "data-what": "guests" }, "guests"),
+      h("th", { scope: "col", class: "number", "data-what": "away" }, "away"),
+      h("th", { scope: "col", class: "number", "data-what": "all-memory" }, "memory"),
+      h("th", { scope: "col", class: "number", "data-what": "all-cpu" }, "CPUs"),
     ),
   ),
   body,
 );
 const wrap = h("div", { class: "card scroll", hidden: true }, table);
 
-replace(page, h("div", { class: "page-head" }, h("h1", {}, "Cluster"), summary), banner, empty, wrap);
+replace(page, h("div", { class: "page-head" }, h("h1", {}, "Cluster"), summary, balance), banner, problems, empty, wrap);
 
 function meter(label, what) {
   const fill = h("span", { class: "fill" });
@@ -66,24 +71,28 @@ function makeRow(node) {
   const id = isAll ? h("span", { class: "soft" }, "all") : h("span", { class: "badge" });
   const chips = h("div", { class: "chips" });
   const button = h("button", { type: "button", onclick: () => openNodeWindow(node) }, isAll ? "all-nodes" : "");
-  const efficiency = isAll ? meter("Load-balancing efficiency", "") : null;
+  const address = h("span", { class: "soft address" });
   const speed = isAll ? null : speedControl(node);
   const load = meter("Overall load", "");
   const memory = meter("Used memory", "memory");
+  const guests = h("span");
+  const away = h("span");
   const total = h("span");
   const cpus = h("span");
   const element = h(
     "tr",
     { "data-node": String(node) },
     cell(null, "id", "", id),
-    cell(null, "node", "", h("div", { class: "node-cell" }, button, chips)),
-    cell(isAll ? "load-balancing efficiency" : "speed", "efficiency", "wide", isAll ? efficiency.element : speed.element),
-    cell("overall load", "load", "", load.element),
-    cell("overall used memory", "memory", "", memory.element),
-    cell("all memory", "all-memory", "number", total),
-    cell("all CPU", "all-cpu", "number", cpus),
+    cell(null, "node", "", h("div", { class: "node-cell" }, button, address, chips)),
+    cell(isAll ? null : "speed", "speed", "wide", speed?.element),
+    cell("load", "load", "", load.element),
+    cell("used memory", "memory", "", memory.element),
+    cell("guests", "guests", "number", guests),
+    cell("away", "away", "number", away),
+    cell("memory", "all-memory", "number", total),
+    cell("CPUs", "all-cpu", "number", cpus),
   );
-  return { element, id, button, chips, efficiency, speed, load, memory, total, cpus, flags: "" };
+  return { element, id, button, address, chips, speed, load, memory, guests, away, total, cpus, flags: "" };
 }
 
 // A slider and a number that say the same. What the user is changing is not overwritten by what arrives meanwhile.
@@ -129,9 +138,11 @@ function showNode(row, shown, why) {
   const state = !row.up ? "down" : row.state === "suspect" ? "doubtful" : row.stopped ? "stopped" : "up";
   attribute(shown.id, "data-state", state);
   text(shown.id, `${row.node} ${state === "down" && row.state === "left" ? "left" : state}`);
-  text(shown.button, row.address);
-  shown.button.setAttribute("aria-label", `Node ${row.node}, ${row.address}: settings`);
-  const flags = row.up ? row.flags : [row.state === "left" ? "has left the cluster" : "no answer"];
+  text(shown.button, row.name || row.address);
+  text(shown.address, row.name ? row.address : "");
+  shown.button.title = row.name;
+  shown.button.setAttribute("aria-label", `Node ${row.node}, ${row.name || row.address}: settings`);
+  const flags = row.up ? [...row.flags, ...(row.problems.length ? ["takes no guests"] : [])] : [row.state === "left" ? "has left the cluster" : "no answer"];
   if (flags.join() !== shown.flags) {
     shown.flags = flags.join();
     replace(shown.chips, flags.map((flag) => h("span", { class: "chip" }, flag)));
@@ -144,6 +155,8 @@ function showNode(row, shown, why) {
 function fillNumbers(row, shown, isUp) {
   shown.load.set(isUp ? row.load_percent : null, 101);
   shown.memory.set(isUp ? row.used_percent : null, 91);
+  text(shown.guests, row.guests ?? "–");
+  text(shown.away, row.away ?? "–");
   text(shown.total, isUp ? megabytes(row.total_bytes) : "–");
   text(shown.cpus, isUp ? row.cpus : "–");
 }
@@ -166,7 +179,7 @@ function onCluster(cluster) {
   const hasRows = cluster.all !== null && cluster.nodes.length > 0;
   if (hasRows) {
     const all = rowOf("all");
-    all.efficiency.set(cluster.all.efficiency, 101);
+    efficiency.set(cluster.all.efficiency, 101);
     fillNumbers(cluster.all, all, true);
     for (const row of cluster.nodes) showNode(row, rowOf(row.node), why);
     order.forEach((node, index) => {
@@ -175,10 +188,17 @@ function onCluster(cluster) {
     });
     text(summary, `${cluster.all.up} of ${cluster.all.nodes} nodes up · this is node ${cluster.own_node} · yardstick ${cluster.yardstick}`);
   }
-  wrap.hidden = !hasRows;
+  wrap.hidden = balance.hidden = !hasRows;
   empty.hidden = hasRows;
   wrap.classList.toggle("is-stale", cluster.state === "no-daemon");
   showState(cluster);
+  showProblems(cluster.nodes);
+}
+
+function showProblems(nodes) {
+  const lines = nodes.flatMap((row) => row.problems.map((why) => `${nodeTitle(row)} takes no guests from this node: ${why}`));
+  problems.hidden = !lines.length;
+  text(problems, lines.join("\n"));
 }
 
 function showState(cluster) {

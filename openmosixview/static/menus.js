@@ -70,8 +70,8 @@ export function menuBar(menus) {
   menus.forEach((menu, index) => {
     const button = h(
       "button",
-      { type: "button", class: "menu-button", role: "menuitem", "aria-haspopup": "menu", "aria-expanded": "false", "data-what": menu.what },
-      menu.name,
+      { type: "button", class: "menu-button", role: "menuitem", "aria-haspopup": "menu", "aria-expanded": "false", "aria-label": menu.name, "data-what": menu.what },
+      menu.label,
     );
     button.addEventListener("click", (event) => {
       if (open?.index === index) close();

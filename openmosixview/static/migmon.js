@@ -7,17 +7,19 @@ import { openProcessWindow } from "./process_window.js";
 import { attempt, say, startShell } from "./shell.js";
 
 const PERIOD_MS = 1500;
+const IDLE_AFTER_MS = 30000; // a process that pauses stays in the picture for so long
 const page = document.getElementById("page");
 const picture = s("svg", { class: "picture", role: "application", "aria-label": "Nodes and processes" });
 const banner = h("div", { class: "banner", role: "status", hidden: true });
 const summary = h("span", { class: "soft" });
+const showIdle = h("input", { type: "checkbox", onchange: () => refresh() });
 const hint = h(
   "p",
   { class: "soft wide-text hint" },
   "Drag a process to a node. ",
   h("span", { class: "keys" }, "By keyboard: Tab to the picture, arrow keys choose a process, Enter takes it, arrow keys choose the node, Enter moves it, Escape lets go; h sends it home, b where it is best, i opens its window."),
 );
-replace(page, h("div", { class: "page-head" }, h("h1", {}, "Migration monitor"), summary), hint, banner, h("div", { class: "card" }, picture));
+replace(page, h("div", { class: "page-head" }, h("h1", {}, "Migration monitor"), summary, h("label", { class: "soft" }, showIdle, "Show idle processes")), hint, banner, h("div", { class: "card" }, picture));
 
 let cluster = { nodes: [], own_node: 0, state: "loading" };
 let rows = [];
@@ -59,7 +61,7 @@ function drawNodes() {
     part.group.setAttribute("transform", `translate(${box.x} ${box.y})`);
     part.box.setAttribute("width", box.width);
     part.box.setAttribute("height", box.height);
-    text(part.name, `Node ${row.node}${row.node === cluster.own_node ? " (this one)" : ""}`);
+    text(part.name, `${row.node} ${row.name?.slice(0, 14) || "(no name)"}${row.node === cluster.own_node ? " (this node)" : ""}`);
     text(part.about, row.up ? `${row.address} · load ${row.load_percent}%` : `${row.address} · down`);
     part.track.setAttribute("width", Math.max(0, box.width - 20));
     part.load.setAttribute("width", Math.max(0, (box.width - 20) * (row.up ? row.load_percent : 0)) / 100);
@@ -220,11 +222,19 @@ function showState(failure) {
   text(banner, words);
 }
 
+let activeAt = new Map();
+
+function withoutIdle(all) {
+  const now = performance.now();
+  activeAt = new Map(all.map((row) => [nameOf(row), row.idle ? (activeAt.get(nameOf(row)) ?? -Infinity) : now]));
+  return all.filter((row) => showIdle.checked || now - activeAt.get(nameOf(row)) < IDLE_AFTER_MS);
+}
+
 async function refresh() {
   try {
     const body = await get("/api/drawn");
     // By number, so that processes keep their places while their use of the CPU changes.
-    rows = body.rows.sort((a, b) => a.home - b.home || a.pid - b.pid);
+    rows = withoutIdle(body.rows).sort((a, b) => a.home - b.home || a.pid - b.pid);
     text(summary, body.away === 1 ? "1 process away from home" : `${body.away} processes away from home`);
     showState(Object.values(body.failures).join(" "));
   } catch (refusal) {

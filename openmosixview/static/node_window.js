@@ -149,10 +149,10 @@ export function openNodeWindow(node) {
       }
       replace(about, cluster.all ? facts([["Nodes up", `${cluster.all.up} of ${cluster.all.nodes}`], ["Processors", String(cluster.all.cpus)], ["Memory", bytes(cluster.all.total_bytes)]]) : "");
     } else if (row) {
-      const key = JSON.stringify([row.address, row.up, row.state, row.load, row.speed, row.used_percent]);
+      const key = JSON.stringify([row.address, row.up, row.state, row.load, row.speed, row.used_percent, row.name, row.guests, row.away]);
       if (key !== shownFor) {
         shownFor = key;
-        replace(about, facts([["Address", row.address], ["State", row.state], ["Load", String(row.load)], ["Speed", String(row.speed)], ["Processors", String(row.cpus)], ["Memory", `${row.used_percent}% of ${bytes(row.total_bytes)}`]]));
+        replace(about, facts([["Host name", row.name || "unknown"], ["Address", row.address], ["State", row.state], ["Guests", String(row.guests ?? "unknown")], ["Processes away", String(row.away ?? "unknown")], ["Load", String(row.load)], ["Speed", String(row.speed)], ["Processors", String(row.cpus)], ["Memory", `${row.used_percent}% of ${bytes(row.total_bytes)}`]]));
       }
       if (remote.dataset.key !== String(row.up)) {
         remote.dataset.key = String(row.up);

@@ -2,7 +2,7 @@
 
 import { follow, get, known, post } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { bytes, duration } from "./format.js";
+import { bytes, duration, nodeTitle } from "./format.js";
 import { attempt } from "./shell.js";
 import { confirmed, facts, forbid, openWindow } from "./window.js";
 
@@ -89,7 +89,7 @@ export function openProcessWindow(row) {
   }
 
   function onCluster(cluster) {
-    const key = JSON.stringify(cluster.nodes.map((node) => [node.node, node.up, node.flags.includes("block")]));
+    const key = JSON.stringify(cluster.nodes.map((node) => [node.node, node.name, node.up, node.flags.includes("block")]));
     if (nodes.dataset.key === key) return;
     nodes.dataset.key = key;
     replace(
@@ -99,7 +99,7 @@ export function openProcessWindow(row) {
         return h(
           "button",
           { type: "button", "data-node": node.node, "data-why": no, onclick: () => move(node.node) },
-          `Node ${node.node}`,
+          nodeTitle(node),
           h("span", { class: "soft" }, node.up ? `${node.load_percent}%` : "down"),
         );
       }),

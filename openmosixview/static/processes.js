@@ -1,8 +1,8 @@
 // openmosixprocs: the processes of a node or of all, sorted, filtered, in pages of two hundred.
 
-import { follow, get, known } from "./api.js";
+import { follow, get, hostName, known } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { bytes, duration } from "./format.js";
+import { bytes, duration, nodeTitle } from "./format.js";
 import { openGuestsWindow } from "./guests_window.js";
 import { openProcessWindow } from "./process_window.js";
 import { startShell } from "./shell.js";
@@ -10,8 +10,8 @@ import { startShell } from "./shell.js";
 const PERIOD_MS = 2000;
 const COLUMNS = [
   ["pid", "pid", "number", ""],
-  ["home", "home", "number", "less home"],
-  ["node", "n#", "number", ""],
+  ["home", "home", "place", "less home"],
+  ["node", "runs on", "place", ""],
   ["user", "user", "", ""],
   ["state", "stat", "", "less"],
   ["cpu", "CPU %", "number", ""],
@@ -23,7 +23,7 @@ const COLUMNS = [
 ];
 
 const query = new URLSearchParams(location.search);
-const wanted = { home: query.get("home") ?? "", sort: "cpu", down: true, user: query.get("user") ?? "", text: query.get("text") ?? "", node: query.get("node") ?? "", offset: 0, reasons: false };
+const wanted = { home: query.get("home") ?? "", sort: "cpu", down: true, user: query.get("user") ?? "", text: query.get("text") ?? "", node: query.get("node") ?? "", offset: 0, reasons: false, everything: false };
 const page = document.getElementById("page");
 const summary = h("span", { class: "soft" });
 const banner = h("div", { class: "banner", role: "alert", hidden: true });
@@ -32,6 +32,7 @@ const users = h("select", { "aria-label": "User" }, h("option", { value: "" }, "
 const places = h("select", { "aria-label": "Where" });
 const search = h("input", { type: "search", placeholder: "command or pid", "aria-label": "Filter by command or pid", value: wanted.text });
 const reasons = h("input", { type: "checkbox" });
+const everything = h("input", { type: "checkbox" });
 const pause = h("input", { type: "checkbox" });
 const headers = COLUMNS.map(([key, label, kind, less]) =>
   h("th", { scope: "col", class: `${kind} ${less}` }, h("button", { type: "button", onclick: () => sortBy(key) }, label)),
@@ -57,6 +58,7 @@ replace(
       h("label", {}, "User", users),
       h("label", {}, "Where", places),
       search,
+      h("label", { "data-what": "everything" }, everything, "Show idle and helpers"),
       h("label", {}, reasons, "Say what cannot move"),
       h("label", {}, pause, "Hold still"),
       h("span", { class: "pager" }, back, position, forth),
@@ -83,11 +85,13 @@ function makeRow(row) {
   return made;
 }
 
+const placeName = (number) => `${number} ${hostName(number)}`.trim();
+
 function fill(made, row) {
   made.row = row;
   const [, home, node, user, state, cpu, memory, time, nice, nmigs, command] = made.cells;
-  text(home, row.home || "");
-  text(node, row.node);
+  text(home, row.home ? placeName(row.home) : "");
+  text(node, row.node ? placeName(row.node) : row.guest ? "here" : "home");
   node.title = row.node ? `It runs on node ${row.node}.` : "It is at home.";
   text(user, row.user);
   text(state, row.state);
@@ -105,8 +109,11 @@ function fill(made, row) {
   }
 }
 
+// A search finds every process.
+const isActiveOnly = () => !wanted.everything && !wanted.text;
+
 async function refresh() {
-  const path = new URLSearchParams({ home: wanted.home || "0", sort: wanted.sort, down: wanted.down ? "1" : "0", user: wanted.user, text: wanted.text, node: wanted.node, offset: wanted.offset, reasons: wanted.reasons ? "1" : "" });
+  const path = new URLSearchParams({ home: wanted.home || "0", sort: wanted.sort, down: wanted.down ? "1" : "0", user: wanted.user, text: wanted.text, node: wanted.node, offset: wanted.offset, reasons: wanted.reasons ? "1" : "", active: isActiveOnly() ? "1" : "" });
   let answer;
   try {
     answer = await get(`/api/processes?${path}`);
@@ -146,7 +153,8 @@ function show(answer) {
   empty.hidden = answer.rows.length > 0;
   if (!empty.hidden) {
     const isFiltered = wanted.user || wanted.text || wanted.node;
-    const words = isFiltered ? "Change the filters above to see others." : banner.hidden ? "" : "The reason is above.";
+    const hidden = isActiveOnly() ? "Idle processes and openMosix's helpers are hidden. " : "";
+    const words = hidden + (isFiltered ? "Change the filters above to see others." : banner.hidden ? "" : "The reason is above.");
     replace(empty, h("strong", {}, isFiltered ? "No process matches" : "No processes to show"), h("p", {}, words));
   }
   table.classList.toggle("of-all", wanted.home === "all");
@@ -171,17 +179,18 @@ function fillUsers(names) {
 }
 
 function fillPlaces(cluster) {
-  const nodes = cluster.nodes.map((row) => row.node);
+  const nodes = cluster.nodes.map((row) => [String(row.node), nodeTitle(row)]);
   const key = `${nodes.join(" ")}/${cluster.own_node}`;
   if (places.dataset.key === key && places.firstChild) return;
   places.dataset.key = key;
   const options = (pairs) => pairs.map(([value, label]) => h("option", { value }, label));
-  const others = nodes.filter((node) => node !== cluster.own_node);
-  replace(homes, options([["", "this node"], ["all", "all nodes"], ...others.map((node) => [String(node), `node ${node}`])]));
+  const others = nodes.filter(([node]) => node !== String(cluster.own_node));
+  replace(homes, options([["", "this node"], ["all", "all nodes"], ...others]));
   if (wanted.home === String(cluster.own_node)) wanted.home = "";
   homes.value = wanted.home;
-  replace(places, options([["", "anywhere"], ["0", "at home"], ["-1", "away from home"], ...nodes.map((node) => [String(node), `on node ${node}`])]));
+  replace(places, options([["", "anywhere"], ["0", "at home"], ["-1", "away from home"], ...nodes]));
   places.value = wanted.node;
+  for (const made of rows.values()) fill(made, made.row);
 }
 
 function sortBy(key) {
@@ -205,6 +214,7 @@ homes.addEventListener("change", () => change({ home: homes.value }));
 users.addEventListener("change", () => change({ user: users.value }));
 places.addEventListener("change", () => change({ node: places.value }));
 search.addEventListener("input", () => change({ text: search.value.trim() }));
+everything.addEventListener("change", () => change({ everything: everything.checked }));
 reasons.addEventListener("change", () => change({ reasons: reasons.checked }));
 
 // The next look begins when the last one has been answered: a slow node is not asked more and more.

@@ -1,4 +1,4 @@
-// The view's own settings, kept by this browser once they are saved (Config, save conf).
+// The view's own settings, kept by this browser once they are saved (More, Save settings).
 
 const NAME = "openmosixview";
 const DEFAULTS = { ssh: true, user: "root", statusbar: true };

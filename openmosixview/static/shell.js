@@ -1,4 +1,4 @@
-// What all pages have: menus, tools, page tabs, the collector's lamp, running moves, the status bar.
+// What all pages have: the navigation bar with its menus, running moves, the status bar.
 
 import { connect, follow, get, known, post } from "./api.js";
 import { attribute, h, icon, text } from "./dom.js";
@@ -9,18 +9,19 @@ import { save, settings } from "./settings.js";
 import { askWhat } from "./what.js";
 import { facts, openWindow } from "./window.js";
 
+// Path, name, icon, and the key of its explanation.
 const PAGES = [
-  ["/", "Cluster", ""],
-  ["/processes", "Processes", "procs"],
-  ["/migmon", "Migration monitor", "migmon"],
-  ["/analyzer", "Analyzer", "analyzer"],
-  ["/history", "History", "history"],
-  ["/help", "Help", "help"],
+  ["/", "Cluster", "nodes", "cluster"],
+  ["/processes", "Processes", "list", "procs"],
+  ["/migmon", "Migration monitor", "picture", "migmon"],
+  ["/analyzer", "Analyzer", "chart", "analyzer"],
+  ["/history", "History", "clock", "history"],
+  ["/help", "Help", "help", "help"],
 ];
 
 const said = h("span", { class: "said" }, "Ready");
 const who = h("span", { class: "soft" });
-const lamp = h("span", { class: "lamp", "data-what": "lamp", "data-state": "off", role: "status" }, "Collector off");
+const lamp = h("span", { class: "lamp", "data-state": "off" }, "Collector off");
 const moves = h("section", { class: "moves", "aria-label": "Migrations", "data-what": "moves", "aria-live": "polite" });
 
 export function say(words, ok = true) {
@@ -46,17 +47,15 @@ export function startShell() {
   bar.hidden = !settings.statusbar;
   document.body.append(moves);
   document.getElementById("shell").append(
+    h("a", { class: "brand", href: "/" }, h("img", { src: "/static/icon.svg", alt: "" }), "openMosixview"),
+    h("nav", { class: "row", "aria-label": "Pages" }, PAGES.map(tab)),
     h(
       "div",
-      { class: "shell-row" },
-      h("a", { class: "brand", href: "/" }, h("img", { src: "/static/icon.svg", alt: "" }), "openMosixview"),
+      { class: "row actions" },
+      h("button", { type: "button", class: "tool", "data-what": "run", onclick: openRunWindow }, icon("run"), "Run"),
       menuBar(MENUS),
-      h("span", { class: "grow" }),
-      lamp,
     ),
-    h("div", { class: "shell-row" }, tabs(), h("span", { class: "grow" }), tools()),
   );
-  document.querySelector(".tab[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
   follow("said", (news) => news.at > startedAt && say(news.text, news.ok));
   follow("collector", (news) => {
     text(lamp, { on: "Collector on", late: "Collector late", off: "Collector off" }[news.state]);
@@ -71,66 +70,15 @@ export function startShell() {
 
 const startedAt = Date.now() / 1000 - 5;
 
-function tabs() {
-  return h(
-    "nav",
-    { class: "row", "aria-label": "Pages" },
-    PAGES.map(([path, name, what]) =>
-      h(
-        "a",
-        {
-          class: "button tab",
-          href: path,
-          "data-what": what || null,
-          "aria-current": location.pathname === path ? "page" : null,
-        },
-        name,
-      ),
-    ),
-  );
-}
-
-function tools() {
-  const tool = (name, label, what, act) =>
-    h("button", { type: "button", class: "tool", "aria-label": label, title: label, "data-what": what, onclick: act }, icon(name));
-  return h(
-    "div",
-    { class: "row", role: "toolbar", "aria-label": "Tools" },
-    tool("run", "Run a program", "run", openRunWindow),
-    tool("save", "Save the configuration", "save", saveSettings),
-    tool("list", "openMosixprocs: processes", "procs", () => location.assign("/processes")),
-    tool("chart", "openMosixanalyzer: graphs", "analyzer", () => location.assign("/analyzer")),
-    tool("help", "Help", "help", () => location.assign("/help")),
-    tool("what", "What is this?", "what", askWhat),
-  );
+function tab([path, name, picture, what]) {
+  const current = location.pathname === path ? "page" : null;
+  return h("a", { class: "button tab", href: path, "data-what": what, "aria-current": current }, icon(picture), name);
 }
 
 const MENUS = [
   {
-    name: "File",
-    what: "file",
-    items: () => [
-      { name: "Run program…", what: "run", act: openRunWindow },
-      { name: "Processes", what: "procs", act: () => location.assign("/processes") },
-      { name: "Migration monitor", what: "migmon", act: () => location.assign("/migmon") },
-      { name: "Analyzer", what: "analyzer", act: () => location.assign("/analyzer") },
-      { name: "History", what: "history", act: () => location.assign("/history") },
-      null,
-      { name: "Exit", act: leave },
-    ],
-  },
-  { name: "View", what: "view", items: () => [{ name: "Status bar", checked: settings.statusbar, act: toggleStatusBar }] },
-  {
-    name: "Config",
-    what: "config",
-    items: () => [
-      { name: "Use ssh", checked: settings.ssh, act: () => change({ ssh: !settings.ssh }) },
-      { name: "User for ssh…", act: openSettings },
-      { name: "Save conf", what: "save", act: saveSettings },
-    ],
-  },
-  {
     name: "Collector",
+    label: lamp,
     what: "collector",
     items: () => {
       const state = known("collector")?.state ?? "off";
@@ -144,12 +92,18 @@ const MENUS = [
     },
   },
   {
-    name: "Help",
-    what: "help",
+    name: "More",
+    label: [icon("settings"), "More"],
+    what: "more",
     items: () => [
-      { name: "Help", act: () => location.assign("/help") },
+      { name: "Status bar", checked: settings.statusbar, act: toggleStatusBar },
+      { name: "Use ssh", checked: settings.ssh, act: () => change({ ssh: !settings.ssh }) },
+      { name: "User for ssh…", act: openSettings },
+      { name: "Save settings", what: "save", act: saveSettings },
+      null,
       { name: "What is this?", what: "what", act: askWhat },
       { name: "About", act: about },
+      { name: "Exit", act: leave },
     ],
   },
 ];

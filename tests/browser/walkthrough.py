@@ -39,6 +39,7 @@ def ours(visit: Walk) -> Iterator[list[NodeProcess]]:
 def test_the_table_of_nodes(visit: Walk) -> None:
     visit.open("/")
     visit.browser.wait(f"{ROWS} === 4", "four rows")
+    visit.shows("tr[data-node='3'] button", "node3")
     visit.photograph("cluster")
     visit.photograph("cluster-dark", is_dark=True)
     visit.photograph("cluster-phone", PHONE)
@@ -62,7 +63,7 @@ def test_all_nodes_at_once_after_asking(visit: Walk) -> None:
 
 def test_a_node_is_stopped_and_started(visit: Walk) -> None:
     visit.open("/")
-    visit.click("Node 3, 10.77.0.3: settings")
+    visit.click("Node 3, node3: settings")
     visit.shows("dialog dd", "10.77.0.3")
     visit.photograph("node")
     visit.click("Stop openMosix", "dialog")
@@ -124,7 +125,7 @@ def test_a_process_is_moved_by_keyboard_alone(visit: Walk, ours: list[NodeProces
 
 def test_a_program_with_settings_of_mosrun(visit: Walk) -> None:
     visit.open("/")
-    visit.menu("File", "Run program…")
+    visit.click("Run")
     visit.browser.type(visit.browser.find("dialog input[name='command']"), "sh -c 'echo it ran; exit 7'")
     visit.browser.click(visit.browser.find("dialog input[value='nodes']"))
     visit.browser.type(visit.browser.find("dialog input[name='nodes']"), "2-3")
@@ -142,7 +143,7 @@ def test_a_program_on_every_node_at_once(visit: Walk) -> None:
         return sorted(visit.where(int(pid)) for pid in found.stdout.split())
 
     visit.open("/")
-    visit.menu("File", "Run program…")
+    visit.click("Run")
     program = "import time; print('in parallel', flush=True); time.sleep(600)"
     visit.browser.type(visit.browser.find("dialog input[name='command']"), f'/usr/bin/python3 -c "{program}"')
     visit.browser.click(visit.browser.find("dialog input[value='parallel']"))

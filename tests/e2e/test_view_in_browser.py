@@ -37,7 +37,7 @@ def see_three_nodes(visit: Walk) -> None:
 
 
 def set_a_node(visit: Walk) -> None:
-    visit.click("Node 2, 10.77.0.2: settings")
+    visit.click("Node 2, node2: settings")
     visit.click("Local processes stay: yes", "dialog")
     visit.says("Node 2: local processes stay")
     assert "lstay" in visit.home.run(["mosctl", "status", "2"]).stdout
@@ -57,6 +57,15 @@ def move_a_process_by_its_window(visit: Walk, pid: int) -> None:
     visit.says(f"Process {pid} moved to node 2")
     assert visit.where(pid) == 2
     visit.shows("dialog dd", "node 2")
+    visit.open("/")
+    visit.shows("tr[data-node='1'] td[data-what='away']", "1")
+    visit.shows("tr[data-node='2'] td[data-what='guests']", "1")
+    visit.open("/processes")
+    visit.shows(".processes td.place", "2 node2")
+    assert "omdiscd" not in visit.browser.script("return document.querySelector('.processes').textContent")
+    visit.browser.click(visit.browser.find("[data-what='everything'] input"))
+    visit.shows("td.command", "omdiscd")
+    visit.click(str(pid))
     visit.click("Home", "dialog")
     visit.says(f"Process {pid} moved home")
     assert visit.where(pid) == 0
@@ -73,7 +82,7 @@ def move_a_process_of_another_node(visit: Walk, pid: int) -> None:
 
 
 def run_a_program(visit: Walk) -> None:
-    visit.menu("File", "Run program…")
+    visit.click("Run")
     visit.browser.type(visit.browser.find("dialog input[name='command']"), f"sh -c 'echo it ran; exit 7'{ENTER}")
     visit.shows("dialog", "exit status 7")
     visit.shows("dialog .output", "it ran")

@@ -9,7 +9,7 @@ import pytest
 
 from omprotocol.errors import MosixError
 from omprotocol.process_page import MAX_ROWS, Wanted, page_of
-from openmosixview.core.cluster_figures import cluster_figures, efficiency
+from openmosixview.core.cluster_figures import cluster_figures, efficiency, with_details
 from openmosixview.core.metrics_text import counters_text, metrics_text
 from openmosixview.runs import mosrun_words, parallel_words
 from openmosixview.sessions import MAX_SESSIONS, TOKEN_LIFE_S, Sessions
@@ -75,6 +75,44 @@ class Row:
     state: str = "S"
     nice: int = 0
     guest: int = 0
+    name: str = "job"
+
+
+def test_idle_processes_and_helpers_are_hidden_on_request() -> None:
+    shown = [
+        Row(1, cpu_percent=1.0),
+        Row(2, state="D"),
+        Row(3, node=2),
+        Row(4, guest=2),
+        Row(5, cpu_percent=90.0, name="om-model", command="xz omdiscd.log"),
+    ]
+    hidden = [
+        Row(6, cpu_percent=0.5),
+        Row(7, cpu_percent=9.0, command="/opt/bin/python3 /usr/sbin/omdiscd -n"),
+        Row(8, cpu_percent=9.0, name="om-home"),
+        Row(9, state="R", name="python3", command="python3 -m openmosixview.collector.command -d"),
+    ]
+    assert page_of(shown + hidden, Wanted(sort="pid", descending=False, active_only=True)) == (shown, 5)
+    assert page_of(shown + hidden, Wanted())[1] == 9
+
+
+def test_names_counts_and_problems_are_joined_to_the_nodes() -> None:
+    figures = cluster_figures({"node": 1, "nodes": [node_row(1), node_row(2), node_row(3), down_row(4)]})
+    details = [
+        {"node": 1, "name": "alpha", "guests": 0, "away": 3, "problems": []},
+        {"node": 2, "name": "beta", "guests": 3, "away": None, "problems": ["no CRIU"]},
+        {"node": 4, "name": "delta", "guests": 5, "away": 5, "problems": ["old news"]},
+        "nonsense",
+    ]
+    joined = with_details(figures, {"nodes": details})
+    assert [(row["name"], row["guests"], row["away"], row["problems"]) for row in joined["nodes"]] == [
+        ("alpha", 0, 3, []),
+        ("beta", 3, None, ["no CRIU"]),
+        ("", None, None, []),
+        ("delta", None, None, []),
+    ]
+    assert (joined["all"]["guests"], joined["all"]["away"]) == (3, 3)
+    assert with_details(figures, {})["all"]["guests"] is None
 
 
 def test_ten_thousand_processes_come_in_pages() -> None:
