@@ -20,7 +20,7 @@ OWN = frozenset({"omdiscd", "criu", *SHIM_NAMES.values()})
 COMMANDS = frozenset({
     "showmap", "migrate", "mosctl", "mosrun", "mps", "mtop", "mosmon", "setpe", "omlab", "omsim", "openmosixview",
     "openmosixprocs", "openmosixanalyzer", "openmosixhistory", "openmosixmigmon", "openmosixcollector", "nomig",
-    "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay",
+    "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay", "omsetup",
 })  # fmt: skip
 PART_OF_OPENMOSIX = "it is part of openMosix"
 _OWN_MODULE = re.compile(r"(moscmd|migrated|omdiscd|omlab|openmosixview)\.[a-z_.]+")
