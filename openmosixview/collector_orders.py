@@ -94,7 +94,7 @@ class CollectorOrders:
         node, t = int(query_number(request, "node", 0)), int(query_number(request, "t", 2**40))
         found = await self._asked(request, lambda connection: reading.processes_at(connection, node, t))
         for row in found["rows"]:
-            is_quiet = is_idle(row["state"], row["cpu_percent"]) or is_helper(row["command"])
+            is_quiet = is_idle(row.get("state", ""), row["cpu_percent"]) or is_helper(row.get("command", ""))
             row["active"] = bool(row["node"]) or not is_quiet
         return web.json_response(found)
 

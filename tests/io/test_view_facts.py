@@ -117,7 +117,8 @@ async def test_history_pages_without_and_with_a_history(view: ViewBench) -> None
     connection = open_history(view.view.collector.history, create=True)
     row = node_row(1) | {"busy": 0.5, "used_bytes": 1, "total_bytes": 2}
     add_samples(connection, 1_700_000_000, [row])
-    add_processes(connection, 1, 1_700_000_000, [{"pid": 1, "node": 0, "cpu_percent": 0.0}])
+    idle = {"pid": 1, "node": 0, "cpu_percent": 0.0}
+    add_processes(connection, 1, 1_700_000_000, [idle, idle | {"pid": 2, "node": 2}])
     connection.close()
     assert (await view.get("/api/history"))["span"] == [1_700_000_000, 1_700_000_000]
     times = "from=1699999990&to=1700000010"
@@ -127,7 +128,8 @@ async def test_history_pages_without_and_with_a_history(view: ViewBench) -> None
     assert (csv.content_type, len((await csv.text()).splitlines())) == ("text/csv", 2)
     assert (await view.get(f"/api/history/export.json?{times}"))["kind"] == "history"
     assert (await view.get("/api/history/moments"))["moments"] == [1_700_000_000]
-    assert (await view.get("/api/history/processes?node=1&t=1700000001"))["rows"][0]["pid"] == 1
+    recorded = (await view.get("/api/history/processes?node=1&t=1700000001"))["rows"]
+    assert [(row["pid"], row["active"]) for row in recorded] == [(2, True), (1, False)]
     for bad in ("from=nan&to=1", "from=x", "from=1e99"):
         assert (await view.client.get(f"/api/history/series?{bad}")).status == 400
     assert (await view.client.get("/api/history/series?history=../x")).status == 404
