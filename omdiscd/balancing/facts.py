@@ -6,17 +6,18 @@ apart since they cost more.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Hashable
 
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from migrated.core.hints import Hints
 from migrated.core.reasons import advice, listed, plain
-from migrated.survey.facts import ProcessVanished, children
+from migrated.survey.facts import ProcessVanished, children, layout_of, read_facts
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Selection, exempt_reason, is_part_of_openmosix
+from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.programs import DesktopClients, control_group, program_names
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
@@ -47,13 +48,13 @@ class ProcessFactsOfHere:
         self._migration = migration
         self._sampler = Sampler()
         self._reasons: dict[tuple[int, int], tuple[float, tuple[str, ...], str]] = {}
-        self._refused: dict[int, tuple[float, str]] = {}
+        self._failed = FailedMoves(REFUSED_FOR_S)
         self._guests: dict[int, GuestHere] = {}
         self._held: dict[int, float] = {}
 
-    def refused(self, pid: int, reason: str, now: float) -> None:
-        """A move of this process failed: leave it alone for a while."""
-        self._refused[pid] = (now + REFUSED_FOR_S, reason)
+    def refused(self, pid: int, reason: str, now: float, code: str = "") -> None:
+        """A move failed with this error code: leave the process alone for a while, or until its next program."""
+        self._failed.note(pid, _program(pid), reason, code, now, is_guest=self.is_guest(pid))
 
     def is_guest(self, pid: int) -> bool:
         """True for a process of another node."""
@@ -80,7 +81,7 @@ class ProcessFactsOfHere:
 
     def sample(self, now: float, own_node: int, members: Collection[int]) -> list[ProcessSample]:
         """One sample per busy process, guests under their PID on this machine."""
-        self._refused = {pid: known for pid, known in self._refused.items() if known[0] > now}
+        self._failed.forget_changed(_program, now)
         guests = self._guests
         away = {pid for entry in self._migration.away() for pid in entry.family}
         uptime = uptime_s()
@@ -94,8 +95,8 @@ class ProcessFactsOfHere:
             guest = guests.get(entry.pid)
             exempt = self._exempt(entry)
             vetoes: tuple[str, ...] = ()
-            if entry.pid in self._refused:
-                vetoes = (f"a move of it failed a moment ago: {self._refused[entry.pid][1]}",)
+            if failure := self._failed.veto(entry.pid, now):
+                vetoes = (failure,)
             elif rest := self._recalls.rest(entry.pid, entry.start_ticks, now):
                 vetoes = (rest,)
             elif guest is None and not exempt:
@@ -115,6 +116,8 @@ class ProcessFactsOfHere:
         found, cure = [], ""
         if guest is None and (reasons := self._migration.cantmove(pid)):
             found, cure = [listed(reasons)], advice(pid, reasons[0])
+        elif failure := self._failed.veto(pid, now):
+            found = [failure]
         rules = self._rules(pid) if guest is None else _wishes(guest.hints)
         if rules is not None and rules.lock:
             found.append(LOCKED)
@@ -189,6 +192,14 @@ class ProcessFactsOfHere:
         server = desktop.server_of(entry.pid)
         self._reasons[key] = (now, reasons, server)
         return reasons, server, 1
+
+
+def _program(pid: int) -> Hashable | None:
+    """Changes when the process starts another program or the PID is used again; None when it has ended."""
+    try:
+        return read_facts(pid).start_ticks, layout_of(pid)
+    except ProcessVanished:
+        return None
 
 
 def _wishes(hints: Hints) -> ProcessRules:

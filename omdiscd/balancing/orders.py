@@ -110,7 +110,7 @@ class Orders:
                 report = dict(await self._migration.move(pid, command.node, _nobody, hints))
         except (MosixError, OSError, TimeoutError) as error:
             reason = str(error) or type(error).__name__
-            self._facts.refused(pid, reason, time.monotonic())
+            self._facts.refused(pid, reason, time.monotonic(), error.code if isinstance(error, MosixError) else "")
         log.info("balancer.move", extra={"pid": pid, "node": command.node, "why": command.why, "failed": reason})
         frozen_s = float(report.get("frozen_ms", UNKNOWN_MS)) / 1e3
         size = float(report.get("bytes", 0))

@@ -1,0 +1,60 @@
+"""When the balancer may try again after a failed move.  Pure.
+
+A move that fails in the dump or the restore has frozen the process for nothing, and usually would again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from typing import Final
+
+from migrated.criu.error import PASSING_FAILURES
+
+LONGEST_PAUSE_S: Final = 3600.0
+_TRIES: Final = {"criu-failed": 1, "dump-failed": 1, "guest-failed": 2, "timeout": 2, "internal": 2}
+"""By error code: after how many such failures the reason counts as lasting.  A restore may fail for the other node."""
+
+
+@dataclass(frozen=True)
+class _Failure:
+    program: Hashable
+    reason: str
+    until_s: float
+    count: int
+
+
+class FailedMoves:
+    """The last failed move of each process of this machine.  `pause_s`: after a failure that may pass."""
+
+    def __init__(self, pause_s: float) -> None:
+        self._pause_s = pause_s
+        self._known: dict[int, _Failure] = {}
+
+    def note(self, pid: int, program: Hashable, reason: str, code: str, now: float, *, is_guest: bool) -> None:
+        """A move has failed.  A guest is never given up, since it must be able to leave: its pause doubles instead."""
+        count = self._known[pid].count if pid in self._known else 0
+        tries = _TRIES.get(code) if program is not None else None
+        pause_s = self._pause_s
+        if tries is not None and not any(part in reason for part in PASSING_FAILURES):
+            count += 1
+            if count >= tries:
+                pause_s = min(pause_s * 2 ** min(count, 16), LONGEST_PAUSE_S) if is_guest else math.inf
+        self._known[pid] = _Failure(program, reason, now + pause_s, count)
+
+    def veto(self, pid: int, now: float) -> str:
+        """Why the balancer does not try to move this process now; "" when it may."""
+        failure = self._known.get(pid)
+        if failure is None or now >= failure.until_s:
+            return ""
+        when = "and is not tried again" if failure.until_s == math.inf else "a moment ago"
+        return f"a move of it failed {when}: {failure.reason}"
+
+    def forget_changed(self, program_of: Callable[[int], Hashable | None], now: float) -> None:
+        """Forget the processes that have ended, for which `program_of` gives None, or that run another program."""
+        self._known = {
+            pid: one
+            for pid, one in self._known.items()
+            if (one.count or now < one.until_s) and program_of(pid) == one.program
+        }
