@@ -11,7 +11,7 @@ import socket
 
 from omprotocol.timeouts import scale
 
-_START_S, _STOP_S = 90, 30
+_START_S, _STOP_S = 300, 30
 """TimeoutStartSec= and TimeoutStopSec= of omdiscd.service."""
 
 

@@ -51,7 +51,7 @@ def test_the_scale_stretches_start_watchdog_and_stop(monkeypatch: pytest.MonkeyP
     sd_notify.notify_ready()
     sd_notify.notify_leaving(is_to_return=False)
     assert said == [
-        "EXTEND_TIMEOUT_USEC=450000000",
+        "EXTEND_TIMEOUT_USEC=1500000000",
         "WATCHDOG_USEC=150000000\nREADY=1",
         "STOPPING=1",
         "EXTEND_TIMEOUT_USEC=150000000",
