@@ -86,10 +86,10 @@ def leave_service() -> None:
 
 def _enter_scopes() -> None:
     shims, guests = scopes.new_names()
-    with scopes.start_scope(shims, _own_slice(), "openMosix shims") as holder:
+    with scopes.start_shims_scope(shims, _own_slice()) as holder:
         for path in _scope_paths(holder.pid, shims):
             _move(0, os.path.join(path, _SHIMS))
-    _holders.append(scopes.start_scope(guests, scopes.GUESTS_SLICE, "openMosix guests"))
+    _holders.append(scopes.start_guests_scope(guests, shims))
     for path in _scope_paths(_holders[-1].pid, guests):
         _move(_holders[-1].pid, os.path.join(path, "holder"))
 

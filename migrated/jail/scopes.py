@@ -18,14 +18,13 @@ from omprotocol.timeouts import scaled
 GUESTS_SLICE = "openmosix.slice"
 _SHIMS_SCOPE = re.compile(r"openmosix-shims-([0-9a-f]+)\.scope")
 _START_S = scaled(10.0)
+_LAST_REPORT_S = scaled(10)
 _PROPERTIES = (
     "Delegate=yes",
     "TasksMax=infinity",
     # Units stop in the reverse order: a scope outlives the evacuation and the logins, and the network outlives it.
     "Before=omdiscd.service openmosix.service systemd-user-sessions.service",
     "After=network.target",
-    # What is left by then cannot leave.  A guest that exits on SIGTERM would be reported as a job that has finished.
-    "KillSignal=SIGKILL",
 )
 
 
@@ -46,10 +45,21 @@ def guests_scope_of(name: str) -> str | None:
     return f"openmosix-guests-{found[1]}.scope" if found else None
 
 
-def start_scope(name: str, slice_name: str, description: str) -> subprocess.Popen[bytes]:
-    """Have systemd create a scope.  Returns its only process, which ends with its standard input.  Raises OSError."""
+def start_shims_scope(name: str, slice_name: str) -> subprocess.Popen[bytes]:
+    """Have systemd create it.  Returns its only process, which ends with its standard input.  Raises OSError."""
+    # Shims ignore SIGTERM: they get this long to tell home of the guests that were killed before them.
+    return _start(name, slice_name, "openMosix shims", f"TimeoutStopSec={_LAST_REPORT_S}")
+
+
+def start_guests_scope(name: str, shims_scope: str) -> subprocess.Popen[bytes]:
+    """As `start_shims_scope`."""
+    # A guest that exits on SIGTERM would be reported as a job that has finished.
+    return _start(name, GUESTS_SLICE, "openMosix guests", "KillSignal=SIGKILL", f"After={shims_scope}")
+
+
+def _start(name: str, slice_name: str, description: str, *properties: str) -> subprocess.Popen[bytes]:
     options = [f"--unit={name}", f"--slice={slice_name}", f"--description={description}"]
-    options += [f"--property={one}" for one in _PROPERTIES]
+    options += [f"--property={one}" for one in (*_PROPERTIES, *properties)]
     holder = subprocess.Popen(
         ["systemd-run", "--scope", "--quiet", "--collect", *options, "sh", "-c", "echo; exec cat >/dev/null 2>&1"],
         stdin=subprocess.PIPE,

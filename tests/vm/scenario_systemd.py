@@ -27,7 +27,7 @@ def assert_delegated(machine: Machine, jail: str) -> None:
     assert machine.root(f"systemctl show --value -p Delegate {jail.split('/')[-2]}") == "yes"
 
 
-@on("12+13")
+@on("12+12", "12+13")
 def test_limits_hold_away(pair: Pair) -> None:
     one, two = pair
     job = one.start(f"{IN_SCOPE} {LIMITED}")
