@@ -2,6 +2,7 @@
 
 import shlex
 
+from tests.vm.cache import CHECKOUT
 from tests.vm.images import CONFIG, SCALE, toml
 from tests.vm.machine import WORKER, Machine
 from tests.vm.packages import package
@@ -9,21 +10,29 @@ from tests.vm.pair import Pair, on
 from tests.vm.waiting import PATIENCE_S
 
 
+def readme_block(containing: str) -> str:
+    """The block of commands in the README's section on installing that contains this text."""
+    section = (CHECKOUT / "README.md").read_text().partition("## Installing on real machines")[2].partition("\n## ")[0]
+    (block,) = (block for block in section.split("```")[1::2] if containing in block)
+    return block.strip()
+
+
 def install(machine: Machine) -> None:
     settings = shlex.quote(toml({"timeouts": {"scale": SCALE}}))
     machine.root(f"mkdir dist /etc/openmosix; printf %s {settings} >{CONFIG}")
+    # `make deb` has run in a chroot of this release: the machine has no way to a mirror.
     machine.put(package(machine.spec.release), "dist/openmosix_amd64.deb")
-    machine.root("apt install ./dist/openmosix_*.deb", timeout=3 * PATIENCE_S)
+    machine.root(readme_block("make deb").removeprefix("make deb\n"), timeout=3 * PATIENCE_S)
 
 
 @on("bare")
 def test_the_readme_makes_a_cluster(pair: Pair) -> None:
     one, two = pair
     pair.each(install)
-    (join,) = (line for line in one.root("mosctl invite").splitlines() if line.startswith("mosctl join "))
-    two.root(join)
+    one.root(f"echo {two.address} other >>/etc/hosts")
+    one.root(readme_block("cluster.key"))
     pair.wait_until_ready()
-    two.root("mosctl doctor", timeout=2 * PATIENCE_S)
+    assert two.address in one.user("showmap")
 
     job = one.start(f"{WORKER} idle")
     job.goes_on()
