@@ -67,7 +67,9 @@ def _bare(release: int) -> Path:
         call("mke2fs", "-q", "-t", "ext4", "-d", source, path, "6G")
         in_chroot(["-o", "loop", str(path)], script, key.parent)
 
-    return cached(f"image-{release}-bare-{digest(source.name, key.read_bytes(), script)}", build)
+    built = cached(f"image-{release}-bare-{digest(source.name, key.read_bytes(), script)}", build)
+    prune(f"image-{release}-bare-*", keep=2)
+    return built
 
 
 def _with_package(release: int, installed: Installed, deb: Path, afterwards: str = "") -> Path:
