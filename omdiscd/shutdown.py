@@ -29,7 +29,7 @@ PATIENCE_S = scaled(60.0)
 """How long the shutdown waits without a guest leaving, and then for local processes to come home."""
 _SLOWEST_BYTES_PER_S, _LONGEST_COPY_S = 10e6, 600.0
 _ANSWER_S = scaled(10.0)
-_POLL_S, _RETRY_S = 0.1, 1.0
+_POLL_S, _RETRY_S = 0.25, 1.0
 
 
 def evacuate(paths: Paths, patience_s: float = PATIENCE_S) -> int:

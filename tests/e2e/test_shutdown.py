@@ -60,6 +60,20 @@ def test_a_guest_that_cannot_leave_is_named_after_a_bounded_wait(home: Node, hos
         assert ask(process, "check") == "ok"
 
 
+def test_a_guest_leaves_a_host_whose_daemon_was_stopped(home: Node, host: Node) -> None:
+    with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
+        migrate(home, process, 2, "om")
+        host.kill_daemon(signal.SIGTERM)
+        try:
+            done = host.run(["omdiscd", "--evacuate"])
+        finally:
+            host.start_daemon()
+        assert "shutdown.starting_daemon" in done.stderr
+        assert not list(host.path_of("/run/openmosix/guests").glob("*/guest.json"))
+        assert ask(process, "check") == "ok"
+        assert "block" not in host.run(["mosctl", "status"]).stdout
+
+
 def test_only_root_may_evacuate(host: Node) -> None:
     done = host.run(["omdiscd", "--evacuate"], user="om", check=False)
     assert (done.returncode, done.stderr) == (1, "omdiscd: only root may use --evacuate\n")

@@ -63,7 +63,7 @@ def test_limits_hold_behind_the_deputy(pair: Pair) -> None:
 
 
 @on("12+12")
-def test_a_guest_outlives_the_daemons_and_leaves_a_host_without_one(pair: Pair) -> None:
+def test_a_guest_outlives_a_stop_of_the_daemon(pair: Pair) -> None:
     one, two = pair
     assert two.root("systemctl show --value -p WatchdogUSec omdiscd") == two.root(
         f"systemd-analyze timespan {30 * SCALE} | sed -n 's/ *Human: //p'"
@@ -72,14 +72,11 @@ def test_a_guest_outlives_the_daemons_and_leaves_a_host_without_one(pair: Pair) 
     job.goes_on()
     job.migrate(two.number)
     two.root("systemctl stop omdiscd")
-    one.root("systemctl restart omdiscd")
     job.goes_on()
-    two.root("systemctl stop openmosix")
-    assert job.where() == one.number
-    job.goes_on()
-    two.root("systemctl start omdiscd openmosix")
+    two.root("systemctl start omdiscd")
     pair.wait_until_ready()
-    assert "block" not in two.root("mosctl status")
+    job.migrate("home")
+    job.goes_on()
 
 
 @on("12+12")
