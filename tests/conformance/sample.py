@@ -6,17 +6,27 @@ The rows of one party move together (see on_node.py).  None needs root or a thir
 _TOGETHER = (
     """
     registers/general registers/x87 signals/handlers signals/realtime clocks/posix_timer clocks/timerfd vdso/differs
-    vdso/droppable usage/own usage/threads threads/condition threads/own_state memory/contents memory/mapped
-    files/append files/deleted locks/flock locks/record_lock filesystem/directories filesystem/renamed_directory
-    paths/tmpfile paths/odd_names namesakes/replaced namesakes/rotated devices/simple devices/proc_self
-    identity/umask identity/limits rights/memory_wishes rights/mapped_how limits/data limits/large_counts
+    vdso/droppable threads/condition threads/own_state memory/contents memory/mapped
     """,
     """
-    queues/semaphores queues/own fifos/server fifos/line_by_line terminals/own_pty terminals/pty_away sockets/pair
-    sockets/calls_itself unix/idle network/idle network/refused internet/closed internet/refused_before
-    streams/mapped_addresses datagrams/refused datagrams/lite options/reuse_port families/with_child
-    families/shared_memory stopped/child stopped/from_home kinship/back_to_group kinship/ended_in_group
+    usage/own usage/threads files/append files/deleted locks/flock locks/record_lock filesystem/directories
+    filesystem/renamed_directory paths/tmpfile paths/odd_names
+    """,
+    """
+    namesakes/replaced namesakes/rotated devices/simple devices/proc_self identity/umask identity/limits
+    rights/memory_wishes rights/mapped_how limits/data limits/large_counts
+    """,
+    """
+    queues/semaphores queues/own fifos/server fifos/line_by_line terminals/own_pty terminals/pty_away
     watches/inotify watches/renames
+    """,
+    """
+    sockets/pair sockets/calls_itself unix/idle network/idle network/refused internet/closed internet/refused_before
+    streams/mapped_addresses datagrams/refused datagrams/lite options/reuse_port
+    """,
+    """
+    families/with_child families/shared_memory stopped/child stopped/from_home kinship/back_to_group
+    kinship/ended_in_group
     """,
     "ipc/own_undo ipc/queue behind/tmpfile behind/locked",  # these come home behind their deputies
 )

@@ -40,7 +40,7 @@ def rows() -> dict[str, Row]:
 
 def run(home: Machine, parties: Sequence[Sequence[str]], *moves: int | str) -> dict[str, Verdict]:
     """The verdict of each row, which the user `om` starts at `home`."""
-    order = Order([[rows()[title] for title in party] for party in parties], list(map(str, moves)), 2, PATIENCE_S)
+    order = Order([[rows()[title] for title in party] for party in parties], list(map(str, moves)), 2, 3 * PATIENCE_S)
     home.root(
         f"""
         if [ ! -d {HOME_DIRECTORY} ]; then
@@ -51,7 +51,7 @@ def run(home: Machine, parties: Sequence[Sequence[str]], *moves: int | str) -> d
         """
     )
     command = shlex.join([PYTHON, "-m", "tests.conformance.on_node", msgspec.json.encode(order).decode()])
-    output = home.user(f"cd {HOME_DIRECTORY}; {command}", timeout=10 * PATIENCE_S)
+    output = home.user(f"cd {HOME_DIRECTORY}; {command}", timeout=20 * PATIENCE_S)
     return msgspec.json.decode(output.splitlines()[-1], type=dict[str, Verdict])
 
 

@@ -119,6 +119,13 @@ ROW(itimers, "", "setitimer: interval timers of all three kinds go on") {
     signal(SIGALRM, SIG_IGN), signal(SIGVTALRM, SIG_IGN), signal(SIGPROF, SIG_IGN);
 }
 
+/* Of a timer that was set to 1000 s at `armed`, however long the moves have taken since. */
+static void check_time_left(const struct itimerspec *now, double armed) {
+    double passed = seconds(CLOCK_MONOTONIC) - armed;
+    long left = now->it_value.tv_sec;
+    if (left < 995 - passed || left > 1000) FAIL("%ld of 1000 s left after %.0f s", left, passed);
+}
+
 ROW(posix_timer, "", "POSIX timers keep number, value, interval and time left") {
     on(SIGRTMIN);
     timer_t one, two;
@@ -126,10 +133,11 @@ ROW(posix_timer, "", "POSIX timers keep number, value, interval and time left") 
     CHECK(timer_create(CLOCK_MONOTONIC, &event, &one) == 0);
     CHECK(timer_create(CLOCK_REALTIME, &event, &two) == 0);
     struct itimerspec far = {{3, 0}, {1000, 0}}, soon = {{0, 0}, {0, 50000000}}, now;
+    double armed = seconds(CLOCK_MONOTONIC);
     CHECK(timer_settime(one, 0, &far, NULL) == 0);
     while (step("")) {
         CHECK(timer_gettime(one, &now) == 0);
-        if (now.it_value.tv_sec < 900 || now.it_value.tv_sec > 1000) FAIL("%ld of 1000 s left", now.it_value.tv_sec);
+        check_time_left(&now, armed);
         CHECK(now.it_interval.tv_sec == 3);
         fired = 0;
         CHECK(timer_settime(two, 0, &soon, NULL) == 0);
@@ -178,10 +186,11 @@ ROW(timer_cpu, "", "a POSIX timer on the CPU time of the process") {
 ROW(timerfd, "", "a timerfd keeps its time left and goes off") {
     int far = timerfd_create(CLOCK_MONOTONIC, TFD_CLOEXEC), soon = timerfd_create(CLOCK_REALTIME, TFD_NONBLOCK);
     struct itimerspec thousand = {{7, 0}, {1000, 0}}, little = {{0, 0}, {0, 50000000}}, now;
+    double armed = seconds(CLOCK_MONOTONIC);
     CHECK(timerfd_settime(far, 0, &thousand, NULL) == 0);
     while (step("")) {
         CHECK(timerfd_gettime(far, &now) == 0);
-        if (now.it_value.tv_sec < 900 || now.it_value.tv_sec > 1000) FAIL("%ld of 1000 s left", now.it_value.tv_sec);
+        check_time_left(&now, armed);
         CHECK(now.it_interval.tv_sec == 7);
         CHECK(timerfd_settime(soon, 0, &little, NULL) == 0);
         struct pollfd wait = {soon, POLLIN, 0};
