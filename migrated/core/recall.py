@@ -15,6 +15,7 @@ class Cause(enum.StrEnum):
     SYSTEM_V = "system-v"
     MESSAGE_QUEUE = "message-queue"
     IO_URING = "io-uring"
+    AMX = "amx"
     PROGRAM_32_BIT = "32-bit"
     COMMAND = "command"
     HPC_TREE = "hpc"
@@ -36,6 +37,7 @@ RULES: Final = {
     Cause.SYSTEM_V: Rule("it was about to look up a System V object of its home node", errno.ENOSYS, True),
     Cause.MESSAGE_QUEUE: Rule("it was about to use the name of a POSIX message queue", errno.ENOSYS, True),
     Cause.IO_URING: Rule("it was about to create an io_uring", 0, False),
+    Cause.AMX: Rule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP, True),
     Cause.PROGRAM_32_BIT: Rule("it was about to start the 32-bit program {name}", 0, False),
     Cause.COMMAND: Rule("it started the openMosix command {name}", errno.EREMOTE, False),
     Cause.HPC_TREE: Rule("it was about to use the hpc tree", errno.EREMOTE, False),

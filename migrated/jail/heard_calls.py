@@ -36,11 +36,14 @@ WATCH: Final = 254
 STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
 MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124
-MQ_OPEN, MQ_UNLINK, EXECVEAT, IO_URING_SETUP = 240, 241, 322, 425
+ARCH_PRCTL, MQ_OPEN, MQ_UNLINK, EXECVEAT, IO_URING_SETUP = 158, 240, 241, 322, 425
+_REQUEST_XCOMP_PERM: Final = 0x1023
 _WITH_ANY_ARGUMENT: Final = (SHMAT, EXECVE, EXECVEAT, MQ_OPEN, MQ_UNLINK, IO_URING_SETUP)
 _WITH_A_KEY: Final = (SHMGET, SEMGET, MSGGET)
-RECALLING: Final = frozenset({MMAP, GETSID, *_WITH_A_KEY, *_WITH_ANY_ARGUMENT})
-"""MMAP is heard only for a shared mapping of a file, GETSID only with MARKER_PID, and IPC_PRIVATE is no key."""
+RECALLING: Final = frozenset({MMAP, GETSID, ARCH_PRCTL, *_WITH_A_KEY, *_WITH_ANY_ARGUMENT})
+"""MMAP is heard only for a shared mapping of a file, GETSID only with MARKER_PID, ARCH_PRCTL only when it asks
+for AMX, and IPC_PRIVATE is no key.
+"""
 FILTERS_OF_A_JAIL: Final = 1
 """How many seccomp filters a guest has that has made none itself."""
 NOTIFY: Final = 0x7FC00000
@@ -122,6 +125,7 @@ def _recalling_program() -> bytes:
     conditions: dict[int, tuple[bytes, ...]] = {
         MMAP: shared_file,
         GETSID: (first, _step(_IF_EQUAL, MARKER_PID, 0, 1)),
+        ARCH_PRCTL: (first, _step(_IF_EQUAL, _REQUEST_XCOMP_PERM, 0, 1)),
         **dict.fromkeys(_WITH_A_KEY, (first, _step(_IF_EQUAL, 0, 1, 0))),
         **dict.fromkeys(_WITH_ANY_ARGUMENT, ()),
     }

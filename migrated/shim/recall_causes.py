@@ -32,6 +32,7 @@ _ALWAYS: Final = {
     calls.MQ_OPEN: Cause.MESSAGE_QUEUE,
     calls.MQ_UNLINK: Cause.MESSAGE_QUEUE,
     calls.IO_URING_SETUP: Cause.IO_URING,
+    calls.ARCH_PRCTL: Cause.AMX,
 }
 _ELF_32_BIT: Final = b"\x7fELF\x01"
 _INSTALLED: Final = "/usr/"

@@ -138,3 +138,9 @@ def test_a_process_that_cannot_come_home_is_told_so_and_lives(home: Node, away: 
     assert said.endswith("(1)")
     assert ask(away, "open('/run/openmosix/hpc/admin/stay')") == "EREMOTE"
     assert where(home, away) == 2
+
+
+def test_amx_is_enabled_at_home(home: Node, new: Start, away: NodeProcess) -> None:
+    request = "checked(libc.syscall(158, 0x1023, 18))"
+    assert ask(away, request) == ask(new(), request)
+    assert "because it was about to enable the processor's AMX tiles" in why_it_came(home, away)
