@@ -18,13 +18,14 @@ from collections.abc import Callable
 
 import msgspec
 
+from migrated import titles
 from migrated.readiness import until_readable
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
-SHIM_NAMES = {name: f"om-{name}" for name in ("home", "guest", "hold", "mfs-client", "mfs-server", "mfs-digests")}
-"""What the shims and the helpers they fork are called in ps."""
+SHIM_NAMES = {name.removeprefix(titles.PREFIX): name for name in titles.NAMES}
+"""What the shims and the helpers they fork are called in ps, by role."""
 START_TIMEOUT_S = scaled(20.0)
 REFUSED = "refused"
 """First word of a shim that will not work, before the reason."""

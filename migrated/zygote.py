@@ -16,14 +16,14 @@ import signal
 import socket
 import sys
 from collections.abc import Callable
-from pathlib import Path
 
 import msgspec
 
 from migrated.cluster_files import client_main, identical, server_main
 from migrated.jail.own_groups import leave_service, remove_unmanaged
-from migrated.processes import IDENTITY, REFUSED, SHIM_NAMES
+from migrated.processes import IDENTITY, REFUSED
 from migrated.shim import guest_main, hold_main, home_main
+from migrated.titles import set_title
 from migrated.warm_up import warm_up
 from omprotocol.certificates import Identity, client_context, server_context
 from omprotocol.errors import MosixError
@@ -42,6 +42,7 @@ _REQUEST_BYTES = 8192
 
 def main() -> int:
     """Serve until the daemon is gone."""
+    set_title("zygote")
     try:
         os.setpriority(os.PRIO_PROCESS, 0, PRIORITY)
     except PermissionError:
@@ -82,7 +83,7 @@ def _become(name: str, requests: socket.socket, descriptors: list[int]) -> None:
             os.dup2(descriptor, number)
             os.close(descriptor)
         os.setsid()
-        Path("/proc/self/comm").write_text(SHIM_NAMES[name])  # what ps -e and top call it
+        set_title(name)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         sys.stdin = os.fdopen(0, closefd=False)
         sys.stdout = os.fdopen(1, "w", closefd=False)

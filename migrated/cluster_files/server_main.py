@@ -63,7 +63,7 @@ def main() -> int:
             log.warning("mfs.too_many", extra={"from": address, "clients": len(clients)})
         else:
             job = functools.partial(_serve, connection, context, spec.node)
-            clients.append(fork_child("mfs", {connection.fileno()}, job))
+            clients.append(fork_child("mfs-files", {connection.fileno()}, job))
         connection.close()
 
 

@@ -24,6 +24,7 @@ import msgspec
 from migrated.jail import kernel
 from migrated.jail.heard_calls import is_jails
 from migrated.survey.facts import ProcessVanished, descendants
+from migrated.titles import set_title
 
 from . import libcriu
 from .connections import correct_windows, open_connections
@@ -127,6 +128,7 @@ def dump_helper(place: CriuPlace, fork: Callable[[], int] = os.fork) -> Standby:
     libcriu.load(place.library)
 
     def dump(order: bytes, fds: list[int]) -> bytes:
+        set_title("dump")
         request = msgspec.json.decode(order, type=DumpRequest)
         if request.page_server_fd is not None:
             request.page_server_fd = fds[0]

@@ -23,6 +23,7 @@ from collections.abc import Callable
 from typing import Any
 
 from migrated.readiness import readable
+from migrated.titles import set_title
 
 from . import kernel, root, wire
 from .pids import fork_as
@@ -76,6 +77,7 @@ def fork_init() -> int:
             if init:
                 kernel.set_namespace(own, kernel.CLONE_NEWPID)  # for the caller's other children, and its threads
         if init == 0:
+            set_title("jail")
             kernel.set_parent_death_signal(signal.SIGKILL)
             if readable([supervisor], 0):
                 os._exit(1)

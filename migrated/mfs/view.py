@@ -51,6 +51,8 @@ SHARED_MEMORY: Final = "/dev/shm"
 _ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
 _FOR_EVERYBODY: Final = 0b11011111
 """CHOWN, DAC_OVERRIDE, DAC_READ_SEARCH, FOWNER, FSETID (which setfsuid(2) takes and gives back), SETGID, SETUID."""
+_NO_ACCOUNT: Final = 65535
+"""No account has this uid, which is -1 in 16 bits."""
 _ROUNDS: Final = 64
 """A mount may hide others at the same place; so many layers are taken away."""
 
@@ -184,4 +186,5 @@ def _become(credentials: Credentials | None) -> None:
         # New files get their owner by setfsuid(), which must not cost us the capabilities.
         syscalls.prctl(syscalls.PR_SET_SECUREBITS, syscalls.SECBIT_NO_SETUID_FIXUP)
     elif credentials is not None:
-        os.setresuid(credentials.uid, credentials.uid, credentials.uid)
+        # kill(2) goes by the real and the saved uid: the user must not be able to end the server of a running job.
+        os.setresuid(_NO_ACCOUNT, credentials.uid, _NO_ACCOUNT)

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 
 from migrated.jail.kernel import close_descriptors_except, set_parent_death_signal
+from migrated.titles import set_title
 
 _log = logging.getLogger(__name__)
 _POLL_S = 0.005
@@ -61,7 +62,10 @@ class Child:
 
 
 def fork_child(name: str, keep: set[int], job: Callable[[], int]) -> Child:
-    """Run `job` in a child that keeps only the descriptors in `keep` (and 2); its result is the exit status."""
+    """Run `job` in a child that keeps only the descriptors in `keep` (and 2); its result is the exit status.
+
+    `name`: its role, see migrated.titles.
+    """
     parent = os.getpid()
     sys.stderr.flush()
     pid = os.fork()
@@ -72,6 +76,7 @@ def fork_child(name: str, keep: set[int], job: Callable[[], int]) -> Child:
         set_parent_death_signal(signal.SIGKILL)
         if os.getppid() != parent:
             os._exit(1)
+        set_title(name)
         signal.set_wakeup_fd(-1)
         for signo in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
             signal.signal(signo, signal.SIG_DFL)

@@ -41,6 +41,7 @@ from migrated.shim.logs import log_to_syslog
 from migrated.shim.memory_stream import keys_of
 from migrated.shim.messages import Hello
 from migrated.shim.streams import answer, join, notice_outages, tune
+from migrated.titles import set_title
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -54,6 +55,7 @@ NEVER_RAN, RAN = "never-ran", "ran"
 def main() -> int:
     """Run one guest shim to its end."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=GuestSpec)
+    set_title("guest", f"for PID {spec.pid} of node {spec.home}")
     for signo in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signo, _not_now)  # not ignored: that would be inherited by CRIU, which ends its own by SIGTERM
     os.umask(0o077)

@@ -17,6 +17,7 @@ import msgspec
 from migrated.deputy.cut_short import go_on
 from migrated.deputy.freezer import Freezer
 from migrated.survey.facts import read_facts
+from migrated.titles import set_title
 
 
 class HoldSpec(msgspec.Struct, frozen=True):
@@ -31,6 +32,7 @@ class HoldSpec(msgspec.Struct, frozen=True):
 def main() -> int:
     """Suspend, say the own PID, wait, let go."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=HoldSpec)
+    set_title("hold", f"for PID {spec.pid}")
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     if read_facts(spec.pid).start_ticks != spec.start_ticks:
         return 1

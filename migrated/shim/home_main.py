@@ -22,6 +22,7 @@ from migrated.shim.home_shim import HomeShim
 from migrated.shim.home_state import HomeSpec, HomeState
 from migrated.shim.logs import log_to_syslog
 from migrated.survey.facts import ProcessVanished, boot_id, read_facts
+from migrated.titles import set_title
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
@@ -31,6 +32,7 @@ _CLAIM_TIMEOUT_S = scaled(10.0)
 def main() -> int:
     """Run one home shim to its end."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=HomeSpec)
+    set_title("home", f"for PID {spec.pid}")
     for signo in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signo, _not_now)  # not ignored: that would be inherited by CRIU, which ends its own by SIGTERM
     os.umask(0o077)

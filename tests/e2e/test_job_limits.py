@@ -65,7 +65,7 @@ def scored_shims(cluster: Cluster) -> Iterator[None]:
 
 
 def _zygotes(node: Node) -> list[int]:
-    names = node.run(["pgrep", "-f", "-o", "migrated[.]zygote"], check=False).stdout.split()
+    names = node.run(["pgrep", "-x", "om-zygote"], check=False).stdout.split()
     return [pid for pid in node.processes() if names and _innermost_pid(pid) == names[0]]
 
 

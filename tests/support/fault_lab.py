@@ -347,7 +347,7 @@ def _stray_processes(node: Node) -> list[str]:
     found = []
     for pid in node.processes():
         command = _command(node, pid)
-        ours = b"migrated" in command or _is_criu(command)
+        ours = command.startswith(b"om-") or _is_criu(command)
         if ours and not _is_daemons(node, pid):
             found.append(f"{node}: process {pid} {command.replace(chr(0).encode(), b' ').decode(errors='replace')}")
     return found

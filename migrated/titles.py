@@ -1,0 +1,44 @@
+"""Name and command line that `ps` shows for a helper process: "om-files for PID 812".
+
+Helpers are forks of one interpreter and would all show its command line.  The title is written over that, and is cut
+to its length.  It never names the job's program, so that a `pkill -f` for the job does not match a helper.
+Source: get_mm_proctitle in fs/proc/base.c.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from pathlib import Path
+from typing import Final
+
+PREFIX: Final = "om-"
+NAMES: Final = frozenset(
+    PREFIX + role
+    for role in (
+        *("zygote", "home", "guest", "hold", "jail", "files", "pages", "dump", "teller", "limits"),
+        *("mfs-client", "mfs-server", "mfs-files", "mfs-digests"),
+    )
+)
+"""The names of all helpers."""
+_PR_SET_NAME: Final = 15
+_ARGUMENTS: Final = slice(45, 47)
+"""arg_start and arg_end of proc_pid_stat(5), counted from the state."""
+_libc = ctypes.CDLL(None)
+
+
+class _Title:
+    """That of this process; a fork inherits it.  The place is read once: a jail's /proc does not show every helper."""
+
+    start, end = map(int, Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[_ARGUMENTS])
+    subject = ""
+
+
+def set_title(role: str, subject: str | None = None) -> None:
+    """Call this process om-`role`.  `subject` says whom it works for; None keeps what its parent has said."""
+    if subject is not None:
+        _Title.subject = subject
+    _libc.prctl(_PR_SET_NAME, (PREFIX + role).encode(), 0, 0, 0)
+    room = _Title.end - _Title.start
+    text = f"{PREFIX}{role} {_Title.subject}".rstrip().encode()[: max(0, room - 2)]
+    # When the last byte is not NUL, the kernel shows the text up to the first NUL and no padding.
+    ctypes.memmove(_Title.start, (text + b"\0").ljust(room), room)
