@@ -31,7 +31,6 @@ from migrated.deputy.mappings import (
     without,
 )
 from migrated.deputy.ptrace import InjectedCallFailed, Tracee
-from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
 from migrated.survey.descriptors import descriptor_limit
 from omprotocol.errors import MosixError
@@ -235,8 +234,6 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
         fault("rseq")
         registration = tracee.rseq()
         if registration.address:
-            assert tracee.saved is not None
-            leave_critical_section(tracee, tracee.saved, registration)
             tracee.unregister_rseq(registration)
             undo.callback(_quietly, tracee.register_rseq, registration)
     main.call(Call.PRCTL, _PR_GET_PDEATHSIG, stack)

@@ -21,6 +21,7 @@ from migrated.criu.interrupted import ENDED_BY_STOPS
 from migrated.deputy import xsave
 from migrated.deputy.error import ProcessGone
 from migrated.deputy.mappings import read_layout, read_status, vdso_of
+from migrated.deputy.rseq import address_to_resume
 from migrated.deputy.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 from omprotocol.timeouts import scaled
 
@@ -271,9 +272,15 @@ class Tracee:
 
         `site`: address of a `syscall` instruction; 0: one is looked for in the vdso. Raises OSError without one.
         """
-        self.saved, self.saved_mask = self.registers(), self.mask()
+        self.saved, self.saved_mask = self._registers_to_resume(), self.mask()
         self.set_mask(ALL_SIGNALS)
         self._site = site or self._find_site()
+
+    def _registers_to_resume(self) -> Registers:
+        """The first `call` clears the thread's pointer to its restartable sequence: it must be aborted before."""
+        registers = self.registers()
+        registers.rip = address_to_resume(self.read, self.rseq().address, registers.rip)
+        return registers
 
     def _find_site(self) -> int:
         kernels = vdso_of(read_layout(self.tid))
@@ -329,7 +336,7 @@ class Tracee:
                     visited.clear()
                     self._run_briefly(deadline)
         finally:
-            self.saved = self.registers()
+            self.saved = self._registers_to_resume()
             self.set_mask(ALL_SIGNALS)
 
     def _single_step(self, deadline: float) -> None:

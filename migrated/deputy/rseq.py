@@ -1,27 +1,29 @@
 """Restartable sequences: a thread met inside one must go on at its abort address.
 
-The kernel would do so itself if its registration were still the same when the thread runs on; ours is not.
+The kernel does so itself only for a thread that has executed nothing else in between.
 Source: struct rseq and struct rseq_cs, include/uapi/linux/rseq.h.
 """
 
 from __future__ import annotations
 
 import struct
-
-from migrated.deputy.ptrace import Rseq, Tracee
-from migrated.deputy.x86 import Registers
+from collections.abc import Callable
 
 _RSEQ_CS_OFFSET = 8
 
 
-def leave_critical_section(tracee: Tracee, registers: Registers, rseq: Rseq) -> None:
-    """Set `registers.rip` to the abort address if the thread is inside a critical section."""
+def address_to_resume(read: Callable[[int, int], bytes], area: int, rip: int) -> int:
+    """The abort address if a thread stopped at `rip` is inside a critical section, else `rip`.
+
+    `read(address, length)` reads its memory; `area`: the address of its struct rseq, 0 when it has none.
+    """
+    if not area:
+        return rip
     try:
-        (section,) = struct.unpack("Q", tracee.read(rseq.address + _RSEQ_CS_OFFSET, 8))
+        (section,) = struct.unpack("Q", read(area + _RSEQ_CS_OFFSET, 8))
         if not section:
-            return
-        _, _, start, length, abort = struct.unpack("IIQQQ", tracee.read(section, 32))
+            return rip
+        _, _, start, length, abort = struct.unpack("IIQQQ", read(section, 32))
     except (OSError, struct.error):
-        return
-    if start <= registers.rip < start + length:
-        registers.rip = abort
+        return rip
+    return int(abort) if start <= rip < start + length else rip

@@ -32,7 +32,6 @@ from migrated.deputy.posix_timers import capture_timers
 from migrated.deputy.program import read_program
 from migrated.deputy.ptrace import Tracee
 from migrated.deputy.rights import read_rights
-from migrated.deputy.rseq import leave_critical_section
 from migrated.deputy.scratch import scratch_in
 from migrated.deputy.vdso import leave_vdso, read_vdso, without_proxy
 from migrated.deputy.x86 import Call
@@ -206,8 +205,6 @@ class BodySnapshot:
     def _thread(self, tracee: Tracee, pending: list[bytes], scratch: int) -> ThreadState:
         assert tracee.saved is not None
         registers, rseq = tracee.saved.copy(), tracee.rseq()
-        if rseq.address:
-            leave_critical_section(tracee, registers, rseq)
         tracee.call(Call.SIGALTSTACK, 0, scratch)
         alternate = tracee.read(scratch, 24)
         tracee.call(Call.GET_ROBUST_LIST, 0, scratch, scratch + 8)
