@@ -54,6 +54,8 @@ class Feature(enum.Enum):
 
     EVENTFD_SEMAPHORE_INFO = "eventfd-semaphore-info"
     """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore."""
+    PAGEMAP_SCAN = "pagemap-scan"
+    """6.7: PAGEMAP_SCAN finds the pages in use without a look at each of the others."""
     DROPPABLE_MAPPINGS = "droppable-mappings"
     """6.11: MAP_DROPPABLE, in which glibc 2.41 keeps the state of getrandom(3)."""
     GUARD_REGION_SCAN = "guard-region-scan"
@@ -135,8 +137,8 @@ def _droppable_mappings() -> bool:
     return True
 
 
-def _guard_region_scan() -> bool:
-    empty_range = struct.pack("12Q", 96, 0, 0, 0, 0, 0, 0, 0, 0, PAGE_IS_GUARD, 0, PAGE_IS_GUARD)  # pm_scan_arg
+def _pagemap_scan(categories: int = 0) -> bool:
+    empty_range = struct.pack("12Q", 96, 0, 0, 0, 0, 0, 0, 0, 0, categories, 0, categories)  # pm_scan_arg
     with open("/proc/self/pagemap", "rb", buffering=0) as pagemap:
         fcntl.ioctl(pagemap, PAGEMAP_SCAN, bytearray(empty_range))
     return True
@@ -156,7 +158,8 @@ def _socket_passrights() -> bool:
 _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
     Feature.EVENTFD_SEMAPHORE_INFO: _eventfd_semaphore_info,
     Feature.DROPPABLE_MAPPINGS: _droppable_mappings,
-    Feature.GUARD_REGION_SCAN: _guard_region_scan,
+    Feature.PAGEMAP_SCAN: _pagemap_scan,
+    Feature.GUARD_REGION_SCAN: functools.partial(_pagemap_scan, PAGE_IS_GUARD),
     Feature.TIMER_RESTORE_IDS: _timer_restore_ids,
     Feature.SOCKET_PASSRIGHTS: _socket_passrights,
 }

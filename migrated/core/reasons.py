@@ -29,14 +29,14 @@ _ADVICE = (
     ("^it shares the ", "Try the parent of all processes under that limit."),
     ("monkey", "Processes that share memory can only move together: try their common parent."),
     ("mmap_dev|direct_io", "It can move once it has closed the device."),
-    ("clone_vm|is making a connection|is about to|on its way", "Try again in a moment."),
+    ("clone_vm|is making a connection|is about to|on its way|not received yet", "Try again in a moment."),
     ("rt_sched", "It can move with a normal policy: chrt --other --pid 0 {pid}."),
     ("traced by", "Detach the debugger or tracer first."),
     ("^(system|zombie)$", ""),
     ("which stays|that others|with its parent|group that stays", "Try the parent of all processes involved."),
     ("nearly all of", "Raise its limit with prlimit --pid {pid} --nofile."),
     ("^descriptor ", "It can move once it has closed that descriptor."),
-    ("namespace|seccomp|32-bit|personality|changed root", _START_THERE),
+    ("namespace|seccomp|32-bit|personality|changed root|address space", _START_THERE),
 )
 
 

@@ -50,9 +50,14 @@ def with_outer_sockets(table: list[Descriptor], known: dict[int, UnixSocket], pa
 
 
 def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> list[str]:
-    """A datagram tells whose it is by the name of its sender only, which must mean one socket of the family."""
+    """A datagram tells whose it is by the name of its sender only, which must mean one socket of the family.  And a
+    connected socket hears only its peer, so two of them cannot talk through a relay each.
+    """
     own = {entry.inode for entry in descriptors if entry.kind == "unix"}
-    names = Counter(known[inode].name for inode in own if inode in known and _is_named(known[inode]))
+    named = [known[inode] for inode in own if inode in known and _is_named(known[inode])]
+    if any(one.peer in own for one in named):
+        return ["has a datagram socket with a name that is connected to one of its own"]
+    names = Counter(one.name for one in named)
     return ["has two datagram sockets of the same name"] if any(count > 1 for count in names.values()) else []
 
 

@@ -13,9 +13,11 @@ from migrated.survey.anonymous import acquired_kinds
 from migrated.survey.descriptors import socket_links, spare_reason
 from migrated.survey.facts import EXIT_CODE, ProcessVanished, read_facts, read_of_threads, stat_fields
 from migrated.survey.family_sockets import lost_name_reasons
+from migrated.survey.in_flight import in_flight_reason
 from migrated.survey.kinship import exit_signal_reason, thread_reason
 from migrated.survey.made_connections import is_refused
 from migrated.survey.open_sockets import CALLS
+from migrated.survey.reserved import reserved_reason
 from migrated.survey.unix_sockets import UnixSocket, unix_sockets
 
 COMPARING_LOOKS = 10
@@ -43,6 +45,8 @@ def passing_reason(pids: Iterable[int]) -> str:
                 return reason
             if is_refused(pid):
                 return CALLS
+            if reason := in_flight_reason([pid]):
+                return reason
     return ""
 
 
@@ -79,7 +83,7 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
                 return reason
             if own_session is not None and facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason
-    return ""
+    return reserved_reason(pids)
 
 
 def calls_itself(pids: Collection[int], asking: socket.socket | None) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 
 from migrated.survey.facts import ProcessVanished, stat_fields, state_of
+from migrated.survey.in_flight import IN_FLIGHT, in_flight_reason
 from migrated.survey.open_sockets import BEGINS, CALLS
 from migrated.survey.root_access import denied_reasons, served_paths
 from migrated.survey.survey import Survey, survey
@@ -40,7 +41,17 @@ async def survey_patiently(pid: int) -> Survey:
             break
         await asyncio.sleep(_PAUSE_S)
         found = survey(pid)
-    return found if found.reasons else msgspec.structs.replace(found, reasons=await _root_reasons(found))
+    if found.reasons:
+        return found
+    return msgspec.structs.replace(found, reasons=await _in_flight_reasons(found) or await _root_reasons(found))
+
+
+async def _in_flight_reasons(found: Survey) -> list[str]:
+    for _ in range(_TRIES):
+        if not in_flight_reason(one.facts.pid for one in found.everyone):
+            return []
+        await asyncio.sleep(_PAUSE_S)
+    return [IN_FLIGHT]
 
 
 async def _root_reasons(found: Survey) -> list[str]:

@@ -42,6 +42,7 @@ from migrated.survey.kinship import STAND_IN, family_reasons, sharing_reasons
 from migrated.survey.mapped import mapping_reasons
 from migrated.survey.open_sockets import socket_reasons, unix_reasons
 from migrated.survey.quiet_stat import quiet_stat
+from migrated.survey.reserved import reserved_reason
 from migrated.survey.system_v import own_queues, own_semaphores, shared_memory_reasons
 from migrated.survey.unix_sockets import UnixSocket
 
@@ -145,6 +146,7 @@ def survey(pid: int) -> Survey:
     if refused and not reasons:  # one member's are enough for one line
         reasons = [f"its child process {refused.facts.pid}: {reason}" for reason in refused.reasons]
     reasons += shared_memory_reasons(tables) + limit_reasons({*tables, *zombies}, pid)
+    reasons += filter(None, [reserved_reason(tables)])
     everybody = [facts, *members]
     reasons += own_semaphores(everybody).reasons + own_queues(everybody).reasons
     reasons += _shared_reasons(set(tables), everything, common) + _inner_session_reasons(found, everything)

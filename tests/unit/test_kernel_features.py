@@ -78,6 +78,7 @@ def test_only_the_strictest_yama_scope_is_a_problem(machine: Path) -> None:
     ("feature", "since"),
     [
         (Feature.EVENTFD_SEMAPHORE_INFO, (6, 5)),
+        (Feature.PAGEMAP_SCAN, (6, 7)),
         (Feature.DROPPABLE_MAPPINGS, (6, 11)),
         (Feature.GUARD_REGION_SCAN, (6, 15)),
         (Feature.TIMER_RESTORE_IDS, (6, 15)),
