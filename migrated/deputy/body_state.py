@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from migrated.core.any_names import decode, encode
+from migrated.deputy.forked_memory import ForkedMemory
 from migrated.deputy.mappings import Mapping
 from migrated.deputy.memory_wishes import MemoryWishes
 from migrated.deputy.rights import Rights
@@ -107,7 +108,8 @@ class BodyState(msgspec.Struct):
     """A stopped process without its memory.  `filters`: how many seccomp filters its threads have at most;
     `confined`: what it has shut itself off from; `ceilings`: hard limits of its node, by RLIMIT_ number; `kin`: for
     the head of a family, of all of that by PID, also of those that have ended; `stop_signal`: what has stopped it;
-    `vdso`: the content of the mapping of that name, empty from a release that sends only its SHA-256, `vdso_digest`.
+    `vdso`: the content of the mapping of that name, empty from a release that sends only its SHA-256, `vdso_digest`;
+    `forked`: for the head of a family, of all of that.
     """
 
     pid: int
@@ -135,6 +137,7 @@ class BodyState(msgspec.Struct):
     kin: dict[int, Kin] = {}
     wishes: MemoryWishes = MemoryWishes()
     vdso: bytes = b""
+    forked: ForkedMemory = ForkedMemory()
 
 
 _DECODER = msgspec.msgpack.Decoder(BodyState)

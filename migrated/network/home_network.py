@@ -158,6 +158,16 @@ class HomeNetwork:
         is_ours = self._places.has_port(protocol, address[1]) or (protocol, address[1]) in kept
         return not is_ours and is_in_use(self._user, protocol, address, options)
 
+    def free_ports(self) -> None:
+        """The body has ended: listen nowhere for it.  Connections stay until they have passed on what it has said."""
+        self._places.close()
+        self._incoming.close()
+        streaming = {id(stream.kept) for stream in self._streams}
+        for kept in self._kept:
+            if id(kept) not in streaming:
+                kept.sock.close()
+        self.keep([kept for kept in self._kept if id(kept) in streaming])
+
     async def written(self) -> None:
         """Wait until the peers have taken all that the body, which has ended, had said; not for ever."""
         with contextlib.suppress(TimeoutError):

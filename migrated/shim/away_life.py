@@ -151,6 +151,8 @@ class AwayLife:
 
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
+        if not self._shim.family.members and self._shim.state is State.AWAY:
+            self._shim.network.free_ports()  # it was killed, and its parent's wait is returning just now
         self._killed.set()
 
     def _signals(self) -> None:
@@ -277,6 +279,7 @@ class AwayLife:
         if not event.orphans:
             self._shim.born_away.close()
             self._shim.relays.close()
+            self._shim.network.free_ports()
             self._shim.family.kill()
         else:
             self._shim.born_away.are_orphans()

@@ -30,10 +30,13 @@ class OwnSocket(msgspec.Struct):
 
 
 class OwnMemory(msgspec.Struct):
-    """A memfd: inode number, name, size, seals (F_GET_SEALS), and what is in it by offset."""
+    """A memfd: inode number, name, size, seals (F_GET_SEALS), what is in it by offset, permissions and owner."""
 
     inode: int
     name: str
     size_bytes: int
     seals: int
     parts: list[tuple[int, bytes]]
+    mode: int = 0o777
+    uid: int = 0
+    gid: int = 0

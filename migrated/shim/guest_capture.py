@@ -8,9 +8,11 @@ from __future__ import annotations
 import contextlib
 import os
 
+from migrated import kernel_features
 from migrated.core.recall import RUNS_32_BIT
 from migrated.deputy.cut_short import go_on
 from migrated.deputy.error import ProcessGone
+from migrated.deputy.forked_memory import read_forked_memory
 from migrated.deputy.kin import read_kin
 from migrated.deputy.mappings import own_id, read_stat, read_status
 from migrated.deputy.open_files import find_shared
@@ -18,6 +20,7 @@ from migrated.deputy.resumed import with_time_left
 from migrated.deputy.snapshot import BodySnapshot, encode_state
 from migrated.jail.attributes import read_attributes
 from migrated.jail.jail import Jail
+from migrated.kernel_features import Feature
 from migrated.network.guest_network import GuestNetwork
 from migrated.network.options import Option, read_options
 from migrated.shim.guest_calls import GuestCalls
@@ -35,6 +38,7 @@ from migrated.survey.facts import EXIT_CODE, companions, is_32_bit
 from migrated.survey.open_sockets import OpenSocket, copy_socket, quiet_sockets
 from migrated.survey.passing import has_callers
 from migrated.survey.patience import until_asleep, until_settled
+from migrated.survey.reserved import PAGEMAP_LIMIT_BYTES, reserved_reason
 from migrated.survey.system_v import would_lose_objects
 from migrated.survey.waits import Wait
 from omprotocol.errors import MosixError
@@ -63,6 +67,10 @@ class GuestCapture:
 
         Raises MosixError, OSError, TimeoutError with all of them running on.
         """
+        if not kernel_features.has(Feature.PAGEMAP_SCAN) and (
+            why := reserved_reason(jail.family(), PAGEMAP_LIMIT_BYTES)
+        ):
+            raise Stays(why)
         await until_passed(jail)  # or a signal would end with the body, also one that lets it go on
         waits = await freeze_settled(jail, body, calls)
         for _ in range(_CALL_TRIES):
@@ -80,7 +88,9 @@ class GuestCapture:
         zombies = _zombies(living)
         until_asleep(living)
         kin = read_kin({*living, *(child for pid in living for child in companions(pid))})
+        forked = read_forked_memory(living)
         snapshots = BodySnapshot.of_family(living, jail)
+        snapshots[body].state.forked = forked
         snapshots[body].state.kin = kin
         _go_on_waiting(snapshots, waits)
         return cls(snapshots, zombies, is_called=is_called)

@@ -161,6 +161,8 @@ def _give_all_deputies(shim: HomeState, captured: Captured, states: list[BodySta
     born, reasons = born_away(shim, captured, states), family_reasons(shim, captured)
     if born and newborns is None:
         reasons.insert(0, f"{len(born)} of its child processes were born away")
+    if states[0].forked.would_multiply:
+        reasons.append("its processes share memory since their fork, of which each would get a copy")
     if reasons:
         raise NotInPlace(shim.pid, reasons)
     if newborns is not None:

@@ -8,6 +8,7 @@ come with what was captured.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 from collections.abc import Hashable, Iterable
 
@@ -37,6 +38,7 @@ class NamelessFiles:
         are_there_any = any(name.endswith(DELETED) for name in names)
         self._served = served_files(server) if server is not None and are_there_any else {}
         self._memories = {one.inode: made_memory(one) for one in memories}
+        self._handed_out: set[int] = set()
         for memory in self._memories.values():
             self._held.callback(os.close, memory)
 
@@ -75,7 +77,7 @@ class NamelessFiles:
             device = os.stat(directory).st_dev if directory else 0
             key = device, inode, flags, description
             if key not in self._opened:
-                ours = self._open_served(directory, *key[:3]) if directory else self._open_memory(inode, flags)
+                ours = self._open_served(directory, *key[:3]) if directory else self._open_memory(*key[1:])
                 if ours is None:
                     return None
                 self._opened[key] = ours
@@ -83,9 +85,17 @@ class NamelessFiles:
             return self._opened[key]
         return None
 
-    def _open_memory(self, inode: int, flags: int) -> int | None:
+    def _open_memory(self, inode: int, flags: int, description: Hashable) -> int | None:
+        """The open file that memfd_create(2) returns does not count as a writer for execve(2), unlike one opened
+        through /proc.  So it serves for mappings, and for the first description that is open for reading and writing.
+        """
         if inode not in self._memories:
             return None
+        if flags & os.O_ACCMODE == os.O_RDWR and (description is None or inode not in self._handed_out):
+            if description is not None:
+                self._handed_out.add(inode)
+                fcntl.fcntl(self._memories[inode], fcntl.F_SETFL, flags)
+            return os.dup(self._memories[inode])
         return os.open(f"/proc/self/fd/{self._memories[inode]}", flags | os.O_CLOEXEC)
 
     def _open_served(self, directory: str, device: int, inode: int, flags: int) -> int | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import stat
 from collections.abc import Mapping
 
 from migrated.core.deleted import DELETED
@@ -33,14 +34,15 @@ def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnM
         with contextlib.suppress(OSError):
             memory = os.open(link, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                size_bytes, parts = os.fstat(memory).st_size, []
-                for part in data_in(memory, 0, size_bytes):
+                status, parts = os.fstat(memory), []
+                for part in data_in(memory, 0, status.st_size):
                     parts.append(part)
                     most_bytes -= len(part[1])
                     if most_bytes < 0:
                         return found
                 plain = name.removeprefix(PREFIX).removesuffix(DELETED)
-                found.append(OwnMemory(inode, plain, size_bytes, fcntl.fcntl(memory, fcntl.F_GET_SEALS), parts))
+                seals, mode = fcntl.fcntl(memory, fcntl.F_GET_SEALS), stat.S_IMODE(status.st_mode)
+                found.append(OwnMemory(inode, plain, status.st_size, seals, parts, mode, status.st_uid, status.st_gid))
             finally:
                 os.close(memory)
     return found
@@ -53,6 +55,8 @@ def made_memory(own: OwnMemory) -> int:
         os.ftruncate(memory, own.size_bytes)
         for offset, data in own.parts:
             os.pwrite(memory, data, offset)
+        os.fchown(memory, own.uid, own.gid)
+        os.fchmod(memory, own.mode)  # before the seals, of which F_SEAL_EXEC forbids it
         fcntl.fcntl(memory, fcntl.F_ADD_SEALS, own.seals)
     except BaseException:
         os.close(memory)

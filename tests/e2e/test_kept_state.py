@@ -1,0 +1,101 @@
+"""State that a move must keep, or for which it must be refused before the process is frozen."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from migrated import kernel_features
+from migrated.kernel_features import Feature
+from omlab.node import Node
+from omlab.process import NodeProcess
+from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.support.fault_lab import held
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+
+
+def holder(home: Node, *arguments: str) -> NodeProcess:
+    return start(home, PYTHON, "/tmp/holder.py", *arguments, user="om")
+
+
+def refusal(home: Node, process: NodeProcess, to: int | str) -> str:
+    done = home.run(["migrate", str(process.pid), str(to)], check=False)
+    assert done.returncode != 0
+    return done.stderr
+
+
+def refusal_before_the_offer(home: Node, process: NodeProcess) -> str:
+    with held(home, "home-offered"):
+        said = refusal(home, process, 2)
+        assert not home.path_of("/run/openmosix/fault-points/home-offered.reached").exists()
+    return said
+
+
+def test_a_memfd_keeps_mode_and_owner_and_can_be_executed(home: Node) -> None:
+    with holder(home, "memfd") as process:
+        before = ask(process, "report")
+        migrate(home, process, 2)
+        migrate(home, process, "home")
+        assert ask(process, "report") == before
+
+
+def test_pages_shared_since_a_fork_are_shared_at_home_again(home: Node) -> None:
+    with holder(home, "forked") as process:
+        before_mb = int(ask(process, "report"))
+        migrate(home, process, 2)
+        migrate(home, process, "home")
+        assert int(ask(process, "report")) < before_mb + 24
+
+
+def test_a_restartable_sequence_is_aborted_by_every_move(home: Node, tmp_path: Path) -> None:
+    source, library = Path(__file__).parents[1] / "support/critical_section.c", tmp_path / "section.so"
+    subprocess.run(["gcc", "-O1", "-shared", "-fPIC", "-o", library, source], check=True)
+    home.path_of("/tmp/section.so").write_bytes(library.read_bytes())
+    with holder(home, "sequence", "/tmp/section.so") as process:
+        migrate(home, process, 2)
+        migrate(home, process, "home")
+        process.send_signal(signal.SIGUSR1)
+        assert read_line(process) == "0"
+
+
+def test_a_named_datagram_socket_connected_within_the_family_is_refused(home: Node) -> None:
+    with holder(home, "datagrams") as process:
+        assert "connected to one of its own" in refusal_before_the_offer(home, process)
+        assert ask(process, "report") == "x"
+
+
+def test_a_socket_in_flight_is_refused_until_it_is_received(home: Node) -> None:
+    with holder(home, "socket_in_flight") as process:
+        ask(process, "begin")
+        assert "is not received yet" in refusal_before_the_offer(home, process)
+        assert ask(process, "report") == "through"
+        migrate(home, process, 2)
+
+
+def test_a_pipe_in_flight_keeps_a_process_on_its_host(home: Node) -> None:
+    with holder(home, "pipe_in_flight") as process:
+        migrate(home, process, 2)
+        ask(process, "begin")
+        assert "is not received yet" in refusal(home, process, "home")
+        assert ask(process, "report") == "through"
+
+
+def test_terabytes_of_address_space_are_never_dumped(home: Node) -> None:
+    with holder(home, "reserving") as process:
+        migrate(home, process, 2)
+        ask(process, "begin")
+        assert "it reserves 2048 GiB" in refusal(home, process, 3)
+        if kernel_features.has(Feature.PAGEMAP_SCAN):
+            migrate(home, process, "home")
+            assert "it reserves 2048 GiB" in refusal_before_the_offer(home, process)
+        else:
+            assert "it reserves 2048 GiB" in refusal(home, process, "home")
+        assert ask(process, "report") == "1 2"
+
+
+def test_ports_and_locks_are_free_when_wait_returns(home: Node) -> None:
+    assert home.run([PYTHON, "/tmp/restarter.py", "/tmp/restarted-"], user="om").stdout == "2 free\n"
