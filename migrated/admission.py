@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import pwd
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -55,6 +56,13 @@ async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> No
         why = await asyncio.to_thread(_account_conflict, conditions.users, home, node)
     if why:
         raise Incompatible(offer.get("pid"), node, why)
+
+
+def offered_uids(offer: Mapping[str, Any]) -> list[object]:
+    """The real, effective, saved and file system uids of all processes of an offer, which may be malformed."""
+    users = offer.get("users")
+    listed = [user[0] for user in users if isinstance(user, list) and user] if isinstance(users, list) else []
+    return [offer.get("uid"), *listed]
 
 
 def account_name(uid: int) -> str:

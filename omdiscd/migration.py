@@ -15,6 +15,7 @@ from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 
+from migrated.admission import offered_uids
 from migrated.core.compatibility import Profile, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, Terms
@@ -109,7 +110,7 @@ class Migration:
         self.holds = Holds(node.paths.run_dir, self.service.shims)
 
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
-        if offer.get("uid") == 0 and offer.get("root") != "local" and not self._accepts_root:
+        if 0 in offered_uids(offer) and offer.get("root") != "local" and not self._accepts_root:
             return f"Node {self._node.number} takes no processes of root."
         return next(filter(None, (refusal() for refusal in self._refusals)), None)
 
@@ -262,7 +263,7 @@ class Migration:
 
     async def _migrate(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_family(args.get("pid"))
-        if not caller.may_act_for(facts.uid):
+        if not all(map(caller.may_act_for, facts.uids)):  # a set-user-ID program is not its caller's alone
             raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
         try:
             recall = msgspec.convert(args.get("recall") if caller.is_admin else None, RecallOrder | None)

@@ -93,14 +93,15 @@ class Use(NamedTuple):
 
 
 def uses_of(pid: int) -> Iterator[Use]:
-    """Program, directory, files and mappings of a process."""
+    """Program, directory, files and mappings of a process.  An O_PATH descriptor proves no right."""
     base = f"/proc/{pid}"
     links = {f"{base}/exe": os.O_RDONLY, f"{base}/cwd": os.O_RDONLY}
     with contextlib.suppress(OSError):
         links |= {f"{base}/map_files/{name}": os.O_RDONLY for name in os.listdir(f"{base}/map_files")}
         for number in os.listdir(f"{base}/fd"):
             with contextlib.suppress(OSError):
-                links[f"{base}/fd/{number}"] = open_flags(pid, number) & os.O_ACCMODE
+                if not (flags := open_flags(pid, number)) & os.O_PATH:
+                    links[f"{base}/fd/{number}"] = flags & os.O_ACCMODE
     for link, access in links.items():
         with contextlib.suppress(OSError):
             path = os.readlink(link)

@@ -31,6 +31,7 @@ from migrated.shim.link import Link
 from migrated.shim.messages import Dumped, Hello, SendOn
 from migrated.shim.packet_pipes import packet_pipes_of, plain
 from migrated.shim.residence import read_images
+from migrated.shim.same_files import list_files
 from migrated.shim.shared_pages import write_back
 from migrated.shim.streams import dial, join
 from migrated.shim.while_frozen import bring_up_to_date
@@ -139,7 +140,10 @@ class Departing:
         finally:
             local.close()
             child.kill()
-        await send_images(home, read_images(self._images))
+        family = set(self._jail.family())
+        served_jail = self._jail.init_pid if self._spec.root == "mfs" else None
+        files = list_files({inner: pid for inner, pid in host_pids.items() if pid in family}, served_jail)
+        await send_images(home, read_images(self._images) | files)
         return Dumped(
             keys=keys,
             packet_pipes=packet_pipes,

@@ -71,6 +71,7 @@ from migrated.shim.messages import (
     WantPages,
 )
 from migrated.shim.recall_messages import RecallDeclined
+from migrated.shim.same_files import check_files
 from migrated.shim.shared_pages import write_back
 from migrated.shim.steering import steer
 from omprotocol.certificates import Identity
@@ -226,6 +227,8 @@ class GuestShim:
         finish_channels(prepare, self._relays, self._present)
         # Home says when it takes too long.
         await asyncio.gather(self._expect("gate"), self._memory.at_gate(self._body), furnished)
+        await self._at("guest-made")
+        check_files(self._images, present, self._jail.init_pid if self._spec.root == "mfs" else None)
         await self._files.at_gate(self._body, prepare)
         self._link.before_words = lambda: (*self._files.offsets.changes(), *self._family.births())
         if prepare.terminal is not None:

@@ -17,6 +17,7 @@ from migrated.shim.home_state import HomeState, Residence
 from migrated.shim.home_stops import after_dump, stopped_of
 from migrated.shim.packet_pipes import PacketPipe, plain
 from migrated.shim.residence import clear_directory, read_images
+from migrated.shim.same_files import list_files
 from migrated.shim.while_frozen import bring_up_to_date
 from omprotocol.timeouts import scaled
 
@@ -66,7 +67,8 @@ async def _dump(
         shim.family.read_images(images)
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
         shim.stopped_in_image = {pid for pid in (shim.pid, *shim.family.members) if is_stopped(str(images), pid)}
-        return read_images(images), memory
+        files = list_files({one.facts.pid: one.facts.pid for one in shim.survey.everyone})
+        return read_images(images) | files, memory
     finally:
         after_dump(stopped_of(shim))
         clear_directory(images)

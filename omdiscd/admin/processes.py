@@ -66,8 +66,8 @@ class ProcessSettings:
         return rules
 
     def check_owner(self, pid: int, uid: int, is_admin: bool) -> None:
-        """Raise MosixError unless `uid` may steer the process."""
-        if process_facts.owner(pid) != uid and not is_admin:
+        """Raise MosixError unless `uid` may steer the process.  A set-user-ID program is not its caller's alone."""
+        if {process_facts.owner(pid), *process_facts.all_owners(pid)} != {uid} and not is_admin:
             raise not_yours(pid)
 
     def facts(self, pid: int) -> dict[str, Any]:

@@ -1,0 +1,67 @@
+"""A move grants no rights: the guards against a changed path, an O_PATH descriptor and a set-user-ID process."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from omlab.node import Node
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.fault_lab import Mover, held
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+
+
+@pytest.mark.parametrize(
+    ("kind", "make", "swap"),
+    [
+        ("directory", "mkdir -m 755 own; chown om own; mkdir -m 755 closed/other", "ln -s closed/other own"),
+        ("mapping", "umask 022; echo own >own; chown om own; echo not >closed/other", "mv closed/other own"),
+    ],
+    ids=["directory-by-link", "mapping-by-rename"],
+)
+def test_a_copy_that_got_another_file_never_runs(home: Node, kind: str, make: str, swap: str) -> None:
+    """Behind its deputy CRIU opens home's real files, as root.  The path is changed for just that moment."""
+    place = f"/tmp/swapped-{kind}"
+    home.run(["sh", "-ec", f"mkdir -m 755 {place}; cd {place}; mkdir -m 700 closed; {make}"])
+    with start(home, PYTHON, "/tmp/holder.py", kind, f"{place}/own", user="om") as process:
+        before = ask(process, "report")
+        migrate(home, process, 2)
+        ask(process, "begin")
+        with held(home, "guest-made") as restored:
+            with held(home, "guest-prepare") as dumped:
+                mover = Mover(home, process, "home")
+                dumped()
+                home.run(["sh", "-ec", f"cd {place}; mv own aside; {swap}"])
+            restored()
+            home.run(["sh", "-ec", f"cd {place}; rm own; mv aside own"])
+        assert mover.result().returncode == 0  # at its second try
+        assert ask(process, "report") == before
+
+
+def test_an_o_path_descriptor_is_not_served_for_reading(home: Node) -> None:
+    secret = "/tmp/only-named"
+    home.run(["sh", "-ec", f"umask 077; echo secret >{secret}"])
+    with start(home, PYTHON, "/tmp/holder.py", "named_only", secret, user="om") as process:
+        migrate(home, process, 2, user="om")
+        server = home.run(["pgrep", "-xf", f"om-files for PID {process.pid}"]).stdout.strip()
+        assert os.O_RDONLY in _modes_of(home, server, f"{secret}.own")
+        assert _modes_of(home, server, secret) <= {os.O_PATH}
+        assert ask(process, "report") == "here"
+
+
+def test_the_caller_of_a_set_user_id_program_may_not_move_it(home: Node) -> None:
+    uid = home.run(["id", "-u", "om"]).stdout.strip()
+    with start(home, PYTHON, "/tmp/holder.py", "set_user_id", uid) as process:
+        refused = home.run(["migrate", str(process.pid), "2"], user="om", check=False)
+        assert refused.returncode != 0
+        assert "Permission denied" in refused.stderr
+        assert ask(process, "report") == "here"
+
+
+def _modes_of(home: Node, pid: str, path: str) -> set[int]:
+    """How that process has the file open."""
+    look = ["find", "-L", f"/proc/{pid}/fd", "-maxdepth", "1", "-samefile", path, "-printf", "%f "]
+    infos = [home.path_of(f"/proc/{pid}/fdinfo/{fd}").read_text() for fd in home.run(look, check=False).stdout.split()]
+    return {int(info.split("flags:")[1].split()[0], 8) & (os.O_PATH | os.O_ACCMODE) for info in infos}
