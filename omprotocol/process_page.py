@@ -13,6 +13,7 @@ MAX_ROWS = 200
 """Rows of one page; a browser stays fluid with so many."""
 _HELPERS = (
     "omdiscd", "openmosix", "migrated.", "om-zygote", "om-home", "om-guest", "om-hold", "om-mfs-", "om-children",
+    "om-files", "om-jail", "om-pages", "om-dump", "om-teller", "om-limits",
 )  # fmt: skip
 
 
