@@ -58,7 +58,9 @@ def _migrate(arguments: Sequence[str]) -> int:
     try:
         result = request("migrate", {"pid": pid, "to": _destination(options.to)}, progress.show, SILENCE_S)
     except MosixError as error:
-        if error.code in ("improper-value", "no-such-host"):
+        if error.code == "improper-value":
+            return _usage()
+        if error.code == "no-such-host":
             _usage()
             raise MosixError(error.code, error.message, EXIT_FAILED) from None
         raise _as_original(error, pid) from None
