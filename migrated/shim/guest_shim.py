@@ -420,11 +420,11 @@ class GuestShim:
         self._go_on()  # also when it was frozen and then not captured
 
     def _clean_up(self) -> None:
+        self._files.end()  # first: a dying process closes its files, and the pump would wait for home to answer
         if self._captured is not None:
             self._captured.kill()
         if self._events is not None:
             self._events.close()
-        self._files.end()
         if self._jail is not None:
             self._jail.kill()
         self._calls.close()

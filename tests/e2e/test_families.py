@@ -91,7 +91,8 @@ def test_who_is_away_alone_comes_along(home: Node, cluster: Cluster) -> None:
         home.run(["migrate", children.read_text().strip(), "3"], user="om")
         assert ask(shell, "one") == "one"
         migrate(home, shell, 2, "om")
-        assert not list(cluster.nodes[3].path_of("/run/openmosix/guests").glob("*/"))
+        guests = cluster.nodes[3].path_of("/run/openmosix/guests")
+        home.wait_for(lambda: not list(guests.glob("*/")), "the end of the guest on node 3")
         assert ask(shell, "two") == "two"
         assert shell.stdin is not None
         shell.stdin.close()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -52,7 +51,7 @@ def scope(home: Node) -> Iterator[list[str]]:
 def scored_shims(cluster: Cluster) -> Iterator[None]:
     """New shims have an oom_score_adj, as under the service.  It is positive, which needs no capability."""
     scores = [
-        Path(f"/proc/{pid}/oom_score_adj")
+        node.path_of(f"/proc/{pid}/oom_score_adj")
         for node in cluster.nodes.values()
         for pid in node.wait_for(lambda node=node: _zygotes(node), "the zygote")
     ]
@@ -65,15 +64,7 @@ def scored_shims(cluster: Cluster) -> Iterator[None]:
 
 
 def _zygotes(node: Node) -> list[int]:
-    names = node.run(["pgrep", "-x", "om-zygote"], check=False).stdout.split()
-    return [pid for pid in node.processes() if names and _innermost_pid(pid) == names[0]]
-
-
-def _innermost_pid(pid: int) -> str:
-    try:
-        return Path(f"/proc/{pid}/status").read_text().partition("NSpid:")[2].splitlines()[0].split()[-1]
-    except (FileNotFoundError, ProcessLookupError):
-        return ""
+    return [int(pid) for pid in node.run(["pgrep", "-x", "om-zygote"], check=False).stdout.split()]
 
 
 def _quotas_us(node: Node) -> list[int]:
