@@ -24,8 +24,10 @@ from migrated.mfs.fuse_constants import (
     OpenReply,
 )
 from migrated.mfs.fuse_structs import (
+    ATTR,
     COPY_FILE_RANGE_IN,
     CREATE_IN,
+    ENTRY_HEAD,
     FALLOCATE_IN,
     FLUSH_IN,
     FSYNC_IN,
@@ -41,7 +43,7 @@ from migrated.mfs.fuse_structs import (
     WireError,
     WriteIn,
 )
-from migrated.mfs.fuse_wire import notification
+from migrated.mfs.fuse_wire import ENTRY_BYTES, notification, pack_entry
 from migrated.mfs.node import Node
 from migrated.mfs.ops_attributes import kill_suidgid
 from migrated.mfs.session import REGULAR, AnsweredLater, OpenFile, Operation, Session, checked_name
@@ -168,7 +170,20 @@ def create(session: Session, header: Header, body: memoryview) -> bytes:
     session.create_as(header, wish.umask)
     flags = _home_flags(session, wish.flags) | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
     fd = session.open_retrying(name, flags | wish.flags & os.O_EXCL, wish.mode & 0o7777, parent.fd)
-    return _created(session, fd, parent, name, flags | wish.flags & os.O_APPEND)
+    answer = _created(session, fd, parent, name, flags | wish.flags & os.O_APPEND)
+    is_restored = header.uid == 0 != session.uid and session.asker is None and wish.flags & os.O_EXCL
+    return _as_roots_for_a_moment(answer) if is_restored else answer
+
+
+def _as_roots_for_a_moment(answer: bytes) -> bytes:
+    """The answer to CREATE with root as the owner, in attributes that expire at once.
+
+    CRIU makes deleted files again as root, and they become the user's.  Under fs.protected_regular, which systemd sets,
+    the guest's kernel would refuse root such a file in /tmp or /dev/shm, although it has just created it.
+    """
+    head = ENTRY_HEAD.unpack(answer)._replace(attr_valid=0, attr_valid_nsec=0)
+    attributes = ATTR.unpack(answer, ENTRY_HEAD.size)._replace(uid=0)
+    return pack_entry(*head, *attributes) + answer[ENTRY_BYTES:]
 
 
 def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:

@@ -72,7 +72,7 @@ def test_liars_are_seen_through_and_not_run_after(home: Node) -> None:
             ends.callback(job.kill)
         home.wait_for(on_node_2, "a job that believes node 2", 90.0)
         home.wait_for(lambda: believed_of_node_2(jobs) >= 1.5, "home to count what it sent there", 90.0)
-        home.wait_for(lambda: any("no node is better" in said_of(job, 2) for job in jobs), "rest", 90.0)
+        home.wait_for(lambda: any("no other node has clearly" in said_of(job, 2) for job in jobs), "rest", 90.0)
         assert on_node_2() < JOBS
         assert any("says its load is nan" in said_of(job, 3) for job in jobs)
         assert all(job.poll() is None for job in jobs)
