@@ -83,7 +83,7 @@ def family_reasons(shim: HomeState, captured: Captured) -> list[str]:
     """What speaks against a refill, whatever the deputies are like."""
     reasons = ["System V objects"] if captured.system_v else []
     if captured.devices is not None and captured.devices.instead:
-        reasons.append("it walks through directories, whose numbers it knows from elsewhere")
+        reasons.append("it remembers the device numbers that its files had on its host")
     if has_locked_here(shim):
         reasons.append("it has locked a file behind its deputy")
     reasons += shim.relays.reasons_against_return(captured.unread)

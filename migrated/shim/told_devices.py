@@ -20,6 +20,7 @@ from migrated.mfs.session import Credentials
 from migrated.network.user import acting_as
 from migrated.shim.told_calls import ToldCalls, read_path
 from migrated.survey.descriptors import has_directory_open
+from migrated.survey.mount_kinds import compares_devices
 
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_SYMLINK_NOFOLLOW = -100, 0x1000, 0x100
 _STAT_BYTES, _STATX_BYTES, _STATX_INODE, _STATX_DEVICE = 144, 256, 32, 136
@@ -55,8 +56,8 @@ class ToldDevices(ToldCalls):
         self._mounted = os.fstat(self._root).st_dev if spec.root == "mfs" else 0
 
     def known(self, jail: Jail) -> KnownDevices | None:
-        """What the (stopped) guest must go on seeing elsewhere; None when it does not walk."""
-        if not has_directory_open(jail.family()):
+        """What the (stopped) guest must go on seeing elsewhere; None when it remembers no number."""
+        if not (has_directory_open(jail.family()) or compares_devices(jail.family())):
             return None
         return self._known or KnownDevices({}, os.stat(f"/proc/{jail.init_pid}/root").st_dev)
 

@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from migrated.core.devices import KnownDevices, mount_point
 from migrated.survey.survey import Survey
 
 _ESCAPE = re.compile(rb"\\([0-7]{3})")
+_COMPARING_PROGRAMS = frozenset({"xz", "unxz", "lzma", "unlzma"})
+"""Before they remove their input, they check that it still has the device number that it had when they opened it."""
+
+
+def compares_devices(pids: Iterable[int]) -> bool:
+    """Whether one of these processes is known to remember device numbers although it has no directory open."""
+    for pid in pids:
+        with contextlib.suppress(OSError):  # it has ended
+            if Path(f"/proc/{pid}/comm").read_text(errors="replace").rstrip("\n") in _COMPARING_PROGRAMS:
+                return True
+    return False
 
 
 def kinds_of_mounts(pid: int) -> dict[str, str]:
@@ -23,9 +36,9 @@ def devices_of_mounts(pid: int) -> dict[str, int]:
 
 
 def known_devices(found: Survey) -> KnownDevices | None:
-    """What a family sees at home; None when it does not walk through directories."""
+    """What a family sees at home; None when it neither walks through directories nor `compares_devices`."""
     walked = [entry for one in found.everyone for entry in one.descriptors if entry.kind == "directory"]
-    if not walked:
+    if not walked and not compares_devices(one.facts.pid for one in found.everyone):
         return None
     mounts = devices_of_mounts(found.facts.pid)
     return KnownDevices(mounts | {mount_point(entry.target, mounts): entry.device for entry in walked})

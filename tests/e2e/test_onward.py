@@ -97,3 +97,17 @@ def test_output_that_nobody_reads_yet_keeps_nobody_away(home: Node) -> None:
         assert process.stdout is not None
         assert process.stdout.read().split() == [b"%07d" % number for number in range(300_000)]
         assert process.wait() == 0
+
+
+@pytest.mark.parametrize("starts_away", [False, True])
+def test_xz_removes_its_input_although_it_has_moved(home: Node, starts_away: bool) -> None:
+    name = f"/tmp/xz-{starts_away}"
+    script = f"head -c 6M /dev/urandom >{name}; echo ready; read go; exec xz -T1 {name}"
+    with start(home, "sh", "-c", script, user="om") as process:
+        if starts_away:
+            migrate(home, process, 2, "om")
+        process.stdin.write(b"\n")
+        home.wait_for(home.path_of(f"{name}.xz").exists, "its output")
+        migrate(home, process, 3, "om")
+        assert process.wait() == 0
+    assert not home.path_of(name).exists()
