@@ -125,9 +125,9 @@ def test_commands_give_the_answers_of_home(home: Node, new: Start, away: NodePro
 def test_the_hpc_tree_is_that_of_home(home: Node, away: NodeProcess) -> None:
     assert ask(away, "shell('df >/dev/null')") == "(0)"
     assert where(home, away) == 2
-    assert (
-        ask(away, "shell('cat /run/openmosix/hpc/admin/stay & cat /run/openmosix/hpc/admin/stay; wait')") == "1 1 (0)"
-    )
+    stay = home.run(["cat", "/run/openmosix/hpc/admin/stay"]).stdout.strip()
+    said = ask(away, "shell('cat /run/openmosix/hpc/admin/stay & cat /run/openmosix/hpc/admin/stay; wait')")
+    assert said == f"{stay} {stay} (0)"
     assert "the hpc tree" in why_it_came(home, away)
 
 

@@ -7,6 +7,7 @@ import struct
 import pytest
 
 from migrated.jail.heard_calls import (
+    ARCH_PRCTL,
     BIND,
     FSTATFS,
     GETSID,
@@ -74,5 +75,7 @@ def test_calls_that_may_recall_are_held_only_with_the_arguments_that_matter() ->
         assert verdict(program, MMAP, more=(0, 0, flags)) == ALLOW
     assert [verdict(program, SEMGET, key) for key in (0, 7)] == [ALLOW, NOTIFY]
     assert [verdict(program, GETSID, pid) for pid in (0, 40, MARKER_PID)] == [ALLOW, ALLOW, NOTIFY]
-    assert {verdict(program, number, 7) for number in RECALLING - {MMAP, GETSID}} == {NOTIFY}
+    assert {verdict(program, number, 7) for number in RECALLING - {MMAP, GETSID, ARCH_PRCTL}} == {NOTIFY}
+    set_fs, request_permission = 0x1002, 0x1023
+    assert [verdict(program, ARCH_PRCTL, code) for code in (set_fs, request_permission)] == [ALLOW, NOTIFY]
     assert {verdict(program, number, 7, I386) for number in RECALLING} == {ALLOW}

@@ -4,11 +4,11 @@ import ctypes
 import errno
 import mmap
 import os
+import select
 import signal
 import struct
 import subprocess
 import sys
-import time
 
 libc = ctypes.CDLL(None, use_errno=True)
 libc.mmap.restype = ctypes.c_long
@@ -70,7 +70,9 @@ def leave_orphan() -> None:
     """With a process in the background whose parent has ended, the family cannot move."""
     if not (child := os.fork()):
         if not os.fork():
-            time.sleep(60)
+            hangup = select.poll()
+            hangup.register(0, 0)
+            hangup.poll(60_000)  # until the test is over
         os._exit(0)
     os.waitpid(child, 0)
 
