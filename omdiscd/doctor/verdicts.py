@@ -75,7 +75,8 @@ def streams(there: Mapping[int, str], here: Mapping[int, str], untried: Sequence
     """The check `tcp`, from each port that was tried on either side and its error, empty for none."""
     failures = [
         f"TCP {', '.join(map(str, closed))} cannot be reached {where} ({tried[closed[0]]}); "
-        "open the peer port, the MFS port and the whole range for guests in the firewall"
+        "open the peer port, the MFS port and the whole range for guests in the firewall, "
+        "or wait if omdiscd has just started"
         for where, tried in (("there", there), ("here", here))
         if (closed := sorted(port for port, error in tried.items() if error))
     ]
