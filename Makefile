@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup check test browser demo conformance real faults soak vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup lint check test browser demo conformance real faults soak vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -15,11 +15,13 @@ help: ## list the targets
 setup: ## packages, .venv and CRIU, only what is missing (root)
 	@sh setup/setup.sh
 
-check: setup ## format, lint, types, import rules, fast tests
+lint: setup ## format, lint, types, import rules
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+
+check: lint ## lint, and the fast tests
 	$(BIN)/pytest $(FAST_TESTS) $(PYTEST_ARGS)
 
 test: setup ## every test; as root none may be missing (set OPENMOSIX_CI=1 to insist)
