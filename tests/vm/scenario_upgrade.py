@@ -1,12 +1,13 @@
 """An upgrade by apt from the last release, on a node that is the home of jobs and the host of another."""
 
+from tests.vm.images import CONFIG, SCALE
 from tests.vm.machine import WORKER, Machine
 from tests.vm.packages import package
 from tests.vm.pair import Pair, on
 from tests.vm.waiting import PATIENCE_S
 
-# Its children are born away, so it comes home behind its deputy.
-SHELL_LOOP = "bash -c 'while sleep 2; do echo $((++n)); done'"
+# Its children are born away, so it comes home behind its deputy. A faster loop would keep an emulated node busy.
+SHELL_LOOP = "bash -c 'while sleep 10; do echo $((++n)); done'"
 CHECKPOINT = "before the upgrade"
 
 
@@ -36,6 +37,8 @@ def test_an_upgrade_keeps_jobs_settings_and_history(pair: Pair) -> None:
         job.migrate(host.number)
     record_history(upgraded)
     upgraded.root("mosctl setspeed 12345")
+    # For the new daemon. The old one does not know the setting, and does not read the file again.
+    upgraded.root(f"printf '[timeouts]\\nscale = {SCALE}\\n' >>{CONFIG}")
     files = "sha256sum /etc/openmosix/cluster.key /etc/openmosix/openmosix.toml"
     files_before, daemon_before = upgraded.root(files), daemon_pid(upgraded)
 
@@ -52,7 +55,8 @@ def test_an_upgrade_keeps_jobs_settings_and_history(pair: Pair) -> None:
 
     for machine, other in ((upgraded, old), (old, upgraded)):
         assert other.address in machine.user("showmap")
-        job = machine.start(SHELL_LOOP)
+        job = machine.start(f"{WORKER} idle")
+        job.goes_on()
         refusal = job.try_to_migrate(other.number)
         assert refusal.status != 0
         assert f"upgrade openMosix on node {old.number}" in refusal.output
