@@ -1,6 +1,6 @@
 """The configuration file of the original openMosix, /etc/openmosix/openmosix.config.
 
-Reads its variables without running it as the shell script it used to be. They are applied at every start, as the
+Reads its variables without running it as a shell script. They are applied at every start, as the
 original start script did; the native file is openmosix.toml.
 """
 

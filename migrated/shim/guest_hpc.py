@@ -1,4 +1,4 @@
-"""What stands in a jail in the place of the hpc tree: a FUSE mount that holds whoever enters it, for a recall.
+"""A FUSE mount that replaces the hpc tree in a jail: it blocks a thread that enters it until the process is recalled.
 
 A seccomp filter cannot see paths, so the FUSE request is held instead.  A look at the mount point itself, as df(1)
 takes, is answered.

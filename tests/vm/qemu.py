@@ -1,6 +1,6 @@
 """One qemu process: its command line, and its monitor.
 
-It outlives a poweroff of its machine, so that whoever has the monitor can start the machine again.
+It outlives a poweroff of its machine, so that the machine can be started again through its monitor.
 """
 
 import json
