@@ -30,7 +30,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.mfs_mounts import NOBODY, away, cluster, cluster_server, native, ssh_server, sshfs
-from migrated.mfs import syscalls
+from migrated.linux import fs_syscalls
 
 CLONE_NEWNET = 0x40000000
 FILES = 2000
@@ -302,8 +302,8 @@ def main() -> None:
     with_sshfs = not wish.no_sshfs and shutil.which("sshfs") is not None
     if not wish.no_sshfs and not with_sshfs:
         print("sshfs is not installed: its column is left out", file=sys.stderr)
-    syscalls.unshare(syscalls.CLONE_NEWNS | CLONE_NEWNET)
-    syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_PRIVATE)
+    fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS | CLONE_NEWNET)
+    fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_PRIVATE)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with tempfile.TemporaryDirectory(prefix="bench-mfs-", dir="/var/tmp") as name, contextlib.ExitStack() as stack:
         base = Path(name)

@@ -14,11 +14,12 @@ from pathlib import Path
 
 import msgspec
 
-from migrated.cluster_files.client_main import ClientSpec
-from migrated.cluster_files.server_main import ServerSpec
-from migrated.mfs.locks import Locks
-from migrated.mfs.session import Credentials, ServerOptions
-from migrated.mfs.view import View
+from migrated.clusterfs.client_main import ClientSpec
+from migrated.clusterfs.server_main import ServerSpec
+from migrated.linux.credentials import Credentials
+from migrated.mfs.server.export import View
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.session import ServerOptions
 from omprotocol import cluster_key
 from tests.support.mfs_lab import Lab, eventually, make_certificate
 
@@ -65,7 +66,7 @@ def cluster_server(base: Path) -> contextlib.AbstractContextManager[None]:
 @contextlib.contextmanager
 def _running(module: str, spec: msgspec.Struct) -> Iterator[None]:
     quiet = "import logging; logging.disable(logging.INFO)"
-    words = [sys.executable, "-c", f"{quiet}; from migrated.cluster_files.{module} import main; main()"]
+    words = [sys.executable, "-c", f"{quiet}; from migrated.clusterfs.{module} import main; main()"]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=_SOURCES) as process:
         assert process.stdin is not None
         assert process.stdout is not None

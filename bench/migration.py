@@ -25,8 +25,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from migrated.cluster_files.identical import fingerprints
-from migrated.criu.place import find_criu
+from migrated.criu.locate import find_criu
+from migrated.mfs.dfsa.identical import fingerprints
 from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node import Node

@@ -1,1 +1,5 @@
-"""Process migration: survey, commit protocol, CRIU, deputy, jail, relays, MFS."""
+"""Process migration.  The folders are layers, listed in .importlinter and explained in docs/dev/architecture.md."""
+
+from migrated import alias_finder
+
+alias_finder.install()

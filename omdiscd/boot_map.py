@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from migrated.journal import Journal
-from migrated.known import known_guests
-from migrated.survey.facts import boot_id
+from migrated.home.journal import Journal
+from migrated.jail.guest_records import known_guests
+from migrated.probe.status import boot_id
 from omprotocol.errors import MosixError
 from omprotocol.map_files import boot_maps, deactivate, is_boot_link, read_map
 from omprotocol.paths import Paths

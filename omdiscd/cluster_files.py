@@ -17,11 +17,11 @@ from typing import Annotated, Any
 
 import msgspec
 
-from migrated.cluster_files.client_main import ClientSpec
-from migrated.cluster_files.identical import IdenticalSpec, fingerprints
-from migrated.cluster_files.server_main import ServerSpec
-from migrated.processes import LOOK_AGAIN, Shims
-from migrated.survey.facts import ProcessVanished, read_facts
+from migrated.clusterfs.client_main import ClientSpec
+from migrated.clusterfs.server_main import ServerSpec
+from migrated.linux.spawn import LOOK_AGAIN, Shims
+from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
+from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.service import AdminService
 from omdiscd.config import section

@@ -18,7 +18,7 @@ from random import SystemRandom
 from typing import Any
 
 from migrated.core.compatibility import Profile, encode_profile
-from migrated.own_profile import examine
+from migrated.daemon.own_profile import examine
 from omdiscd import __version__, logs
 from omdiscd.accounting.service import Accounting
 from omdiscd.admin.plugin import Administration

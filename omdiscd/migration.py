@@ -15,16 +15,16 @@ from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 
-from migrated.admission import offered_uids
 from migrated.core.compatibility import Profile, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, Terms
-from migrated.holds import Holds
-from migrated.known import Guest
-from migrated.named import find_family, find_node, find_process
-from migrated.refusal import refusal
-from migrated.service import GUEST_PORTS, MigrationService
-from migrated.survey.facts import ProcessVanished, read_facts
+from migrated.daemon.admission import offered_uids
+from migrated.daemon.arguments import find_family, find_node, find_process
+from migrated.daemon.refusal import refusal
+from migrated.daemon.service import GUEST_PORTS, MigrationService
+from migrated.daemon.suspensions import Holds
+from migrated.jail.guest_records import Guest
+from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
 from omdiscd.config import Seconds, section
@@ -329,7 +329,7 @@ class Migration:
 
 
 class _Facts:
-    """The node as `migrated.service` wants to see it."""
+    """The node as `migrated.daemon.service` wants to see it."""
 
     def __init__(self, node: Node, waived: tuple[str, ...]) -> None:
         self._node = node

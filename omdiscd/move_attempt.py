@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from migrated.survey.facts import ProcessVanished, read_facts
+from migrated.probe.status import ProcessVanished, read_facts
 from omprotocol.errors import MosixError
 
 

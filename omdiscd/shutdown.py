@@ -14,8 +14,8 @@ import sys
 import threading
 import time
 
-from migrated.known import Guest, known_guests
-from migrated.survey.facts import ProcessVanished, read_facts
+from migrated.jail.guest_records import Guest, known_guests
+from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd import after_stop
 from omdiscd.io.sd_notify import extend_timeout
 from omprotocol import control

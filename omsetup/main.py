@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from migrated.criu.place import own_directory
+from migrated.criu.locate import own_directory
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_REFUSED
 
 _SCRIPT = """

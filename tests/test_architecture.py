@@ -1,25 +1,28 @@
-"""The structure of the code base, enforced: rooms, purity, names.
+"""The structure of the code base, enforced: packages, purity, names.
 
-Import directions between rooms are contracts in .importlinter; here stands what they cannot say.
+Import directions between packages are contracts in .importlinter; here stands what they cannot say.
 """
 
 import ast
 import functools
 import subprocess
 import sys
+from collections import Counter
+from graphlib import TopologicalSorter
 from pathlib import Path
 
+import grimp
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
-ROOMS = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup")
+PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
-HEAVY = ("aiohttp.web", "cryptography.x509", "msgspec", "netifaces", "psutil", "uvloop")
+FOLDER_FILES_MAX = 34
 
 
 def module_files() -> list[Path]:
-    return sorted(path for room in ROOMS for path in (ROOT / room).rglob("*.py"))
+    return sorted(path for room in PACKAGES for path in (ROOT / room).rglob("*.py"))
 
 
 def python_files() -> list[Path]:
@@ -78,7 +81,7 @@ def impurities(module: str) -> list[str]:
         for name in imports(current):
             if name.split(".")[0] in IMPURE:
                 found.append(f"{way} -> {name}")
-            elif name.split(".")[0] in ROOMS and name not in seen:
+            elif name.split(".")[0] in PACKAGES and name not in seen:
                 seen.add(name)
                 pending.append((name, f"{way} -> {name}"))
     return sorted(found)
@@ -97,7 +100,7 @@ def test_every_module_says_what_it_owns() -> None:
     assert silent == []
 
 
-def test_pure_rooms_are_pure() -> None:
+def test_pure_packages_are_pure() -> None:
     assert [way for path in module_files() if is_pure(module_name(path)) for way in impurities(module_name(path))] == []
 
 
@@ -113,41 +116,20 @@ def test_an_impure_import_would_be_seen(source: str, tmp_path: Path, monkeypatch
         imports.cache_clear()
 
 
-# Third-party modules are loaded once, then every module of ours is imported in a fork of its own.
-_IMPORT_EACH = """
-import importlib, os, sys, traceback
-for name in sys.argv[1].split(","):
-    try:
-        importlib.import_module(name)
-    except ImportError:
-        pass
-failed = 0
-for name in sys.argv[2:]:
-    child = os.fork()
-    if child == 0:
-        try:
-            importlib.import_module(name)
-        except BaseException:
-            print(f"--- import {name}", file=sys.stderr)
-            traceback.print_exc()
-            os._exit(1)
-        os._exit(0)
-    failed |= os.waitpid(child, 0)[1]
-sys.exit(failed != 0)
-"""
+def test_no_module_imports_itself_through_others() -> None:
+    """Imports for type checkers count too.  So every module can be the first one that a program imports."""
+    graph = grimp.build_graph(*PACKAGES, cache_dir=None)
+    TopologicalSorter({name: graph.find_modules_directly_imported_by(name) for name in graph.modules}).prepare()
 
 
-def test_every_module_can_be_imported_first() -> None:
+def test_every_module_can_be_imported() -> None:
     names = [module_name(path) for path in module_files() if path.stem != "__main__"]
-    answer = subprocess.run(
-        [sys.executable, "-c", _IMPORT_EACH, ",".join(HEAVY), *names],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=100,
-        check=False,
-    )
-    assert answer.returncode == 0, answer.stderr
+    subprocess.run([sys.executable, "-c", f"import {', '.join(names)}"], cwd=ROOT, timeout=100, check=True)
+
+
+def test_no_folder_of_migrated_is_crowded() -> None:
+    sizes = Counter(path.parent for path in (ROOT / "migrated").rglob("*.py") if path.stem != "__init__")
+    assert [str(folder) for folder, size in sizes.items() if size > FOLDER_FILES_MAX] == []
 
 
 def test_import_contracts_hold() -> None:

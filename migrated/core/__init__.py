@@ -1,1 +1,1 @@
-"""Pure core of migration: commit protocol, leases, relays' bookkeeping."""
+"""Pure logic: commit states, leases, compatibility of nodes, and constants."""

@@ -1,1 +1,1 @@
-"""libcriu by ctypes, used only inside short-lived processes of its own."""
+"""Running CRIU through libcriu, only ever in short-lived helper processes."""

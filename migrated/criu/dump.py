@@ -21,30 +21,29 @@ from typing import Any
 
 import msgspec
 
-from migrated.jail import kernel
-from migrated.jail.heard_calls import is_jails
-from migrated.survey.facts import ProcessVanished, descendants
-from migrated.titles import set_title
-
-from . import libcriu
-from .connections import correct_windows, open_connections
-from .empty_packets import add_empty_packets, find_empty_packets
-from .error import CriuError, failure, log_tail
-from .event_semaphores import mark_semaphores
-from .file_sizes import forget_sizes
-from .ghost_names import name_ghost_directories, number_ghosts
-from .interrupted import begin_calls_again, interrupt_calls
-from .kdat import ensure_kdat
-from .other_names import use_other_names
-from .outer_sockets import forget_peers
-from .parted_pipes import part_pipes
-from .place import CriuPlace, find_criu
-from .questions import answered_questions, restricted_ids
-from .seccomp_images import forget_filter
-from .standby import Standby
-from .timer_descriptors import keep_descriptors_ticking
-from .timers import fire_lost_timers
-from .worker import start_worker, worker_socketpair
+from migrated.criu import libcriu
+from migrated.criu.error import CriuError, failure, log_tail
+from migrated.criu.kdat import ensure_kdat
+from migrated.criu.locate import CriuPlace, find_criu
+from migrated.criu.prefork import Standby
+from migrated.criu.swrk import start_worker, worker_socketpair
+from migrated.criu.syscall_overrides import answered_questions, restricted_ids
+from migrated.images.empty_packets import add_empty_packets, find_empty_packets
+from migrated.images.eventfd import mark_semaphores
+from migrated.images.external_unix import forget_peers
+from migrated.images.file_sizes import forget_sizes
+from migrated.images.ghost_files import name_ghost_directories, number_ghosts
+from migrated.images.hard_links import use_other_names
+from migrated.images.posix_timers import fire_lost_timers
+from migrated.images.seccomp import forget_filter
+from migrated.images.split_pipes import part_pipes
+from migrated.images.syscall_restart import begin_calls_again, interrupt_calls
+from migrated.images.tcp import correct_windows, open_connections
+from migrated.images.timerfd import keep_descriptors_ticking
+from migrated.linux import syscalls
+from migrated.linux.process_title import set_title
+from migrated.linux.seccomp_notify import is_jails
+from migrated.probe.status import ProcessVanished, descendants
 
 DEFAULT_GHOST_LIMIT_BYTES = 256 << 20
 _DIED = {"ret": -1, "errno": 0, "function": "criu_local_dump"}
@@ -185,7 +184,7 @@ def _family_of(pid: int) -> list[int]:
 
 def _run_worker(request: DumpRequest, place: CriuPlace, images_fd: int) -> int:
     if request.system_v:
-        kernel.unshare(kernel.CLONE_NEWIPC)  # CRIU dumps a namespace that is not its own
+        syscalls.unshare(syscalls.CLONE_NEWIPC)  # CRIU dumps a namespace that is not its own
     ours, theirs = worker_socketpair()
     inherit = _stream(request)
     # By default it reads each open file for a build id, also one whose user may no longer read it.
@@ -213,7 +212,7 @@ def _told_all(request: DumpRequest) -> Iterator[None]:
         with answered_questions(request.system_v_shown):
             yield
         return
-    if request.system_v_shown is None and kernel.has_capability(kernel.CAP_SYS_RESOURCE):
+    if request.system_v_shown is None and syscalls.has_capability(syscalls.CAP_SYS_RESOURCE):
         yield
         return
     if request.freeze_cgroup:

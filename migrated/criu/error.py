@@ -10,7 +10,7 @@ import errno as errno_names
 import os
 import re
 
-from migrated.core.reasons import NOT_MOUNTED
+from migrated.core.refusals import NAME_CHANGED, NOT_MOUNTED
 from omprotocol.errors import EXIT_FAILED, MosixError
 
 LOG_TAIL_LINES = 12
@@ -18,7 +18,6 @@ _LOG_TAIL_BYTES = 256 * 1024
 
 
 WANTS_TERMINAL = "a job was stopped because it wants its terminal in the background"
-NAME_CHANGED = "was renamed or replaced just then"
 PASSING_FAILURES = (
     "Dangling connection",
     "in-flight socket",

@@ -10,10 +10,9 @@ from __future__ import annotations
 import os
 import signal
 
-from migrated.jail import kernel
+from migrated.criu.locate import CriuPlace
+from migrated.linux import syscalls
 from omprotocol.errors import MosixError
-
-from .place import CriuPlace
 
 KDAT_PATH = "/run/criu.kdat"
 
@@ -73,9 +72,9 @@ def _probe(place: CriuPlace) -> bytes:
 
 
 def _probe_in_namespace(place: CriuPlace, writer: int) -> None:
-    kernel.unshare(kernel.CLONE_NEWNS)
-    kernel.mount("none", "/", None, kernel.MS_REC | kernel.MS_PRIVATE)
-    kernel.mount("tmpfs", "/run", "tmpfs", kernel.MS_NOSUID | kernel.MS_NODEV, "size=1m,mode=755")
+    syscalls.unshare(syscalls.CLONE_NEWNS)
+    syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_PRIVATE)
+    syscalls.mount("tmpfs", "/run", "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "size=1m,mode=755")
     child = os.fork()
     if child == 0:
         try:

@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from .error import failure
+from migrated.criu.error import failure
 
 
 class _Options(ctypes.Structure):

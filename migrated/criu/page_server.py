@@ -10,8 +10,8 @@ from __future__ import annotations
 import os
 import subprocess
 
-from .error import failure, log_tail
-from .place import CriuPlace, find_criu
+from migrated.criu.error import failure, log_tail
+from migrated.criu.locate import CriuPlace, find_criu
 
 _LOG_FILE = "page-server.log"
 

@@ -23,15 +23,14 @@ from collections.abc import Callable
 
 import msgspec
 
-from migrated.jail import kernel
-from migrated.jail.guest_cgroup import GuestCgroup
-
-from . import libcriu
-from .clocks import go_on
-from .early_terminal import take_with_session
-from .error import CriuError
-from .place import CriuPlace
-from .worker import start_worker, worker_socketpair
+from migrated.criu import libcriu
+from migrated.criu.controlling_tty import take_with_session
+from migrated.criu.error import CriuError
+from migrated.criu.locate import CriuPlace
+from migrated.criu.swrk import start_worker, worker_socketpair
+from migrated.images.clocks import go_on
+from migrated.linux import syscalls
+from migrated.linux.guest_cgroup import GuestCgroup
 
 GO = b"go"
 REFUSE = b"refuse"
@@ -123,7 +122,7 @@ def _drive(
     keep = {0, 1, 2, service.fileno(), control.fileno()}
     if request.foreground_tty_fd is not None:
         keep.add(request.foreground_tty_fd)
-    kernel.close_descriptors_except(keep)  # a copy here would keep a pipe of the guest's alive
+    syscalls.close_descriptors_except(keep)  # a copy here would keep a pipe of the guest's alive
 
     def tell(message: dict[str, object]) -> None:
         try:

@@ -1,1 +1,1 @@
-"""The original process at home while its body is away: hollowing, channel, refilling."""
+"""The stub that keeps a migrated process's identity at home: its creation, its channel and calls made in it."""

@@ -1,5 +1,5 @@
 /* The deputy: what a hollowed process runs while its body is away. Position independent, no data, no libc.
-   Rebuilt by build_blob() in tests/unit/test_deputy_blob.py; the bytes are committed in blob.py.
+   Rebuilt by build_blob() in tests/unit/migrated/inplace/test_plans.py; the bytes are committed in blob.py.
    Layout fixed by blob.ld: run() at 0, park right after it is found by its symbol. */
 typedef unsigned long ulong;
 

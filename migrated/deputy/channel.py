@@ -15,11 +15,11 @@ import time
 
 import msgspec
 
-from migrated.deputy.error import ProcessGone
-from migrated.deputy.hollow import Hollow
-from migrated.deputy.ptrace import own_call
-from migrated.readiness import readable
-from migrated.survey.facts import state_of
+from migrated.core.errors import ProcessGone
+from migrated.deputy.create import Hollow
+from migrated.linux.poll import readable
+from migrated.probe.status import state_of
+from migrated.ptrace.tracee import own_call
 from omprotocol.timeouts import scaled
 
 _SYS_PIDFD_GETFD = 438

@@ -23,10 +23,10 @@ from migrated.core.file_locks import (
     from_kernel,
     to_kernel,
 )
-from migrated.deputy.closing import order
-from migrated.deputy.hollow import Hollow
-from migrated.deputy.ptrace import Tracee
-from migrated.deputy.x86 import Call
+from migrated.core.x86 import Call
+from migrated.deputy.create import Hollow
+from migrated.deputy.remote_calls import order
+from migrated.ptrace.tracee import Tracee
 
 _TYPES: Final = {"READ": READ, "WRITE": WRITE}
 _COMMANDS: Final = {POSIX: (fcntl.F_GETLK, fcntl.F_SETLK), OPEN_FILE: (OFD_GETLK, OFD_SETLK)}

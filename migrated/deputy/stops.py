@@ -14,10 +14,10 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from migrated.criu.images import signal_number
-from migrated.deputy.pending import STOPS
-from migrated.deputy.ptrace import WAIT_ALL, InjectedCallFailed, Tracee
-from migrated.deputy.x86 import Call
+from migrated.core.x86 import Call
+from migrated.deputy.pending_signals import STOPS
+from migrated.images.codec import signal_number
+from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
 
 _SENDER = struct.Struct("=16xi")  # si_pid
 

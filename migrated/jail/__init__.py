@@ -1,1 +1,1 @@
-"""The guest's namespaces, and the life of a body inside them."""
+"""The namespaces, root file system and subreaper of a guest."""

@@ -22,20 +22,19 @@ import msgspec
 
 from migrated.criu import libcriu
 from migrated.criu.kdat import ensure_kdat
-from migrated.criu.place import CriuPlace, find_criu
-from migrated.readiness import readable
+from migrated.criu.locate import CriuPlace, find_criu
+from migrated.jail.ancestors import Chain, fork_init, run_init
+from migrated.jail.criu_runtime import gather, inside
+from migrated.jail.rootfs import IMAGES_DIR, WORK_DIR
+from migrated.jail.spec import JailSpec
+from migrated.jail.subreaper import Shepherd
+from migrated.linux import seqpacket, syscalls
+from migrated.linux.cgroup_limits import GuestLimits
+from migrated.linux.guest_cgroup import GuestCgroup
+from migrated.linux.poll import readable
 from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
-
-from . import kernel, wire
-from .chain import Chain, fork_init, run_init
-from .guest_cgroup import GuestCgroup
-from .guest_limits import GuestLimits
-from .root import IMAGES_DIR, WORK_DIR
-from .runtime import gather, inside
-from .shepherd import Shepherd
-from .spec import JailSpec
 
 _LOG_FILE = "jail.log"
 
@@ -132,7 +131,7 @@ class Jail:
     def send(self, op: str, fds: Sequence[int] = (), **arguments: Any) -> None:
         """Send one request. MosixError("guest-gone") when the jail has ended."""
         try:
-            wire.send(self.sock, {"op": op, **arguments}, list(fds))
+            seqpacket.send(self.sock, {"op": op, **arguments}, list(fds))
         except OSError as error:
             raise MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.", EXIT_FAILED) from error
 
@@ -181,7 +180,7 @@ class Jail:
         if timeout_s is not None and not readable([self.sock], max(0.0, timeout_s)):
             text = f"The jail of process {self.spec.pid} did not answer in time."
             raise MosixError("timeout", text, EXIT_TIMEOUT)
-        message, fds = wire.receive(self.sock)
+        message, fds = seqpacket.receive(self.sock)
         if message is None:
             text = f"The jail of process {self.spec.pid} has ended{self._why_ended}."
             raise MosixError("guest-gone", text, EXIT_FAILED)
@@ -339,4 +338,4 @@ def _own_stdio(work_dir: str, keep: set[int]) -> None:
     log = os.open(os.path.join(work_dir, _LOG_FILE), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     for fd, source in ((0, null), (1, log), (2, log)):
         os.dup2(source, fd)
-    kernel.close_descriptors_except(keep | {0, 1, 2})
+    syscalls.close_descriptors_except(keep | {0, 1, 2})

@@ -17,18 +17,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from migrated.criu.end_statuses import call_instead
-from migrated.criu.images import tasks
-from migrated.criu.place import CriuPlace
+from migrated.criu.locate import CriuPlace
 from migrated.criu.restore import RestoreRequest, start_restore
-from migrated.criu.seccomp_images import NAME as GUESTS_FILTERS
-from migrated.network.ipv6 import WITHOUT_IPV6
+from migrated.images.codec import tasks
+from migrated.images.seccomp import NAME as GUESTS_FILTERS
+from migrated.images.zombie_status import call_instead
+from migrated.jail.ancestors import Chain, hold_group, start_session
+from migrated.linux import seqpacket, syscalls
+from migrated.linux.fork_with_pid import fork_as, fork_clear_of, keep_clear_of
+from migrated.linux.ipv6 import WITHOUT_IPV6
+from migrated.linux.seccomp_notify import filter_program, start_heard
 from omprotocol.timeouts import scaled
-
-from . import kernel, wire
-from .chain import Chain, hold_group, start_session
-from .heard_calls import filter_program, start_heard
-from .pids import fork_as, fork_clear_of, keep_clear_of
 
 _ADOPTION_LIMIT_S = scaled(20.0)
 
@@ -164,7 +163,7 @@ def _start_launcher(
             if holder:
                 os.kill(holder, signal.SIGKILL)
             os._exit(0)
-        kernel.close_descriptors_except({0, 1, 2})
+        syscalls.close_descriptors_except({0, 1, 2})
         while True:
             signal.pause()
     finally:
@@ -187,7 +186,7 @@ def _start_heard(chain: Chain, program: bytes, start: Callable[[], int]) -> int:
     """Have the supervisor hear of the calls of what is started, and of its descendants (see `heard_calls`)."""
 
     def hear(listener: int) -> None:
-        wire.send(chain.sock, {"ev": "listener"}, [listener])
+        seqpacket.send(chain.sock, {"ev": "listener"}, [listener])
 
     return start_heard(partial(_start, chain, start), program, hear)
 

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from .job_limits import JobLimits
+from migrated.linux.cgroup_limits import JobLimits
 
 MID_PATTERN = re.compile(r"[0-9a-f]{8,64}")
 

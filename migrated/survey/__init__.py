@@ -1,1 +1,1 @@
-"""What a process is and whether it can move: read-only facts from /proc, and reasons in openMosix's words."""
+"""Whether a process tree may move, and whether it can be dumped at this moment."""

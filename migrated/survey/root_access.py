@@ -10,11 +10,11 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from migrated.core.deleted import DELETED
+from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import mount_point
-from migrated.survey.facts import read_lines
-from migrated.survey.mount_kinds import kinds_of_mounts
-from migrated.survey.survey import Survey
+from migrated.probe.mounts import kinds_of_mounts
+from migrated.probe.status import read_lines
+from migrated.probe.tree import Survey
 
 _SERVED_ELSEWHERE = ("nfs", "fuse", "cifs", "smb3", "ceph", "lustre", "gpfs", "beegfs", "afs", "9p")
 """Beginnings of the names of file systems in which not this kernel decides what root may do."""

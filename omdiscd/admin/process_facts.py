@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from migrated.survey.quiet_stat import quiet_stat
+from migrated.linux.cached_stat import quiet_stat
 from omdiscd.core.admin_process import ProcessIdentity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.job_mark import JOB_VARIABLE

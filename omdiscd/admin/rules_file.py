@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from migrated.survey.facts import boot_id
+from migrated.probe.status import boot_id
 from omdiscd.core.admin_process import ProcessIdentity, ProcessRules
 
 log = logging.getLogger(__name__)

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from migrated.refusal import refusal
+from migrated.daemon.refusal import refusal
 from omdiscd.admin import process_facts
 from omdiscd.admin.evacuation import Evacuation, nobody_listens
 from omdiscd.admin.interfaces import ClusterView, Destination, LoadSource, MigrationControl, Progress

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
-from migrated.processes import SHIM_NAMES
+from migrated.linux.spawn import SHIM_NAMES
 from omdiscd.balancing.sampler import Seen
 from omprotocol.process_rows import FIRST_ORDINARY_UID
 

@@ -12,8 +12,8 @@ from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from migrated.core.hints import Hints
-from migrated.core.reasons import advice, listed, plain
-from migrated.survey.facts import ProcessVanished, children, layout_of, read_facts
+from migrated.core.refusals import advice, listed, plain
+from migrated.probe.status import ProcessVanished, children, layout_of, read_facts
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Selection, exempt_reason, is_part_of_openmosix

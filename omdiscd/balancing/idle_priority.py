@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
-from migrated.jail.guest_limits import PREFIX as _JAIL_PREFIX
+from migrated.linux.cgroup_limits import PREFIX as _JAIL_PREFIX
 from omdiscd.balancing.cgroups import groups_of, read_file
 from omdiscd.balancing.guest_groups import GUEST_PREFIX, guest_members
 from omprotocol.timeouts import scaled

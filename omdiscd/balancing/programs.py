@@ -8,9 +8,9 @@ import pwd
 import re
 from collections.abc import Iterable
 
-from migrated.survey.descriptors import socket_links
-from migrated.survey.inet_sockets import inet_sockets, open_diag
-from migrated.survey.unix_sockets import unix_sockets
+from migrated.probe.fds import socket_links
+from migrated.probe.inet_diag import inet_sockets, open_diag
+from migrated.probe.unix_diag import unix_sockets
 from omdiscd.balancing.automatic import Selection
 from omdiscd.balancing.cgroups import read_file
 from omdiscd.balancing.settings import BalancingForm

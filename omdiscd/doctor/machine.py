@@ -12,10 +12,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from migrated import kernel_features
 from migrated.core.compatibility import dotted
-from migrated.criu.place import MINIMUM_VERSION, find_criu
-from migrated.deputy.freezer import hierarchies
+from migrated.criu.locate import MINIMUM_VERSION, find_criu
+from migrated.linux import kernel_features
+from migrated.ptrace.freezer import hierarchies
 from omdiscd.doctor.finding import Finding, judged
 from omdiscd.settings import Options, Settings, load_settings
 from omprotocol import cluster_key

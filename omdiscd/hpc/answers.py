@@ -12,9 +12,9 @@ import os
 from collections.abc import Awaitable
 from dataclasses import dataclass
 
-from migrated.mfs import fuse_structs as fs
-from migrated.mfs.fuse_constants import Opcode, OpenReply, SetattrValid
-from migrated.mfs.fuse_wire import dirent, dirent_bytes, name_at, pack_attr_out, pack_entry
+from migrated.mfs.protocol import fuse_structs as fs
+from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply, SetattrValid
+from migrated.mfs.protocol.fuse_wire import dirent, dirent_bytes, name_at, pack_attr_out, pack_entry
 from omdiscd.hpc.inodes import Inodes
 from omdiscd.hpc.tree import Content, Directory, Entry, File, Visitor, find
 

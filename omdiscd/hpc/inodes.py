@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 
-from migrated.mfs.fuse_constants import ROOT_ID
+from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from omdiscd.hpc.tree import Path
 
 MAX_INODES = 262144

@@ -11,8 +11,8 @@ import logging
 import os
 from pathlib import Path
 
-from migrated.mfs import syscalls
-from migrated.mfs.mount import detach, mount_fuse, open_device
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.mount import detach, mount_fuse, open_device
 from omdiscd.admin.service import AdminService
 from omdiscd.hpc.admin_files import admin_directory
 from omdiscd.hpc.node_files import info_directory, nodes_directory
@@ -63,7 +63,7 @@ def _mounted(mountpoint: Path) -> int | None:
         log.warning("hpc.no_tree", extra={"path": str(mountpoint), "error": error.strerror})
         return None
     try:
-        flags = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
+        flags = fs_syscalls.MS_NOSUID | fs_syscalls.MS_NODEV | fs_syscalls.MS_NOEXEC
         mount_fuse(fd, mountpoint, fsname="hpc", subtype="hpc", flags=flags)
     except OSError as error:
         os.close(fd)

@@ -13,11 +13,11 @@ import logging
 from collections.abc import Awaitable
 from dataclasses import dataclass
 
-from migrated.mfs import fuse_structs as fs
-from migrated.mfs.device import FuseDevice
-from migrated.mfs.fuse_constants import UNANSWERED, InitFlag, Opcode
-from migrated.mfs.fuse_init import InitChoice, agree, parse_init
-from migrated.mfs.fuse_wire import HEADER_BYTES, error_reply, forgets, reply
+from migrated.mfs.client.device import FuseDevice
+from migrated.mfs.protocol import fuse_structs as fs
+from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
+from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
+from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, error_reply, forgets, reply
 from omdiscd.hpc.answers import Answers
 from omdiscd.hpc.errno_of import errno_of
 from omdiscd.hpc.tree import Directory, Visitor

@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from migrated.journal import Journal
-from migrated.known import known_guests
+from migrated.home.journal import Journal
+from migrated.jail.guest_records import known_guests
 from omdiscd.config import SEEDS_MAX, Network
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.interfaces import present_interfaces

@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from migrated.kernel_features import SWITCH_DIRECTORY, Feature, FuseFeature
+from migrated.linux.kernel_features import SWITCH_DIRECTORY, Feature, FuseFeature
 from omlab.node import Node
 
 

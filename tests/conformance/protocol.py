@@ -27,7 +27,7 @@ from typing import IO, Protocol
 
 import msgspec
 
-from migrated.refusal import STAYS
+from migrated.daemon.refusal import STAYS
 from tests.conformance.rows import Row, command_of
 
 WAYS: dict[str, tuple[str, ...]] = {

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from migrated.mfs.promises import PROMISED_S, is_settled
+from migrated.mfs.server.attr_leases import PROMISED_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated import kernel_features
+from migrated.linux import kernel_features
 from omlab.cluster import Cluster
 from tests.conformance.conversation import Run, Verdict, install
 from tests.conformance.old_kernel import oldest_kernel

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated.shim.guest_main import CONNECT_TIMEOUT_S, NEVER_RAN
+from migrated.guest.main import CONNECT_TIMEOUT_S, NEVER_RAN
 from omlab.cluster import Cluster
 from omlab.process import PIPE
 from tests.support.fault_lab import GRACE_S, LEASE_S, PYTHON, FaultLab, Mover, Program, held

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from migrated import kernel_features
-from migrated.kernel_features import Feature
+from migrated.linux import kernel_features
+from migrated.linux.kernel_features import Feature
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start

@@ -7,7 +7,7 @@ from subprocess import TimeoutExpired
 
 import pytest
 
-from migrated.shim.guest_files import CLOSING_PATIENCE_S
+from migrated.resources.files.guest import CLOSING_PATIENCE_S
 from omlab.cluster import Cluster
 from omlab.process import PIPE
 from tests.support.fault_lab import FaultLab, Program, held

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from migrated.survey.inotify_marks import inotify_descriptors
+from migrated.probe.inotify_marks import inotify_descriptors
 from omlab.node import Node
 from tests.e2e.conftest import migrate, read_line
 

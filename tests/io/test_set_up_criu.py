@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-SETUP = Path(__file__).resolve().parents[2] / "setup"
+from tests.support.paths import CHECKOUT
+
+SETUP = CHECKOUT / "setup"
 MAKEFILE = """\
 .PHONY: criu lib
 criu:

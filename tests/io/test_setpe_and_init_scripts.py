@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import CHECKOUT
+
 WAIT_S = 100
-SHELL_SCRIPTS = [ROOT / "init.d/openmosix", ROOT / "init.d/omdiscd", *sorted((ROOT / "scripts").iterdir())]
+SHELL_SCRIPTS = [CHECKOUT / "init.d/openmosix", CHECKOUT / "init.d/omdiscd", *sorted((CHECKOUT / "scripts").iterdir())]
 SETUP = """
 set -u
 mount -t tmpfs none /run && mkdir -p /run/lock
@@ -32,8 +33,8 @@ def run_in_namespaces(base: Path, script: str) -> list[str]:
     environment = {
         "PATH": f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin",
         "BASE": str(base),
-        "I": str(ROOT / "init.d/openmosix"),
-        "D": str(ROOT / "init.d/omdiscd"),
+        "I": str(CHECKOUT / "init.d/openmosix"),
+        "D": str(CHECKOUT / "init.d/omdiscd"),
         "OPENMOSIX_RUN_DIR": "/run/om",
         "OPENMOSIX_STATE_DIR": str(base / "state"),
         "OPENMOSIX_ETC_DIR": str(base / "etc"),
@@ -135,7 +136,7 @@ say $D start; say as_user sh /run/script status; say $D status; say $D start
 say $D restart; say $D stop; say $D status; say $D nonsense
 """,
     )
-    openmosix, omdiscd = str(ROOT / "init.d/openmosix"), str(ROOT / "init.d/omdiscd")
+    openmosix, omdiscd = str(CHECKOUT / "init.d/openmosix"), str(CHECKOUT / "init.d/omdiscd")
     assert after(lines, openmosix)[-1] == "[2]"
     assert after(lines, f"{openmosix} status")[-1] == "[3]"
     assert after(lines, f"{omdiscd} status") == ["omdiscd is stopped.", "[3]"]
@@ -172,7 +173,7 @@ say $D restart; say $D stop; say $D status; say $D nonsense
 
 def test_lsb_headers_and_chkconfig_lines() -> None:
     for name in ("openmosix", "omdiscd"):
-        path = ROOT / "init.d" / name
+        path = CHECKOUT / "init.d" / name
         text = path.read_text()
         assert os.access(path, os.X_OK)
         assert "# chkconfig: 2345 95 5\n# description: " in text

@@ -1,6 +1,6 @@
 """Faults at exact steps of a move, in a virtual cluster, and what must be true afterwards.
 
-A shim is held at a named step (see migrated.shim.fault_points), the fault is made, the shim is let go, and the end is
+A shim is held at a named step (see migrated.wire.fault_points), the fault is made, the shim is let go, and the end is
 waited for.  Nothing here sleeps for a length of time to be right.
 """
 

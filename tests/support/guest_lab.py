@@ -21,11 +21,11 @@ from typing import Any
 
 from migrated.criu.dump import DumpRequest, run_dump, start_dump
 from migrated.criu.kdat import ensure_kdat
+from migrated.criu.locate import find_criu
 from migrated.criu.page_server import start_page_server
-from migrated.criu.place import find_criu
-from migrated.jail.guest_cgroup import GuestCgroup
 from migrated.jail.jail import Jail
 from migrated.jail.spec import JailSpec
+from migrated.linux.guest_cgroup import GuestCgroup
 
 LIMIT_S = 40.0
 # Not the one of the virtual environment, which another uid may not reach.

@@ -10,13 +10,13 @@ import socket
 from pathlib import Path
 from typing import NamedTuple
 
-from migrated.mfs.asker import Asker
-from migrated.mfs.connection import Connection
-from migrated.mfs.fuse_constants import ROOT_ID, Opcode
-from migrated.mfs.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
-from migrated.mfs.fuse_wire import REPLY_HEADER_BYTES, message_length, request
-from migrated.mfs.line import Line
-from migrated.mfs.session import ServerOptions, Session
+from migrated.mfs.client.connection import Line
+from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
+from migrated.mfs.protocol.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
+from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, request
+from migrated.mfs.server.dispatch import Connection
+from migrated.mfs.server.impersonation import Asker
+from migrated.mfs.server.session import ServerOptions, Session
 
 _BYTES = 1 << 20
 

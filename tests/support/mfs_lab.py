@@ -22,12 +22,13 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from migrated.mfs import syscalls
-from migrated.mfs.locks import Locks
-from migrated.mfs.mount import detach, mount_fuse, open_device, show_inner_root
-from migrated.mfs.order import Order
-from migrated.mfs.session import Credentials, ServerOptions
-from migrated.mfs.view import View
+from migrated.linux import fs_syscalls
+from migrated.linux.credentials import Credentials
+from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_inner_root
+from migrated.mfs.protocol.sequence import Order
+from migrated.mfs.server.export import View
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_processes import fork_pump, fork_server
 
 HOME = Path("/mnt/home")
@@ -165,12 +166,12 @@ def in_lab(tmp_path: Path, work: Callable[[], object]) -> None:
         (tmp_path / name).chmod(0o777)
 
     def inside() -> None:
-        syscalls.unshare(syscalls.CLONE_NEWNS)
-        syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_PRIVATE)
-        syscalls.mount("none", "/mnt", "tmpfs", 0, "mode=755")
+        fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS)
+        fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_PRIVATE)
+        fs_syscalls.mount("none", "/mnt", "tmpfs", 0, "mode=755")
         for name in ("home", "native"):
             Path("/mnt", name).mkdir()
-            syscalls.mount(str(tmp_path / name), f"/mnt/{name}", None, syscalls.MS_BIND)
+            fs_syscalls.mount(str(tmp_path / name), f"/mnt/{name}", None, fs_syscalls.MS_BIND)
         work()
 
     in_child(inside)

@@ -14,13 +14,13 @@ import traceback
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from migrated.mfs.line import PumpReason, Stream
-from migrated.mfs.locks import Locks
-from migrated.mfs.order import Order
-from migrated.mfs.pump import STALL_S, pump
-from migrated.mfs.server import serve
-from migrated.mfs.session import ServerOptions
-from migrated.mfs.view import View
+from migrated.mfs.client.connection import PumpReason, Stream
+from migrated.mfs.client.proxy import STALL_S, pump
+from migrated.mfs.protocol.sequence import Order
+from migrated.mfs.server.export import View
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.server import serve
+from migrated.mfs.server.session import ServerOptions
 
 _STATUS: Final = {
     PumpReason.UNMOUNTED: 0,

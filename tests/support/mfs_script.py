@@ -6,7 +6,7 @@ import random
 import stat
 from pathlib import Path
 
-from migrated.mfs import syscalls
+from migrated.linux import fs_syscalls
 
 _NAMES = [b"a", b"b", b"c", b"d1", b"d2", b"long" * 60, b"\xff\xfe binary", b"new\nline"]
 _DIRS = [b".", b".", b"d1", b"d2", b"d1/d2"]
@@ -97,7 +97,7 @@ class Script:
 
     def move(self, name: bytes, other: bytes, number: int, files: list[int]) -> object:
         flags = [0, 0, 1, 2][number % 4]
-        return syscalls.renameat2(-100, name, -100, other, flags)
+        return fs_syscalls.renameat2(-100, name, -100, other, flags)
 
     def link(self, name: bytes, other: bytes, number: int, files: list[int]) -> object:
         if number & 1:
@@ -126,7 +126,7 @@ class Script:
     def space(self, name: bytes, other: bytes, number: int, files: list[int]) -> object:
         if not files:
             return None
-        return syscalls.fallocate(
+        return fs_syscalls.fallocate(
             files[number % len(files)], [0, 1, 3][number // 7 % 3], number // 5 % 50000, number // 3 % 20000
         )
 

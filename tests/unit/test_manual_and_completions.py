@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from moscmd.mosctl import ALIASES, SUBCOMMANDS
+from tests.support.paths import CHECKOUT
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "packaging"))
+sys.path.insert(0, str(CHECKOUT / "packaging"))
 
-import completion  # noqa: E402
-import manual  # noqa: E402
-import parsers  # noqa: E402
+import completion
+import manual
+import parsers
 
-PAGES = sorted((ROOT / "docs/man").glob("*.[1-8]"))
+PAGES = sorted((CHECKOUT / "docs/man").glob("*.[1-8]"))
 REMAKE = "run .venv/bin/python packaging/manual.py and packaging/completion.py, and commit what changed"
 
 
@@ -42,13 +42,13 @@ def test_every_option_is_described_and_every_described_option_exists(command: st
 
 
 def test_every_word_of_mosctl_is_described() -> None:
-    page = re.sub(r"\\f[BIR]", " ", (ROOT / "docs/man/mosctl.1").read_text().replace("\\-", "-"))
+    page = re.sub(r"\\f[BIR]", " ", (CHECKOUT / "docs/man/mosctl.1").read_text().replace("\\-", "-"))
     for word in (*SUBCOMMANDS, *ALIASES):
         assert re.search(rf"(?<![\w-]){re.escape(word)}(?![\w-])", page), word
 
 
 def test_every_page_has_its_source_and_every_command_its_page() -> None:
-    assert {path.name for path in PAGES} == {path.stem for path in (ROOT / "docs/man/source").glob("*.txt")}
+    assert {path.name for path in PAGES} == {path.stem for path in (CHECKOUT / "docs/man/source").glob("*.txt")}
     commands = {*parsers.COMMANDS, "mps", *completion.WRAPPERS}
     assert commands <= {path.stem for path in PAGES}
 
@@ -80,8 +80,8 @@ def test_a_source_becomes_a_page() -> None:
 @pytest.mark.parametrize("command", [*sorted(parsers.COMMANDS), "mps", *completion.WRAPPERS])
 def test_completions_know_every_option(command: str) -> None:
     for path, text in completion.files_of(command).items():
-        assert (ROOT / "packaging/completions" / path).exists(), REMAKE
-        present = (ROOT / "packaging/completions" / path).read_text()
+        assert (CHECKOUT / "packaging/completions" / path).exists(), REMAKE
+        present = (CHECKOUT / "packaging/completions" / path).read_text()
         for option in completion.options(command):
             word = option if not path.startswith("fish") else option.lstrip("-").split("=")[0]
             assert word in present, (path, option, REMAKE)
@@ -92,7 +92,7 @@ def test_bash_completes_words_of_mosctl() -> None:
     bash = shutil.which("bash")
     assert bash
     script = (
-        f"source {ROOT}/packaging/completions/bash/mosctl; COMP_WORDS=(mosctl getl); COMP_CWORD=1; "
+        f"source {CHECKOUT}/packaging/completions/bash/mosctl; COMP_WORDS=(mosctl getl); COMP_CWORD=1; "
         "_openmosix_mosctl; echo ${COMPREPLY[*]}"
     )
     printed = subprocess.run([bash, "--norc", "-c", script], capture_output=True, text=True, timeout=60, check=True)

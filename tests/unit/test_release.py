@@ -1,13 +1,13 @@
 """The release number is the same wherever it is shown."""
 
 import tomllib
-from pathlib import Path
 
 import omdiscd
 from moscmd import command
 from openmosixview import version
+from tests.support.paths import CHECKOUT
 
-PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+PROJECT = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
 
 
 def test_daemon_commands_and_view_show_the_release_of_the_package():

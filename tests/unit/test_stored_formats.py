@@ -5,23 +5,23 @@ import json
 import os
 import shutil
 from ipaddress import IPv4Address
-from pathlib import Path
 
 import msgspec
 import pytest
 
-from migrated.deputy.hollow import Hollow
-from migrated.journal import Journal
-from migrated.known import read_guest
-from migrated.survey.facts import read_facts
+from migrated.deputy.create import Hollow
+from migrated.home.journal import Journal
+from migrated.jail.guest_records import read_guest
+from migrated.probe.status import read_facts
 from omdiscd.admin import rules_file
 from omdiscd.admin.store import load_settings
 from omdiscd.core.admin import to_plain
 from omprotocol import cluster_key, static_map
 from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
+from tests.support.paths import TESTS
 
-SAMPLES = Path(__file__).parents[1] / "samples/0.1.0"
+SAMPLES = TESTS / "samples/0.1.0"
 
 
 def stored(name):

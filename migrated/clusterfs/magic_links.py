@@ -1,0 +1,56 @@
+"""What openMosix's names below /mfs mean for the process that asks: `here`, `home` and the others.
+
+Owns nothing; reads /proc, the guests of this node and, for `selected`, asks the daemon.  Blocks for a moment.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from migrated.jail.guest_records import Guest, read_guests
+from omprotocol import control
+from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
+
+NAMES: Final = ("here", "home", "lastexec", "magic", "selected")
+_ASK_S: Final = scaled(2.0)
+
+
+def node_meant(name: str, pid: int, own: int, run_dir: Path) -> int:
+    """The node that `name` (one of NAMES) means for process `pid` of this machine; `own` is this node's number."""
+    if name in ("here", "magic"):
+        return own
+    guest = _guest_of(pid, run_dir)
+    home = guest.home if guest is not None else own
+    if name == "lastexec":
+        # A guest came with its program; what it started here was executed here.
+        return home if guest is not None and guest.host_pid == pid else own
+    return _selected(pid, run_dir) or home if name == "selected" else home
+
+
+def _guest_of(pid: int, run_dir: Path) -> Guest | None:
+    """The guest to whose family the process belongs: each has a PID namespace of its own."""
+    try:
+        namespace = os.stat(f"/proc/{pid}/ns/pid").st_ino
+        if namespace == os.stat("/proc/self/ns/pid").st_ino:
+            return None
+    except OSError:
+        return None
+    for guest in read_guests(run_dir):
+        try:
+            if os.stat(f"/proc/{guest.host_pid}/ns/pid").st_ino == namespace:
+                return guest
+        except OSError:
+            continue
+    return None
+
+
+def _selected(pid: int, run_dir: Path) -> int:
+    try:
+        rules = control.request("process.get", {"pid": pid}, timeout_s=_ASK_S, paths=Paths(run_dir=run_dir))
+        return int(rules.get("selected", 0))
+    except (MosixError, TypeError, ValueError):
+        return 0

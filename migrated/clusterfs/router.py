@@ -1,0 +1,160 @@
+"""Which node answers which request of the kernel: the heart of the process behind /mfs.
+
+Owns the branches.  Answers for the directory /mfs itself; everything below a node's number travels to that node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import itertools
+import logging
+import ssl
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from migrated.clusterfs.inode_numbers import MAX_WRITE_BYTES, branch_of, crosses, first_id
+from migrated.clusterfs.magic_links import NAMES, node_meant
+from migrated.clusterfs.node_connection import Branch
+from migrated.clusterfs.root_directory import RootDirectory, inner_root, link
+from migrated.core.fuse_root import INNER_ROOT
+from migrated.mfs.client.blocking_notifications import SlowNews
+from migrated.mfs.client.device import FuseDevice
+from migrated.mfs.protocol.fuse_constants import ROOT_ID, UNANSWERED, InitFlag, Opcode
+from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
+from migrated.mfs.protocol.fuse_structs import HEADER, Header, WireError
+from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, error_reply, forgets, name_at, reply, request
+from migrated.mfs.server.dispatch import FLAGS
+
+log = logging.getLogger(__name__)
+
+_LIMIT_BYTES: Final = MAX_WRITE_BYTES + (64 << 10)
+_CHOICE: Final = InitChoice(FLAGS | InitFlag.POSIX_ACL, max_write=MAX_WRITE_BYTES, max_readahead=MAX_WRITE_BYTES)
+
+
+class Router:
+    """Serves the mount on `fd` for node `own`.  `know` must be told the nodes that are up, by number."""
+
+    def __init__(self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path) -> None:
+        self._device = FuseDevice(fd, _LIMIT_BYTES, self._take)
+        self._news = SlowNews(fd)
+        self._init = b""
+        self._own = own
+        self._port = port
+        self._context = context
+        self._run_dir = run_dir
+        self._addresses: Mapping[int, str] = {}
+        self._root = RootDirectory(lambda: self._addresses)
+        self._serial = itertools.count(1)
+        self._branches: dict[int, Branch] = {}
+        self._of_node: dict[int, Branch] = {}
+        self._connections: dict[int, asyncio.Task[None]] = {}
+        self._tasks: asyncio.TaskGroup | None = None
+
+    async def run(self) -> None:
+        """Serve until the file system is unmounted, or cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                self._tasks = tasks
+                try:
+                    await self._device.run()
+                finally:
+                    for task in self._connections.values():
+                        task.cancel()
+        finally:
+            self._news.end()
+
+    def know(self, addresses: Mapping[int, str]) -> None:
+        """Take these as the nodes that are up; whoever waits for another gets an error."""
+        self._addresses = addresses
+        for node, branch in list(self._of_node.items()):
+            if node not in addresses:
+                self._connections[branch.number].cancel()
+
+    def _take(self, data: bytes) -> bool:
+        header = HEADER.unpack(data)
+        try:
+            if (branch := self._branches.get(branch_of(header.nodeid))) is not None:
+                if header.opcode == Opcode.GETXATTR and branch.answers(data):
+                    return True
+                if crosses(header.opcode, header.nodeid, memoryview(data)[HEADER_BYTES:]):
+                    raise OSError(errno.EXDEV, "these are files of two nodes")
+                return branch.ask(data)
+            answer = self._answer(header, data)
+        except WireError:
+            answer = error_reply(header.unique, errno.EINVAL)
+        except OSError as error:
+            answer = error_reply(header.unique, error.errno or errno.EIO)
+        if answer is not None and header.opcode not in UNANSWERED:
+            self._device.send(answer)
+        return True
+
+    def _answer(self, header: Header, data: bytes) -> bytes | None:
+        """The whole answer, or None when it will come later."""
+        body = memoryview(data)[HEADER_BYTES:]
+        opcode, node_id, unique = header.opcode, header.nodeid, header.unique
+        if opcode == Opcode.INIT:
+            self._init = data
+            return reply(unique, agree(parse_init(body), _CHOICE).body)
+        if opcode == Opcode.BATCH_FORGET:
+            for one in forgets(body):
+                self._forget(one.nodeid, one.nlookup)
+            return None
+        if opcode in (Opcode.INTERRUPT, Opcode.DESTROY):
+            return reply(unique)
+        if branch_of(node_id):
+            raise OSError(errno.ESTALE, "the connection to that node was lost")
+        if opcode == Opcode.LOOKUP:
+            return self._look_up(header, name_at(body)[0])
+        return reply(unique, self._root.answer(header, body))
+
+    def _look_up(self, header: Header, name: bytes) -> bytes | None:
+        word = name.decode("ascii", "replace")
+        if word == INNER_ROOT and header.nodeid == ROOT_ID:
+            return reply(header.unique, inner_root())
+        if word in NAMES:
+            assert self._tasks is not None
+            self._tasks.create_task(self._look_up_link(header, word), name=f"{word} of {header.pid}")
+            return None
+        node = int(name) if name.isdigit() and not name.startswith(b"0") and len(name) < 6 else 0
+        if node not in self._addresses:
+            return error_reply(header.unique, errno.ENOENT)
+        branch = self._branch_to(node)
+        # The same question, put to the node: what is your root?
+        asked = request(
+            Opcode.LOOKUP,
+            header.unique,
+            first_id(branch.number),
+            b".\0",
+            uid=header.uid,
+            gid=header.gid,
+            pid=header.pid,
+        )
+        branch.ask(asked)
+        return None
+
+    def _branch_to(self, node: int) -> Branch:
+        branch = self._of_node.get(node)
+        if branch is None:
+            assert self._tasks is not None
+            branch = Branch(next(self._serial), node, self._device, self._news.tell)
+            branch.ask(self._init)  # its server is to know what this kernel can do; nobody waits for the answer
+            self._branches[branch.number] = self._of_node[node] = branch
+            self._connections[branch.number] = self._tasks.create_task(self._connect(branch), name=f"node {node}")
+        return branch
+
+    async def _connect(self, branch: Branch) -> None:
+        try:
+            await branch.run(self._addresses[branch.node], self._port, self._context)
+        finally:
+            del self._branches[branch.number], self._of_node[branch.node], self._connections[branch.number]
+
+    def _forget(self, node_id: int, count: int) -> None:
+        branch = self._branches.get(branch_of(node_id))
+        if branch is not None:
+            branch.ask(request(Opcode.FORGET, 0, node_id, count.to_bytes(8, "little")))
+
+    async def _look_up_link(self, header: Header, name: str) -> None:
+        node = await asyncio.to_thread(node_meant, name, header.pid, self._own, self._run_dir)
+        self._device.send(reply(header.unique, link(name, node)))

@@ -1,0 +1,93 @@
+"""Removing what shims that were killed have left: directories, cgroups, fates.
+
+A guest shim's death kills everything in its jail, but what was frozen in its cgroup dies only when it is thawed.
+Blocking; everything here may be done again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import shutil
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+from migrated.daemon.recovery import clear_work_dir
+from migrated.deputy.process_lock import is_free
+from migrated.guest.main import NEVER_RAN, RAN
+from migrated.jail.guest_records import read_guest
+from migrated.linux import guest_cgroup
+from migrated.linux.records import UnreadableRecord
+from migrated.resources.tasks.core_dump import ROOM_PREFIX
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+FATE_KEPT_S = 3600.0
+"""Home asks for a fate within a minute; kept longer for whoever looks what happened."""
+_CGROUP_TIMEOUT_S = scaled(10.0)
+
+
+def forget_guest(directory: Path) -> None:
+    """Remove all of a guest whose shim is gone, and keep its fate."""
+    if directory.exists():
+        with contextlib.suppress(OSError):
+            directory.with_suffix(".fate").write_text(RAN if (directory / "ran").exists() else NEVER_RAN)
+        shutil.rmtree(directory, ignore_errors=True)
+    with contextlib.suppress(OSError):
+        if not guest_cgroup.end(directory.name, _CGROUP_TIMEOUT_S):
+            _log.error("guest.cgroup_busy", extra={"migration": directory.name})
+    shutil.rmtree(directory, ignore_errors=True)  # the jail may have written there until it ended
+    _drop_old_fates(directory.parent)
+
+
+def guest_names(run_dir: Path) -> set[str]:
+    """The migrations that have a directory now."""
+    return {directory.name for directory in (run_dir / "guests").glob("*/")}
+
+
+def sweep_guests(run_dir: Path, names: Iterable[str], *, unborn: bool = False) -> None:
+    """Remove those guests of `names` whose shim is gone; one that has not yet said who it is only when `unborn`.
+
+    Only a record that can be read shows that a shim is gone.  A guest with any other is reported, and runs on.
+    """
+    for name in names:
+        directory = run_dir / "guests" / name
+        try:
+            if _is_left_behind(directory, unborn=unborn):
+                forget_guest(directory)
+        except UnreadableRecord as error:
+            advice = "the guest is left running but is not listed here; `mosctl bring` on its home node takes it home"
+            _log.error("guest.record_unreadable", extra={"why": str(error), "advice": advice})
+
+
+def _is_left_behind(directory: Path, *, unborn: bool) -> bool:
+    """Raises UnreadableRecord."""
+    record = directory / "guest.json"
+    has_run = (directory / "ran").exists()  # the record is written before that
+    if record.exists():
+        return read_guest(directory) is None
+    if has_run:
+        raise UnreadableRecord(record, "it is missing")
+    return unborn
+
+
+def sweep_away(run_dir: Path, known: set[int]) -> None:
+    """Remove the directories of home shims that are gone and left no record."""
+    for directory in (run_dir / "away").glob("*/"):
+        if directory.name.isdigit() and int(directory.name) not in known and is_free(directory):
+            clear_work_dir(directory)
+            with contextlib.suppress(OSError):
+                (directory / "claim").unlink(missing_ok=True)
+                directory.rmdir()
+    for room in run_dir.glob(f"{ROOM_PREFIX}*"):
+        if int(room.name.removeprefix(ROOM_PREFIX)) not in known:
+            shutil.rmtree(room, ignore_errors=True)
+
+
+def _drop_old_fates(directory: Path) -> None:
+    oldest = time.time() - FATE_KEPT_S
+    for path in directory.glob("*.fate"):
+        with contextlib.suppress(OSError):
+            if path.stat().st_mtime < oldest:
+                path.unlink()

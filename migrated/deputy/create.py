@@ -1,0 +1,387 @@
+"""Hollowing: the original process becomes the deputy of its body.
+
+Owns everything up to the moment the memory is dropped, and the way back from there: each step registers how it is
+undone, so that a failure leaves the process running as if nothing had been tried. Never raises once the memory is
+being dropped, because then only the deputy is left.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import struct
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from migrated.core.errors import HollowFailed, ProcessGone
+from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
+from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
+from migrated.images.codec import signal_number
+from migrated.probe.fds import descriptor_limit
+from migrated.probe.maps import argument_range, read_mappings, read_stat, read_status, read_timers, without
+from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.seize import release_all, seize_family
+from migrated.ptrace.tracee import InjectedCallFailed, Tracee
+from omprotocol.errors import MosixError
+
+_AF_UNIX, _SOCK_SEQPACKET, _SOCK_CLOEXEC = 1, 5, 0o2000000
+_F_DUPFD_CLOEXEC = 1030
+_SFD_NONBLOCK, _SFD_CLOEXEC = 0o4000, 0o2000000
+_PROT_RX, _PROT_RW = 5, 3
+_MAP_PRIVATE_ANONYMOUS, _MAP_GROWSDOWN, _MAP_NORESERVE = 0x22, 0x100, 0x4000
+_MADV_DONTNEED, _MADV_REMOVE, _MADV_DONTNEED_LOCKED = 4, 9, 24
+# The channel stays below the usual limit, at 8 bytes of the kernel's for each number.  A body that gets as far cannot
+# come home in place.
+_FD_CEILING = 1024
+_OWN_FDS = 3
+START_TICKS = 19
+"""Field 22 of proc_pid_stat(5), counted as read_stat does."""
+_ARGUMENTS_START, _ARGUMENTS_END = 45, 46
+_STACK_ROOM = 64
+_EFLAGS_PLAIN = 0x202
+_SIG_IGN = 1
+_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
+# Where the two pages are asked for; the kernel takes another place when it is taken.
+_CODE_HINT = 0x7FFE_0000_0000
+
+
+class Hollow(msgspec.Struct, frozen=True):
+    """What must be remembered of a deputy; JSON-able, survives the shim.
+
+    Descriptors are numbers in the deputy, addresses are in the deputy. `threads`: parked thread ids.
+    `pending`: signal numbers queued when it was hollowed (their siginfo codes in `pending_codes`).
+    `arguments`: start and end of the process's own command line.  `was_stopped`: by a signal, when it was hollowed.
+    `death_signal`: what it is sent when its parent ends.
+    """
+
+    pid: int
+    deputy_fd: int
+    shim_fd: int
+    signal_fd: int
+    code: int
+    stack: int
+    threads: list[int]
+    descriptors: list[int]
+    pending: list[int]
+    pending_codes: list[int]
+    start_ticks: int = 0
+    arguments: tuple[int, int] = (0, 0)
+    was_stopped: bool = False
+    death_signal: int = 0
+
+    @property
+    def own_fds(self) -> frozenset[int]:
+        """The descriptors that belong to the deputy, not to the process."""
+        return frozenset((self.deputy_fd, self.shim_fd, self.signal_fd))
+
+    @property
+    def site(self) -> int:
+        """Address of a `syscall` instruction in the deputy's page."""
+        return self.code + SITE_OFFSET
+
+    @property
+    def own_ranges(self) -> tuple[tuple[int, int], ...]:
+        """The deputy's pages: (start, end) each."""
+        return ((self.code, self.code + PAGE_BYTES), (self.stack, self.stack + PAGE_BYTES))
+
+    def to_json(self) -> dict[str, Any]:
+        """The record as plain JSON types."""
+        record: dict[str, Any] = msgspec.to_builtins(self)
+        return record
+
+    @classmethod
+    def from_json(cls, record: dict[str, Any]) -> Hollow:
+        """The record again. Raises msgspec.ValidationError."""
+        return msgspec.convert(record, cls)
+
+
+Fault = Callable[[str], None]
+
+
+def _no_fault(step: str) -> None:
+    pass
+
+
+def hollow(pid: int, freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault) -> Hollow:
+    """Make the frozen process `pid` a deputy and release the freezer; blocks some 10 ms.
+
+    Raises HollowFailed with the process unharmed: frozen as before, because a copy of it may run elsewhere; or, with
+    `thaw_on_failure`, running and out of the freezer. Raises ProcessGone with the freezer released.
+    `fault` is called with the name of each step before it; a test lets it raise.
+    """
+    return hollow_family([pid], freezer, thaw_on_failure=thaw_on_failure, fault=fault)[pid]
+
+
+def hollow_family(
+    pids: Sequence[int], freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault
+) -> dict[int, Hollow]:
+    """The same for all of a family in one freezer, the root first: all of them become deputies, or none does.
+
+    Members that have been killed meanwhile are left out; ProcessGone is for the root.
+    """
+    try:
+        return _hollow(pids, freezer, fault)
+    except HollowFailed:
+        if thaw_on_failure:
+            _release_quietly(freezer)
+        raise
+    except ProcessGone:
+        _release_quietly(freezer)
+        raise
+
+
+def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Hollow]:
+    root = pids[0]
+    try:
+        for pid in pids:
+            _refuse_unsuitable(pid, root)
+        family = seize_family(pids, freezer)
+    except ProcessGone:
+        raise
+    except (OSError, MosixError) as error:
+        raise HollowFailed(root, str(error)) from error
+    everyone = [tracee for tracees in family.values() for tracee in tracees]
+    try:
+        with contextlib.ExitStack() as undo:
+            records: dict[int, Hollow] = {}
+            for pid, tracees in family.items():
+                with _unless_member(pid, root):
+                    records[pid] = _prepare(pid, tracees, undo, fault)
+            undo.pop_all()
+    except BaseException as error:
+        # Frozen before it is let go, so that it does not run an instruction.
+        freezer.refreeze()
+        release_all(everyone)
+        if isinstance(error, ProcessGone) or not isinstance(error, Exception):
+            raise
+        raise HollowFailed(root, str(error)) from error
+    # To leave a group the kernel lets them wait for some 10 ms, about as long as it takes to drop their memory.
+    leaving = threading.Thread(target=_release_quietly, args=(freezer,), name="leave the freezer")
+    with contextlib.suppress(RuntimeError):  # no thread is to be had: an error here would let the original run
+        leaving.start()
+    try:
+        for pid, tracees in family.items():
+            try:
+                if pid in records:
+                    if pid != root and records[pid].death_signal:  # its body has that from the body of its parent
+                        _quietly(tracees[0].call, Call.PRCTL, _PR_SET_PDEATHSIG, 0)
+                    become_deputy(pid, tracees, records[pid])
+                    continue
+            except ProcessGone:
+                if pid == root:
+                    raise
+            release_all(tracees)
+    except BaseException:
+        release_all(everyone)
+        raise
+    finally:
+        if leaving.is_alive():
+            leaving.join()
+        _release_quietly(freezer)
+    return records
+
+
+@contextlib.contextmanager
+def _unless_member(pid: int, root: int) -> Iterator[None]:
+    """The death of a member is seen by whoever looks after it; only the root's is the end of the move."""
+    try:
+        yield
+    except ProcessGone:
+        if pid == root:
+            raise
+
+
+def _release_quietly(freezer: Freezer) -> None:
+    with contextlib.suppress(OSError, MosixError):
+        freezer.release()
+
+
+def _refuse_unsuitable(pid: int, root: int) -> None:
+    with _unless_member(pid, root):
+        status = read_status(pid)
+        if status.get("Seccomp", "0") != "0":
+            raise HollowFailed(pid, "its system calls are restricted by seccomp")
+        if status.get("State", "").startswith(("Z", "X")):
+            raise ProcessGone(pid)
+
+
+def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault: Fault) -> Hollow:
+    """Everything that can fail. `undo` is left able to take all of it back."""
+    main = tracees[0]
+    fault("prepare")
+    pending = [info for shared in (True, False) for info in main.pending(shared)]
+    own_before = _descriptors(pid)
+    for tracee in tracees:
+        undo.callback(_quietly, tracee.put_back)
+        tracee.prepare()
+    fault("pages")
+    code, stack = _map_pages(main, undo)
+    main.write(code, CODE)
+    fault("channel")
+    fds = open_channel(main, stack, undo)
+    for tracee in tracees:
+        fault("rseq")
+        registration = tracee.rseq()
+        if registration.address:
+            tracee.unregister_rseq(registration)
+            undo.callback(_quietly, tracee.register_rseq, registration)
+    main.call(Call.PRCTL, _PR_GET_PDEATHSIG, stack)
+    (death_signal,) = struct.unpack("i", main.read(stack, 4))
+    fault("ready")
+    stat = read_stat(pid)
+    return Hollow(
+        start_ticks=int(stat[START_TICKS]),
+        arguments=(int(stat[_ARGUMENTS_START]), int(stat[_ARGUMENTS_END])),
+        was_stopped=bool(main.stop_signal or main.swallowed),
+        death_signal=death_signal,
+        pid=pid,
+        deputy_fd=fds[0],
+        shim_fd=fds[1],
+        signal_fd=fds[2],
+        code=code,
+        stack=stack,
+        threads=[tracee.tid for tracee in tracees[1:]],
+        descriptors=own_before,
+        pending=[struct.unpack_from("i", info)[0] for info in pending],
+        pending_codes=[struct.unpack_from("i", info, 8)[0] for info in pending],
+    )
+
+
+def _map_pages(main: Tracee, undo: contextlib.ExitStack) -> tuple[int, int]:
+    """Addresses of code and stack.  The copy runs already, so nothing may be asked for that the process could be denied
+    although CRIU has got its own pages: none that is writable and executable (PR_SET_MDWE), none within RLIMIT_DATA.
+    """
+
+    def page(hint: int, protection: int, flags: int) -> int:
+        address = main.call(Call.MMAP, hint, PAGE_BYTES, protection, _MAP_PRIVATE_ANONYMOUS | flags, WORD, 0)
+        undo.callback(_quietly, main.call, Call.MUNMAP, address, PAGE_BYTES)
+        return address
+
+    code = page(_CODE_HINT, _PROT_RX, _MAP_NORESERVE)  # the flag keeps it from being merged with other code of ours
+    try:
+        return code, page(code + 2 * PAGE_BYTES, _PROT_RW, 0)
+    except InjectedCallFailed:
+        return code, page(code + 2 * PAGE_BYTES, _PROT_RW, _MAP_GROWSDOWN)  # a stack does not count as data
+
+
+def open_channel(main: Tracee, scratch: int, undo: contextlib.ExitStack) -> list[int]:
+    """Make the socket pair and the signalfd at numbers the process is unlikely to use itself."""
+    base = max(min(descriptor_limit(main.tid), _FD_CEILING) - 2 * _OWN_FDS, 3)
+    main.call(Call.SOCKETPAIR, _AF_UNIX, _SOCK_SEQPACKET | _SOCK_CLOEXEC, 0, scratch)
+    low = list(struct.unpack("ii", main.read(scratch, 8)))
+    for fd in low:
+        undo.callback(_quietly, main.call, Call.CLOSE, fd)
+    main.write(scratch, struct.pack("Q", ALL_SIGNALS))
+    low.append(main.call(Call.SIGNALFD4, WORD, scratch, 8, _SFD_NONBLOCK | _SFD_CLOEXEC))
+    undo.callback(_quietly, main.call, Call.CLOSE, low[-1])
+    high = []
+    for fd in low:
+        try:
+            high.append(main.call(Call.FCNTL, fd, _F_DUPFD_CLOEXEC, base))
+        except InjectedCallFailed:  # those that it has to spare are lower ones
+            high.append(main.call(Call.FCNTL, fd, _F_DUPFD_CLOEXEC, 0))
+        undo.callback(_quietly, main.call, Call.CLOSE, high[-1])
+    for fd in low:
+        main.call(Call.CLOSE, fd)
+    main.write(scratch, bytes(8))
+    return high
+
+
+def _descriptors(pid: int) -> list[int]:
+    try:
+        return sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
+    except FileNotFoundError as error:
+        raise ProcessGone(pid) from error
+
+
+def _quietly(action: Callable[..., Any], *arguments: Any) -> None:
+    """Undo as much as can be undone: one failure must not keep the others from being undone."""
+    with contextlib.suppress(OSError, MosixError):
+        action(*arguments)
+
+
+def become_deputy(pid: int, tracees: list[Tracee], record: Hollow) -> None:
+    """The point of no return: nothing here raises but ProcessGone."""
+    main = tracees[0]
+    zeros = record.stack + PAGE_BYTES // 2
+    for which in range(3):
+        _quietly(main.call, Call.SETITIMER, which, zeros, 0)
+    for timer in read_timers(pid):  # disarmed, not deleted: see posix_timers
+        _quietly(main.call, Call.TIMER_SETTIME, int(timer["ID"]), 0, zeros, 0)
+    for tracee in tracees[1:]:
+        _quietly(_forget_own_signals, tracee, record.stack)
+    # Children that are deputies as well end here without being waited for: their bodies' parent waits for those.
+    _quietly(main.write, record.stack, struct.pack("4Q", _SIG_IGN, 0, 0, 0))
+    _quietly(main.call, Call.RT_SIGACTION, signal.SIGCHLD, record.stack, 0, 8)
+    for mapping in read_mappings(pid):
+        if mapping.is_shared_anonymous or mapping.name.startswith("/SYSV"):
+            # Nobody outside the family has it, and here it would stay.
+            _quietly(main.call, Call.MADVISE, mapping.start, mapping.end - mapping.start, _MADV_REMOVE)
+    for start, end in _droppable(pid, record.own_ranges):
+        _drop(main, start, end)
+    run_as_deputy(tracees, record)
+
+
+def _forget_own_signals(thread: Tracee, scratch: int) -> None:
+    """The body has what waits for this thread alone.  A parked one reads nothing, and would have it again at home."""
+    for info in thread.pending(shared=False):
+        thread.write(scratch, struct.pack("3Q", 1 << (signal_number(info) - 1), 0, 0))  # the set, and no time to wait
+        thread.call(Call.RT_SIGTIMEDWAIT, scratch, 0, scratch + 8, 8)
+
+
+def run_as_deputy(tracees: list[Tracee], record: Hollow) -> None:
+    """Let the prepared threads go, into the deputy's code.  Raises ProcessGone."""
+    main = tracees[0]
+    for tracee in tracees[1:]:
+        with contextlib.suppress(ProcessGone):
+            tracee.set_registers(_entry(tracee, record.code + PARK_OFFSET))
+    registers = _entry(main, record.code + RUN_OFFSET)
+    registers.rsp = record.stack + PAGE_BYTES - _STACK_ROOM
+    registers.rdi, registers.rsi = record.deputy_fd, record.signal_fd
+    main.set_registers(registers)
+    release_all(tracees)
+
+
+def _entry(tracee: Tracee, address: int) -> Registers:
+    assert tracee.saved is not None
+    registers = tracee.saved.copy()
+    registers.rip, registers.eflags, registers.rax, registers.orig_rax = address, _EFLAGS_PLAIN, 0, WORD
+    return registers
+
+
+def _droppable(pid: int, own: tuple[tuple[int, int], ...]) -> list[tuple[int, int]]:
+    """Ranges whose pages are dropped: all but the kernel's, ours, and argv and environ, which ps shows."""
+    first, last = argument_range(pid)
+    keep = (first & -PAGE_BYTES, -(-last // PAGE_BYTES) * PAGE_BYTES)
+    ranges: list[tuple[int, int]] = []
+    for mapping in without(read_mappings(pid), *own, keep):
+        if mapping.is_special:
+            continue
+        if ranges and ranges[-1][1] == mapping.start:
+            ranges[-1] = (ranges[-1][0], mapping.end)
+        else:
+            ranges.append((mapping.start, mapping.end))
+    return ranges
+
+
+def _drop(main: Tracee, start: int, end: int) -> None:
+    """Drop the pages; pages of shared mappings stay with the file or the others who share them."""
+    try:
+        main.call(Call.MADVISE, start, end - start, _MADV_DONTNEED)
+    except OSError:
+        # Locked or huge pages among them (EINVAL): one mapping at a time, locked ones in the way made for them.
+        for mapping in read_mappings(main.tid):
+            low, high = max(start, mapping.start), min(end, mapping.end)
+            if low >= high:
+                continue
+            for advice in (_MADV_DONTNEED, _MADV_DONTNEED_LOCKED):
+                with contextlib.suppress(OSError):
+                    main.call(Call.MADVISE, low, high - low, advice)
+                    break
+            else:
+                _quietly(main.call, Call.MUNLOCK, low, high - low)
+                _quietly(main.call, Call.MADVISE, low, high - low, _MADV_DONTNEED)

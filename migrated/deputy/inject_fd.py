@@ -1,0 +1,40 @@
+"""Putting a descriptor of ours into a held deputy."""
+
+from __future__ import annotations
+
+import fcntl
+import socket
+import struct
+from collections.abc import Mapping
+
+from migrated.core.x86 import Call
+from migrated.deputy.channel import DeputyChannel
+from migrated.deputy.create import Hollow
+from migrated.ptrace.tracee import Tracee
+
+_CONTROL_BYTES = 24
+
+
+def take_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int) -> int:
+    """Have `pid`, whose prepared thread is `main`, know our `fd`; its number there.  Raises OSError, ProcessGone."""
+    scratch, control = hollow.stack, hollow.stack + 128
+    channel = DeputyChannel.open(pid, hollow)
+    try:
+        channel.hand_over(fd)
+    finally:
+        channel.close()
+    # struct msghdr, its one struct iovec at 64, a byte at 96, the control message with the descriptor at 128
+    main.write(scratch, struct.pack("7Q8x2Q", 0, 0, scratch + 64, 1, control, _CONTROL_BYTES, 0, scratch + 96, 1))
+    main.call(Call.RECVMSG, hollow.deputy_fd, scratch, socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
+    return int(struct.unpack("16xi", main.read(control, 20))[0])
+
+
+def put_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int, numbers: Mapping[int, int]) -> None:
+    """The same, by these numbers, with O_CLOEXEC or 0 for each."""
+    arrived = take_descriptor(main, pid, hollow, fd)
+    # What has arrived may have a number that is wanted.
+    spare = main.call(Call.FCNTL, arrived, fcntl.F_DUPFD, max(numbers) + 1)
+    main.call(Call.CLOSE, arrived)
+    for number, flags in numbers.items():
+        main.call(Call.DUP3, spare, number, flags)
+    main.call(Call.CLOSE, spare)

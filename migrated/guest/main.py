@@ -1,0 +1,214 @@
+"""Start of a guest shim: `python -m migrated.guest.main`, its specification as JSON on standard input.
+
+Opens three listeners on this node's cluster address (control, pages, files), says their ports as one JSON line on
+standard output, forks the page receiver and the file pump, and then is the guest shim until the guest is gone.
+What became of the guest stays readable under the run directory for home to ask (`guest-fate`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import json
+import logging
+import os
+import shutil
+import signal
+import socket
+import sys
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.criu.page_server import start_page_server
+from migrated.guest.reconnect import answer_again
+from migrated.guest.shim import GuestShim
+from migrated.jail.guest_records import GuestSpec, write_guest
+from migrated.linux.fork_child import Child, fork_child
+from migrated.linux.process_title import set_title
+from migrated.linux.resumable_stream import ResumableStream, Stream
+from migrated.linux.spawn import answer_daemon
+from migrated.linux.syscalls import set_parent_death_signal
+from migrated.linux.syslog import log_to_syslog
+from migrated.memory.receive import ImagedMemory, Memory, StreamedMemory
+from migrated.memory.stream import keys_of
+from migrated.mfs.client.connection import PumpReason
+from migrated.mfs.client.proxy import pump
+from migrated.mfs.protocol.sequence import Order
+from migrated.resources.files.guest import Files
+from migrated.wire.link import Connection, Link, introduced, peers_count
+from migrated.wire.messages import Hello
+from migrated.wire.tls_streams import answer, join, notice_outages, tune
+from omprotocol.certificates import Identity, server_context
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+CONNECT_TIMEOUT_S = scaled(30.0)
+PAGES_TIMEOUT_S = scaled(120.0)
+NEVER_RAN, RAN = "never-ran", "ran"
+
+
+def main() -> int:
+    """Run one guest shim to its end."""
+    spec = msgspec.json.decode(sys.stdin.buffer.read(), type=GuestSpec)
+    set_title("guest", f"for PID {spec.pid} of node {spec.home}")
+    for signo in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(signo, _not_now)  # not ignored: that would be inherited by CRIU, which ends its own by SIGTERM
+    os.umask(0o077)
+    log_to_syslog("omdiscd-guest")
+    directory = Path(spec.run_dir) / "guests" / spec.migration_id
+    (directory / "images").mkdir(mode=0o700, parents=True)
+    identity = spec.identity
+    listeners = {name: _listen(spec.address, spec.ports) for name in ("control", "pages", "files")}
+    answer_daemon(json.dumps({name: listener.getsockname()[1] for name, listener in listeners.items()}))
+    hello = Hello(migration_id=spec.migration_id, token=spec.token, protocol=spec.protocol)
+    server_context(identity)  # made before the forks, which then have it too
+    fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
+    memory: Memory
+    if spec.streamed:
+        memory = StreamedMemory(listeners["pages"], keys_of(spec.token, spec.migration_id))
+    else:
+        memory = ImagedMemory(
+            fork_child(
+                "pages",
+                {listeners["pages"].fileno()},
+                lambda: _receive_pages(spec, identity, hello, listeners["pages"], directory),
+            )
+        )
+    carrier: Child | None = None
+    tell_mounted = -1
+    order: Order | None = None
+    if fuse_fd is not None:
+        files, fuse = listeners["files"], fuse_fd
+        mounted, tell_mounted = os.pipe()
+        order = writes = Order()
+        keep = {files.fileno(), fuse, mounted, writes.tell}
+        carrier = fork_child("files", keep, lambda: _carry_files(spec, identity, hello, files, fuse, mounted, writes))
+        os.close(mounted)
+        os.close(writes.tell)
+    listeners["files"].close()
+    if not spec.streamed:
+        listeners["pages"].close()
+    write_guest(directory, spec, os.getpid(), 0)
+    try:
+        files_of_home = Files(fuse_fd, carrier, tell_mounted)
+        asyncio.run(_serve(spec, identity, hello, listeners["control"], directory, files_of_home, memory, order))
+    finally:
+        fate = RAN if (directory / "ran").exists() else NEVER_RAN
+        directory.with_suffix(".fate").write_text(fate)
+        shutil.rmtree(directory, ignore_errors=True)
+    return 0
+
+
+async def _serve(
+    spec: GuestSpec,
+    identity: Identity,
+    hello: Hello,
+    listener: socket.socket,
+    directory: Path,
+    files: Files,
+    memory: Memory,
+    order: Order | None,
+) -> None:
+    first: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
+
+    async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = Connection(reader, writer)
+        try:
+            if not await introduced(connection, spec.home, hello) or first.cancelled():
+                connection.abort()
+                return
+            tune(writer.get_extra_info("socket"))
+            if first.done():
+                first.result().resume(connection, await peers_count(connection))
+            else:
+                first.set_result(Link(connection, hello, order))
+        except (MosixError, OSError) as error:
+            _log.info("link.not_restored", extra={"pid": spec.pid, "why": str(error)})
+            connection.abort()
+
+    server = await asyncio.start_server(accepted, sock=listener, ssl=server_context(identity))
+    try:
+        if (await asyncio.wait({first}, timeout=CONNECT_TIMEOUT_S))[0]:
+            await GuestShim(spec, identity, directory, first.result(), files, memory).run()
+        else:
+            _log.warning("guest.home_never_came", extra={"home": spec.home, "pid": spec.pid})
+            first.cancel()
+            files.end()
+            memory.end()
+    finally:
+        server.close()
+
+
+def _receive_pages(spec: GuestSpec, identity: Identity, hello: Hello, listener: socket.socket, directory: Path) -> int:
+    stream = answer(listener, identity, spec.pages_from, hello, PAGES_TIMEOUT_S)
+    ours, theirs = socket.socketpair()
+    server = start_page_server(str(directory / "images"), theirs.fileno())
+    theirs.close()
+    join(ours, stream)
+    ours.close()
+    stream.close()
+    try:
+        server.wait(CONNECT_TIMEOUT_S)
+    except MosixError as error:
+        _log.warning("guest.pages_lost", extra={"pid": spec.pid, "why": str(error)})
+        return 1
+    return 0
+
+
+def _carry_files(
+    spec: GuestSpec,
+    identity: Identity,
+    hello: Hello,
+    listener: socket.socket,
+    fuse_fd: int,
+    mounted: int,
+    order: Order,
+) -> int:
+    connection = answer(listener, identity, spec.home, hello, CONNECT_TIMEOUT_S)
+    stream: Stream = connection
+    if spec.protocol != FIRST_PROTOCOL:
+        stream = ResumableStream(
+            notice_outages(connection), partial(answer_again, spec, hello, listener, mounted), leads=False
+        )
+    if not os.read(mounted, 1):
+        return 0
+    set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: the end of the pipe stops it, and it frees who waits
+    end = pump(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order)
+    is_usual = end.reason not in (PumpReason.STALLED, PumpReason.BROKEN)  # home goes when the process has left, too
+    _log.log(
+        logging.DEBUG if is_usual else logging.WARNING,
+        "guest.files_end",
+        extra={"pid": spec.pid, "why": end.reason.value, "requests": end.requests},
+    )
+    return 0
+
+
+def _listen(address: str, ports: tuple[int, int]) -> socket.socket:
+    """A listener on a free port of the range.  Raises MosixError when all are taken."""
+    first, last = ports
+    start = os.getpid() % (last - first + 1)
+    for step in range(last - first + 1):
+        listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of earlier guests may linger
+        try:
+            listener.bind((address, first + (start + step) % (last - first + 1)))
+            listener.listen(8)
+        except OSError as error:
+            listener.close()
+            if error.errno != errno.EADDRINUSE:
+                raise
+        else:
+            return listener
+    raise MosixError("no-port", f"All TCP ports from {first} to {last} are taken by guests.")
+
+
+def _not_now(_signo: int, _frame: object) -> None:
+    """A shim ends with its process, not when it is told to."""
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,255 @@
+"""A guest that goes on to another node: frozen, dumped from inside its jail, its pages sent straight there.
+
+The body stays frozen here until home says Finish (it runs there) or Resume (it goes on here: `undo`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+import socket
+from pathlib import Path
+from typing import Any
+
+from migrated.criu.syscall_overrides import restricted_ids
+from migrated.guest.relays import GuestRelays
+from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.images.codec import read_images
+from migrated.jail.guest_records import GuestSpec
+from migrated.jail.jail import Jail
+from migrated.linux.fork_child import fork_child
+from migrated.probe.fds import external_name
+from migrated.probe.pending_connects import calls_itself
+from migrated.probe.relatives import waits_in_vfork
+from migrated.probe.same_files import list_files
+from migrated.probe.sched_attributes import read_attributes
+from migrated.probe.status import companions, descendants, personality_of
+from migrated.probe.sysv_ipc import objects
+from migrated.probe.timed_waits import Wait, put_down, read_waits
+from migrated.ptrace.short_transfers import finish_transfers, go_on, make_ready
+from migrated.relay.packet_pipes import packet_pipes_of, plain
+from migrated.resources.files.msync import write_back
+from migrated.resources.inet.guest import GuestNetwork
+from migrated.resources.inet.socket_states import socket_states
+from migrated.resources.sysv.sem_undo import Undo, family_undo
+from migrated.survey.refresh_images import bring_up_to_date
+from migrated.survey.retry import SETTLING_S, until_asleep, until_settled
+from migrated.survey.transient_states import (
+    COMPARING_LOOKS,
+    acquired_reason,
+    may_compare_files,
+    passing_reason,
+    unasked_status_reason,
+)
+from migrated.wire.fault_points import fault_point
+from migrated.wire.image_transfer import send_images
+from migrated.wire.link import Link
+from migrated.wire.messages import Dumped, Hello, SendOn
+from migrated.wire.tls_streams import dial, join
+from omprotocol.certificates import Identity
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+FREEZE_TIMEOUT_S = scaled(10.0)
+DUMP_TIMEOUT_S = scaled(120.0)
+PAGES_TIMEOUT_S = scaled(60.0)
+_TRIES, _PAUSE_S, _LOOK_S = 100, 0.01, 0.001
+
+
+class Stays(MosixError):
+    """The family has a reason to stay where it is; it runs on."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__("unmovable", why)
+
+
+class Departing:
+    """One attempt to go on."""
+
+    def __init__(
+        self,
+        jail: Jail,
+        spec: GuestSpec,
+        relays: GuestRelays,
+        network: GuestNetwork,
+        calls: GuestCalls,
+        directory: Path,
+        events: asyncio.Queue[dict[str, Any]],
+    ) -> None:
+        self._jail = jail
+        self._spec = spec
+        self._relays = relays
+        self._network = network
+        self._calls = calls
+        # Its own, so that what is late of an earlier attempt is not taken for this one's.
+        self._images = directory / "jail" / f"onward-{secrets.token_hex(4)}"
+        self._events = events
+        self._waits: list[Wait] | None = None
+
+    async def send(self, order: SendOn, identity: Identity, body: int, home: Link) -> Dumped:
+        """Freeze, dump and send; what home is to be told when it has the images.  `body` is its PID on this machine.
+
+        Raises MosixError, OSError, TimeoutError.
+        """
+        if why := acquired_reason(self._jail.family(), None if order.node == self._spec.home else os.getsid(body)):
+            raise Stays(why)
+        waits = self._waits = await self._freeze(body)
+        if why := self._relays.reason_to_stay():
+            raise Stays(why)
+        await asyncio.to_thread(write_back, self._jail.family())
+        self._network.stop()
+        self._network.give_up_calls(self._jail.family())
+        datagrams = self._network.take_datagrams(self._jail.family())
+        self._relays.drain_output()
+        unread = self._relays.take_unread(self._jail.family())
+        host_pids = self._jail.host_pids()
+        undo = self._undo(body, host_pids)
+        keys = self._relays.keys(lambda: host_pids)
+        packet_pipes, states = packet_pipes_of(host_pids), socket_states(host_pids)
+        until_asleep(self._jail.family())
+        attributes = read_attributes(self._jail.family())  # who is stopped is not seen so just after the dump
+        local, remote_end = socket.socketpair()
+        hello = Hello(migration_id=order.migration_id, token=order.token, protocol=self._spec.protocol)
+
+        def carry() -> int:
+            remote = dial(order.address, order.port, identity, order.node, hello)
+            join(remote_end, remote)
+            remote.close()
+            return 0
+
+        child = fork_child("pages", {remote_end.fileno()}, carry)
+        remote_end.close()
+        try:
+            external = [name for key in keys.values() if (name := external_name(key))]
+            self._calls.go_on()  # CRIU has the stopped processes map its parasite, and that call is heard
+            with plain(packet_pipes, host_pids):
+                self._jail.send("dump", [local.fileno()], name=self._images.name, external=external, leave_running=True)
+                local.close()
+                await fault_point(self._spec.run_dir, "guest-dumping")
+                async with asyncio.timeout(DUMP_TIMEOUT_S):
+                    while (event := await self._events.get()).get("name", self._images.name) != self._images.name:
+                        pass
+            if event["ev"] != "dumped":
+                raise MosixError("dump-failed", str(event.get("message")))
+            if await child.wait(PAGES_TIMEOUT_S) != 0:
+                raise MosixError("pages-lost", "its memory did not reach the other node")
+            bring_up_to_date(self._images, self._jail.family(), waits)
+        finally:
+            local.close()
+            child.kill()
+        family = set(self._jail.family())
+        served_jail = self._jail.init_pid if self._spec.root == "mfs" else None
+        files = list_files({inner: pid for inner, pid in host_pids.items() if pid in family}, served_jail)
+        await send_images(home, read_images(self._images) | files)
+        return Dumped(
+            keys=keys,
+            packet_pipes=packet_pipes,
+            socket_states=states,
+            unread=unread,
+            offsets=offsets_of(body),
+            personality=personality_of(body),
+            attributes=attributes,
+            undo=undo,
+            datagrams=datagrams,
+            inside=self._network.inside,
+        )
+
+    def _undo(self, body: int, host_pids: dict[int, int]) -> dict[int, Undo]:
+        """What the family would undo on semaphores, by PID in the jail; it stays frozen."""
+        sets = objects("sem", body)
+        if not sets:
+            return {}
+        family = [body, *(pid for pid in self._jail.family() if pid != body)]
+        found = family_undo(family, self._jail, sets)
+        self._jail.freeze(FREEZE_TIMEOUT_S)
+        return {inside: found[host] for inside, host in host_pids.items() if host in found}
+
+    async def _freeze(self, body: int) -> list[Wait]:
+        """As `freeze_settled`, but not at a moment that passes, and when it has accepted all connections with itself:
+        home cannot make those again.
+
+        Those that it is making would be forgotten: if that does not take long, it has them, too.
+        """
+        loop = asyncio.get_running_loop()
+        soon_s = loop.time() + SETTLING_S
+        for _ in range(_TRIES):
+            waits = await freeze_settled(self._jail, body, self._calls)
+            await self._network.said()
+            family = self._jail.family()
+            everybody = [*family, *(child for pid in family for child in companions(pid))]
+            passing = passing_reason(everybody)
+            if not passing and restricted_ids(family):
+                passing = unasked_status_reason(everybody)
+            is_unsettled = loop.time() < soon_s and self._network.is_unsettled(family)
+            is_calling = self._network.calls_itself or calls_itself(family, self._network.asking)
+            if not (passing or is_calling or is_unsettled):
+                return waits
+            go_on(family, self._jail, waits)
+            await until_settled(self._network.is_unsettled, family)
+        raise Stays(passing or "it does not accept, or read, a connection that it has made with itself")
+
+    def undo(self) -> None:
+        """The body goes on here, as soon as it is thawed."""
+        self._relays.give_back()
+        if self._waits is not None:
+            make_ready(self._jail.family(), self._jail, self._waits)
+        shutil.rmtree(self._images, ignore_errors=True)
+
+
+async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]:
+    """Freeze the family, `body` being its head, but not at a moment that passes: in the middle of a vfork, in which its
+    parent cannot be held, or while somebody lives whose parent has ended, and who would be left without home.
+
+    Returns who was waiting for a time.  Who waits for an answer of this shim has it before that.  Raises Stays,
+    MosixError, TimeoutError.
+    """
+    for look in range(_TRIES):
+        # It may be so for long: nobody is stopped to find that out.
+        if not (why := _why_not_now(jail.family(), body)):
+            waits = read_waits(jail.family())
+            await _stand_still(jail, calls)
+            waits = put_down(waits)
+            why = _why_not_now(jail.family(), body)
+            if not why and not (look < COMPARING_LOOKS and may_compare_files(jail.family())):
+                if finish_transfers([body, *(pid for pid in jail.family() if pid != body)], jail):
+                    await _stand_still(jail, calls)
+                return waits
+            go_on(jail.family(), jail, waits)
+        await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_LOOK_S))
+    raise Stays(why)
+
+
+def _why_not_now(family: list[int], body: int) -> str:
+    """Empty when these processes can go."""
+    if any(map(waits_in_vfork, family)):
+        return "a child of it has not yet begun its own program"
+    left = set(family) - {body, *descendants(body)}
+    names = set()
+    for pid in left:
+        with contextlib.suppress(OSError):  # it has ended
+            names.add(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
+    return f"it has started {', '.join(sorted(names))} in the background, which cannot come along" if names else ""
+
+
+async def _stand_still(jail: Jail, calls: GuestCalls) -> None:
+    jail.hold()
+    try:
+        async with asyncio.timeout(FREEZE_TIMEOUT_S):
+            while not jail.is_frozen:
+                calls.recalls.restart(for_a_move=True)
+                await asyncio.sleep(_LOOK_S)
+    except BaseException:
+        jail.thaw()
+        raise
+
+
+def offsets_of(pid: int) -> dict[str, int]:
+    """The position of every open descriptor, by number."""
+    offsets: dict[str, int] = {}
+    for entry in Path(f"/proc/{pid}/fdinfo").iterdir():
+        with contextlib.suppress(OSError, ValueError, IndexError):
+            offsets[entry.name] = int(entry.read_text().split("pos:")[1].split()[0])
+    return offsets

@@ -1,0 +1,67 @@
+"""A guest's part after a connection to home has broken: wait for home to connect again, unless it has given up.
+
+Only the daemon of home can say that it has.  While that does not answer, the guest waits, up to its grace time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import time
+
+from migrated.jail.guest_records import GuestSpec
+from migrated.linux.poll import readable
+from migrated.linux.resumable_stream import StreamLost
+from migrated.wire.messages import Hello
+from migrated.wire.tls_streams import answer, notice_outages, pauses
+from omprotocol.errors import MosixError
+from omprotocol.peer import call
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+_ASK_TIMEOUT_S = scaled(1.5)
+"""Shorter than the shim waits for its pump to stop."""
+_ACCEPT_S = 0.01
+_PUMP_PAUSE_S = 0.5
+"""At the ordinary end of a guest its pump is stopped sooner, and so asks nobody."""
+GIVEN_UP = "home has given the guest up"
+
+
+async def until_given_up(spec: GuestSpec) -> str:
+    """Return when home says that it no longer wants the guest.  Cancelled when home has connected again."""
+    waits = pauses()
+    while True:
+        await asyncio.sleep(next(waits))
+        if await _is_given_up(spec):
+            return GIVEN_UP
+
+
+def answer_again(spec: GuestSpec, hello: Hello, listener: socket.socket, stop_fd: int) -> ssl.SSLSocket:
+    """In the pump: the file server's next connection.  Blocks.  Raises StreamLost, also when `stop_fd` is readable."""
+    end_s = time.monotonic() + spec.silence_s
+    for pause_s in pauses(_PUMP_PAUSE_S):
+        ready = readable([listener.fileno(), stop_fd], pause_s)
+        if stop_fd in ready or time.monotonic() > end_s:
+            break
+        if ready:
+            try:
+                return notice_outages(answer(listener, spec.identity, spec.home, hello, _ACCEPT_S))
+            except MosixError as error:
+                _log.debug("files.not_restored", extra={"pid": spec.pid, "why": error.message})
+        elif asyncio.run(_is_given_up(spec)):
+            break
+    raise StreamLost("home did not connect again")
+
+
+async def _is_given_up(spec: GuestSpec) -> bool:
+    args = {"pid": spec.pid, "migration_id": spec.migration_id}
+    try:
+        said = await call(
+            spec.home_address, spec.home_port, spec.identity, spec.home, "guest-wanted", args, _ASK_TIMEOUT_S
+        )
+    except MosixError as error:
+        _log.debug("guest.home_unreachable", extra={"pid": spec.pid, "why": error.message})
+        return False
+    return said.get("wanted") is False

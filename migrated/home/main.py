@@ -1,0 +1,89 @@
+"""Start of a home shim: `python -m migrated.home.main`, its specification as JSON on standard input.
+
+The daemon starts it in a session of its own.  It says one line, "ready", on standard output when its request
+socket can be connected to, and keeps nothing of the daemon after that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from pathlib import Path
+
+import msgspec
+
+from migrated.core.commit_states import State
+from migrated.deputy.process_lock import Claim
+from migrated.home.journal import Journal, Record
+from migrated.home.shim import HomeShim
+from migrated.home.state import HomeSpec, HomeState
+from migrated.linux.process_title import set_title
+from migrated.linux.spawn import answer_daemon
+from migrated.linux.syslog import log_to_syslog
+from migrated.probe.status import ProcessVanished, boot_id, read_facts
+from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
+
+_CLAIM_TIMEOUT_S = scaled(10.0)
+
+
+def main() -> int:
+    """Run one home shim to its end."""
+    spec = msgspec.json.decode(sys.stdin.buffer.read(), type=HomeSpec)
+    set_title("home", f"for PID {spec.pid}")
+    for signo in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(signo, _not_now)  # not ignored: that would be inherited by CRIU, which ends its own by SIGTERM
+    os.umask(0o077)
+    log_to_syslog("omdiscd-home")
+    paths = Paths(run_dir=Path(spec.run_dir), state_dir=Path(spec.state_dir))
+    claim = Claim.take(paths.run_dir / "away" / str(spec.pid), spec.pid, _CLAIM_TIMEOUT_S)
+    try:
+        pidfd = os.pidfd_open(spec.pid)
+        facts = read_facts(spec.pid)
+    except (ProcessLookupError, ProcessVanished):
+        facts = None
+    if facts is None or facts.start_ticks != spec.start_ticks:
+        claim.release()  # it has ended: the daemon sees that, too
+        return 1
+    record = Record(
+        pid=spec.pid,
+        start_ticks=spec.start_ticks,
+        boot_id=boot_id(),
+        migration_id="",
+        epoch=0,
+        state=State.LOCAL,
+        home=spec.node,
+        node=spec.node,
+        address="",
+        uid=facts.uid,
+        command=facts.comm,
+    )
+    shim = HomeState(
+        spec=spec,
+        identity=spec.identity,
+        journal=Journal(paths.journal_dir),
+        record=record,
+        claim=claim,
+        pidfd=pidfd,
+    )
+    asyncio.run(_serve(shim, shim.work_dir / "control"))
+    return 0
+
+
+async def _serve(shim: HomeState, socket_path: Path) -> None:
+    socket_path.unlink(missing_ok=True)
+    serving = asyncio.create_task(HomeShim(shim).run(socket_path), name="home shim")
+    while not socket_path.exists() and not serving.done():
+        await asyncio.sleep(0)
+    answer_daemon("ready")
+    await serving
+
+
+def _not_now(_signo: int, _frame: object) -> None:
+    """A shim ends with its process, not when it is told to."""
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,57 @@
+"""Home's part after a connection to a guest has broken: connect again until the guest answers or is known to be gone.
+
+A refused connection proves nothing, since a firewall refuses in the same way.  Only the host's daemon can say that a
+guest has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+
+from migrated.home.outcome_query import ENDED, ask_once
+from migrated.home.state import Destination, HomeState, Residence
+from migrated.linux.clock import now
+from migrated.wire.link import reconnect
+from migrated.wire.messages import Hello
+from migrated.wire.tls_streams import dial, notice_outages, pauses
+from omprotocol.certificates import Identity
+from omprotocol.errors import MosixError
+
+_log = logging.getLogger(__name__)
+
+
+def survive_outages(shim: HomeState, residence: Residence) -> None:
+    """The guest is about to be told to run: from now on its link is restored when it breaks."""
+    there = residence.destination
+
+    async def recover() -> str:
+        for pause_s in pauses():
+            try:
+                await reconnect(residence.link, there.address, residence.control_port, shim.identity, there.node)
+            except MosixError as error:
+                _log.debug("link.not_restored", extra={"pid": shim.pid, "node": there.node, "why": error.message})
+            else:
+                _log.info("link.restored", extra={"pid": shim.pid, "node": there.node})
+                return ""
+            if await ask_once(shim.identity, there.address, there.port, there.node, residence.migration_id) in ENDED:
+                return f"node {there.node} says that the guest has ended"
+            if shim.lease.certainly_gone(now()):
+                break
+            await asyncio.sleep(pause_s)
+        return f"node {there.node} could not be reached within lease_s and grace_s"
+
+    residence.link.survive_outages(recover)
+
+
+def dial_again(there: Destination, port: int, identity: Identity, hello: Hello) -> ssl.SSLSocket:
+    """In the file server: a new connection to the guest's pump.  Blocks until there is one, or the shim kills us."""
+    waits = pauses()
+    while True:
+        time.sleep(next(waits))
+        try:
+            return notice_outages(dial(there.address, port, identity, there.node, hello))
+        except MosixError as error:
+            _log.debug("files.not_restored", extra={"node": there.node, "why": error.message})

@@ -1,0 +1,155 @@
+"""How the memory of a process leaves home: out of the frozen original by `memory_stream`, or as CRIU writes it.
+
+The second way is for what a dump cannot leave in the process, shared and locked memory; home would hold a copy of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Future
+
+from migrated.core.compatibility import PROTOCOL
+from migrated.core.deleted_suffix import DELETED
+from migrated.criu.dump import DumpRequest, run_dump
+from migrated.criu.prefork import Standby
+from migrated.home.state import HomeState, Residence
+from migrated.images.codec import images_of
+from migrated.images.pagemap import Run, take_memory_left, without
+from migrated.linux.fork_child import Child, fork_child
+from migrated.memory.stream import STREAMS, MemoryCut, keys_of, send_memory
+from migrated.probe.maps import read_mappings
+from migrated.probe.pagemap import own_pages
+from migrated.probe.status import ProcessFacts
+from migrated.wire.fault_points import fault_point, fault_point_blocking
+from migrated.wire.messages import Hello, Images
+from migrated.wire.tls_streams import CONNECT_TIMEOUT_S, dial, join
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+PAGES_TIMEOUT_S = scaled(120.0)
+_PART_BYTES = 64 << 10
+_LARGE_BYTES = 4 << 20
+
+
+async def dump_leaving_memory(
+    shim: HomeState, residence: Residence, request: DumpRequest, helper: Standby
+) -> list[Run]:
+    """Dump the process, send the few pages that are in the images, and return where the others are.
+
+    Raises MosixError, OSError, ValueError.
+    """
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        request.page_server_fd, request.leave_memory = ours.fileno(), True
+        dumping = asyncio.create_task(asyncio.to_thread(run_dump, request, helper))
+        await fault_point(shim.spec.run_dir, "home-pages")
+        theirs.close()
+        await dumping
+    changed = [
+        (one.start, one.end - one.start)
+        for one in read_mappings(request.pid)
+        # What only looks like a file, huge pages for one, has pages of its own kind.
+        if one.is_file and not one.is_shared and one.flags[1] == "w" and not one.name.endswith(DELETED)
+    ]
+    memory = take_memory_left(request.images_dir, request.pid, changed)
+    for path in images_of(request.images_dir, "pages-"):
+        with path.open("rb") as image:
+            while data := image.read(_PART_BYTES):
+                await residence.link.send(Images({path.name: data}, are_complete=False))
+        path.unlink()
+    return memory
+
+
+@contextlib.asynccontextmanager
+async def carried(residence: Residence, pid: int, early: list[Run]) -> AsyncIterator[Callable[[list[Run]], None]]:
+    """Send the memory of the frozen process, and be done with it at the end: what is `certain` at once, the rest when
+    the dump has told where it is.  Yields whom to tell that.
+    """
+    told: Future[list[Run]] = Future()
+    if not residence.streamed:
+        yield told.set_result
+        return
+    place = (residence.destination.address, residence.pages_port)
+    keys = keys_of(residence.token, residence.migration_id)
+    streams: list[socket.socket] = []
+    over = threading.Event()
+
+    def memory() -> Iterator[Run]:
+        yield from early
+        yield from without(told.result(), early)
+
+    def send(number: int) -> None:
+        if not early:
+            told.result()  # who connects must have something to say
+        with socket.create_connection(place, CONNECT_TIMEOUT_S) as stream:
+            streams.append(stream)
+            if over.is_set():
+                return
+            stream.settimeout(None)
+            send_memory(stream, keys, number, pid, memory())
+
+    sending = asyncio.gather(*(asyncio.to_thread(send, number) for number in range(STREAMS)), return_exceptions=True)
+    try:
+        yield told.set_result
+    finally:  # the copy is complete, or of no use: what went wrong here, the guest's node has noticed and said
+        over.set()
+        if not told.done():
+            told.set_exception(MemoryCut("there is no dump"))
+        for stream in streams:
+            with contextlib.suppress(OSError):
+                stream.shutdown(socket.SHUT_RDWR)
+        await sending
+
+
+def certain(facts: ProcessFacts) -> list[Run]:
+    """Large memory that a dump leaves as it is: only where code is, CRIU puts some of its own for a moment.
+
+    The page tables of terabytes that a program has merely reserved are not looked at: it stands still meanwhile.
+    """
+    plain, room = [], 2 * facts.rss_bytes
+    for one in read_mappings(facts.pid):
+        size = one.end - one.start
+        if one.flags == "rw-p" and one.name in ("", "[heap]") and not one.is_file and _LARGE_BYTES <= size <= room:
+            plain.append(one)
+            room -= size
+    with open(f"/proc/{facts.pid}/pagemap", "rb", buffering=0) as pagemap:
+        return [(start, end - start) for one in plain for start, end in own_pages(pagemap.fileno(), one)]
+
+
+async def dump_with_memory(shim: HomeState, residence: Residence, request: DumpRequest, helper: Standby) -> None:
+    """Dump the process with all of its memory going to the guest's node.  Raises MosixError, TimeoutError."""
+    ours, theirs = socket.socketpair()
+    pages = _stream_pages(shim, residence, theirs)
+    try:
+        request.page_server_fd = ours.fileno()
+        await asyncio.to_thread(run_dump, request, helper)
+        ours.close()
+        if await pages.wait(PAGES_TIMEOUT_S) != 0:
+            raise MosixError(
+                "pages-lost",
+                f"The memory of process {shim.pid} did not reach the other node; it goes on at home.",
+            )
+    finally:
+        ours.close()
+        pages.kill()
+
+
+def _stream_pages(shim: HomeState, residence: Residence, local: socket.socket) -> Child:
+    """Fork the process that carries CRIU's page stream from `local` to the guest's node; closes `local` here."""
+    destination = residence.destination
+    hello = Hello(migration_id=residence.migration_id, token=residence.token, protocol=PROTOCOL)
+
+    def carry() -> int:
+        fault_point_blocking(shim.spec.run_dir, "home-pages")
+        remote = dial(destination.address, residence.pages_port, shim.identity, destination.node, hello)
+        join(local, remote)
+        remote.close()
+        return 0
+
+    child = fork_child("pages", {local.fileno()}, carry)
+    local.close()
+    return child

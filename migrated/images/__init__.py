@@ -1,0 +1,1 @@
+"""CRIU's image files: the codec, and one file per correction."""

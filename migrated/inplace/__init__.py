@@ -1,0 +1,1 @@
+"""Restore in place: a returning process is written into its deputy, without CRIU."""

@@ -1,0 +1,145 @@
+"""A deputy whose body has begun another program by execve(2) becomes that program, without that call.
+
+The call could end the deputy half way, and would give it the rights of a set-user-ID file with memory that its user
+has written.  So all that the kernel knows of a program is set piece by piece, by the deputy itself and with its own
+rights: where its parts lie, the auxiliary vector, the link `exe`.  At every step it can be a deputy again.
+Source: PR_SET_MM_MAP(2const); prctl_set_mm_map in kernel/sys.c.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import struct
+from pathlib import Path
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.x86 import WORD, Call
+from migrated.deputy.create import Hollow
+from migrated.linux.cached_stat import quiet_stat
+from migrated.probe.maps import Mapping, read_stat
+from migrated.ptrace.process_state import BodyState, Program
+from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
+
+_BOUNDS = (23, 24, 42, 43, 44, 25, 45, 46, 47, 48)
+"""Code, data, start of the heap and of the stack, arguments, environment: counted as read_stat does."""
+_BEFORE_BREAK, _ARGUMENTS = 5, slice(6, 8)
+_PR_SET_MM, _PR_SET_MM_MAP = 35, 14
+_MAP = struct.Struct("=12QIi")  # struct prctl_mm_map
+_SCRATCH_BYTES = 2048
+_MOVE_THERE = 3  # MREMAP_MAYMOVE | MREMAP_FIXED
+_STACK = 0x132  # MAP_GROWSDOWN | MAP_ANONYMOUS | MAP_FIXED | MAP_PRIVATE
+_CLONE_VM, _CLONE_NEWUSER = 0x100, 0x1000_0000
+
+
+def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
+    """That of a stopped process, which calls its file `path`.  Raises OSError, ProcessGone."""
+    versions = {
+        one.name: _version(f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}")
+        for one in mappings
+        if one.is_file and one.flags == "r-xp" and not one.name.endswith(DELETED)
+    }
+    return Program(path, _bounds(pid), _vector(pid), versions)
+
+
+def is_other_program(hollow: Hollow, program: Program) -> bool:
+    """Whether the deputy is not, or no longer, laid out as this one.  Raises OSError, ProcessGone."""
+    bounds = _bounds(hollow.pid)
+    bounds[_ARGUMENTS] = hollow.arguments  # it may show another line
+    return bounds != program.bounds or _vector(hollow.pid) != program.vector
+
+
+def program_reasons(pid: int, program: Program) -> list[str]:
+    """Why the deputy `pid` cannot become this program; empty when it can."""
+    if program.path.endswith(DELETED):
+        return [f"it has begun {program.path} while away"]
+    for name, version in program.versions.items():
+        try:
+            if _version(f"/proc/{pid}/root{name}") != version:
+                return [f"{name} is another file at home"]
+        except OSError as error:
+            return [f"{name} is not to be had at home ({error.strerror})"]
+    return []
+
+
+def emptied(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping]:
+    """What `become_program` leaves of the mappings `present`: the kernel's own, beginning where they are `wanted`."""
+    distance = _distance(present, wanted)
+    return [
+        Mapping(one.start + distance, one.end + distance, one.flags, one.offset, one.inode, one.name)
+        for one in present
+        if one.is_special
+    ]
+
+
+def become_program(main: Tracee, hollow: Hollow, present: list[Mapping], state: BodyState) -> None:
+    """Leave the held deputy, whose mappings are `present`, nothing but its own pages, and make it the program of
+    `state` with an empty stack.  Raises OSError, ProcessGone, TimeoutError.
+    """
+    for one in present:
+        if not one.is_special:
+            main.call(Call.MUNMAP, one.start, one.end - one.start)
+    if distance := _distance(present, state.mappings):
+        for one in sorted((one for one in present if one.is_special), key=lambda one: -distance * one.start):
+            size = one.end - one.start
+            main.call(Call.MREMAP, one.start, size, size, _MOVE_THERE, one.start + distance)
+    for one in state.mappings:
+        if one.name == "[stack]":
+            main.call(Call.MMAP, one.start, one.end - one.start, one.protection, _STACK, WORD, 0)
+    _tell_kernel(main, hollow.stack, state)
+
+
+def _tell_kernel(main: Tracee, scratch: int, state: BodyState) -> None:
+    program = state.program
+    path = os.fsencode(program.path) + b"\0"
+    if max(len(path), _MAP.size + len(program.vector)) > _SCRATCH_BYTES:
+        raise OSError(errno.ENAMETOOLONG, f"{program.path[:80]}...: path too long")
+    main.write(scratch, path)
+    file = main.call(Call.OPEN, scratch, os.O_RDONLY | os.O_CLOEXEC, 0)
+    try:
+        layout = *program.bounds[:_BEFORE_BREAK], state.brk, *program.bounds[_BEFORE_BREAK:]
+        main.write(scratch, _MAP.pack(*layout, scratch + _MAP.size, len(program.vector), file) + program.vector)
+        arguments = _PR_SET_MM, _PR_SET_MM_MAP, scratch, _MAP.size, 0
+        try:
+            main.call(Call.PRCTL, *arguments)
+        except InjectedCallFailed as error:
+            if error.errno != errno.EPERM:
+                raise
+            _call_as_capable(main, arguments)
+    finally:
+        main.call(Call.CLOSE, file)
+
+
+def _call_as_capable(main: Tracee, arguments: tuple[int, ...]) -> None:
+    """To set `exe` takes a capability in the caller's own user namespace.  A child in a new one has that, and the same
+    memory: any user may do so, where the administrator allows these namespaces.  The child never runs.
+    """
+    child = main.clone(_CLONE_VM | _CLONE_NEWUSER)
+    try:
+        child.prepare(main.site)
+        child.call(Call.PRCTL, *arguments)
+    finally:
+        os.kill(child.tid, signal.SIGKILL)
+        child.detach()
+        main.call(Call.WAIT4, child.tid, 0, WAIT_ALL, 0)
+
+
+def _distance(present: list[Mapping], wanted: list[Mapping]) -> int:
+    """How far the kernel's own mappings must be moved."""
+    here, there = (next((one.start for one in side if one.is_special), 0) for side in (present, wanted))
+    return there - here
+
+
+def _bounds(pid: int) -> list[int]:
+    stat = read_stat(pid)
+    return [int(stat[field]) for field in _BOUNDS]
+
+
+def _vector(pid: int) -> bytes:
+    return Path(f"/proc/{pid}/auxv").read_bytes()
+
+
+def _version(path: str) -> tuple[int, int]:
+    status = quiet_stat(path)
+    return status.st_size, status.st_mtime_ns

@@ -1,0 +1,405 @@
+"""Coming home in place: the deputy gets the body's memory and state and is the process again.
+
+Order: plan (looks only), begin (threads and layout), write_pages, put, finish. Up to the last lines of finish,
+abort() makes it a deputy again. While it is half made the kernel kills it if we die: it must not run then.
+Calls after begin() must come from the same thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import signal
+import struct
+from collections.abc import Iterator, Sequence
+from collections.abc import Mapping as Table
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.errors import RefillFailed
+from migrated.core.file_locks import FLOCK
+from migrated.core.x86 import PAGE_BYTES, WORD, Call
+from migrated.deputy.blob import CODE
+from migrated.deputy.channel import late_signals
+from migrated.deputy.cmdline import show_own_arguments
+from migrated.deputy.create import Hollow, become_deputy
+from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.inject_fd import put_descriptor, take_descriptor
+from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
+from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
+from migrated.inplace.replace_exe import become_program, emptied, is_other_program, program_reasons
+from migrated.inplace.restore_state import mark, revive_process, revive_rights, revive_thread, start_timers
+from migrated.inplace.restore_threads import match_threads
+from migrated.inplace.snapshot import vdso_digest_of
+from migrated.inplace.vdso_layout import HomeLayout, home_layout
+from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
+from migrated.linux.syscalls import copy_descriptor
+from migrated.mfs.server.open_fd_access import open_served
+from migrated.probe.fds import SET
+from migrated.probe.maps import Mapping, read_mappings, read_status, read_threads, without
+from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_open_files
+from migrated.ptrace.guard_regions import set_guards
+from migrated.ptrace.madvise import lock_again
+from migrated.ptrace.process_state import BodyState, OpenFile
+from migrated.ptrace.restart_registers import resumable
+from migrated.ptrace.seize import release_all, seize_all
+from migrated.ptrace.tracee import Tracee
+from migrated.ptrace.tty_ioctls import set_foreground
+from migrated.ptrace.vdso import read_vdso
+from migrated.ptrace.write_memory import put_pages
+from migrated.resources.anonfd.restore import join_sets, leave_sets, made, set_like
+from migrated.resources.files.status_flags import set_status_flags
+from migrated.resources.locks.taken_remotely import TakenLock, take_back, take_over
+from omprotocol.errors import MosixError
+
+_MAP_FIXED, _MAP_ANONYMOUS, _MAP_SHARED, _MAP_PRIVATE = 0x10, 0x20, 1, 2
+_PROT_WRITE = 2
+_O_CLOEXEC = 0o2000000
+_SIG_IGN = 1
+
+
+class Refill:
+    """One homecoming of `pid`, the deputy described by `hollow`, with the body's `state`."""
+
+    def __init__(
+        self,
+        pid: int,
+        hollow: Hollow,
+        state: BodyState,
+        relays: Table[str, int] | None = None,
+        gifts: Table[int, int] | None = None,
+        file_server: int | None = None,
+        locks: Sequence[TakenLock] = (),
+        mapped: Table[str, int] | None = None,
+        inherited: Table[int, tuple[int, int]] | None = None,
+    ) -> None:
+        """`relays`: the body's link of each relay (as /proc/BODY/fd shows it) -> its descriptor at home; None: taken
+        by number and kind.  `gifts`: the body's number of what the original does not have yet -> our descriptor for it.
+        `file_server`: who has the body's files open at home.  `locks`: those that the body has taken while away.
+        `mapped`: our descriptors for what it has mapped and cannot open, by name.  `inherited`: by number, PID and
+        number of the same open file in a process that is restored earlier.
+        """
+        self.pid = pid
+        self._hollow = hollow
+        self._state = state
+        self._relays = relays
+        links = {entry.fd: entry.link for entry in state.files}
+        locked = {links[one.lock.fd]: one.fd for one in locks if one.lock.kind == FLOCK}
+        self._locked = {entry.fd: locked[entry.link] for entry in state.files if entry.link in locked}
+        self._gifts = {**(gifts or {}), **self._locked}
+        self._inherited = inherited or {}
+        self._sets: list[OpenFile] = []
+        self._records = [one for one in locks if one.lock.kind != FLOCK]
+        self._to_close: list[int] = []
+        self._file_server = file_server
+        self._mapped = mapped or {}
+        self._tracees: list[Tracee] = []
+        self._descriptors: DescriptorPlan | None = None
+        self._layout = HomeLayout(state.mappings)
+        self.is_other_program = False
+        """Whether the body has begun one; known from `plan` on."""
+
+    def plan(self) -> list[str]:
+        """Why it is not possible, for people; empty when it is. Changes nothing. Raises ProcessGone."""
+        state, hollow = self._state, self._hollow
+        home = [entry for entry in read_open_files(self.pid) if entry.fd not in hollow.own_fds]
+        follow_renames(home, state.files, self._inode_at)
+        self._sets = [entry for entry in home if entry.link == SET]
+        self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._gifts, *self._inherited})
+        reasons = list(self._descriptors.reasons)
+        if loses_lock(home, state.files, read_file_locks(self.pid)):
+            reasons.append("it has closed a file at home that it has locked")
+        reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in hollow.own_fds]
+        if state.cwd.endswith(DELETED) and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
+            reasons.append("it stands in a directory that it has removed while away")
+        self.is_other_program = is_other_program(hollow, state.program)
+        reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
+        reasons += self._plan_vdso()
+        reasons += layout_reasons(*self.layouts())
+        if without(self._layout.mappings, *hollow.own_ranges) != self._layout.mappings:
+            reasons.append("its memory lies where the deputy is")
+        with Path(f"/proc/{self.pid}/mem").open("rb", buffering=0) as memory:
+            memory.seek(hollow.code)
+            if memory.read(len(CODE)) != CODE:
+                reasons.append("it is no deputy")
+        here = set(read_threads(self.pid))
+        reasons += [
+            f"thread id {thread.tid} is taken at home"
+            for thread in state.threads
+            if thread.tid not in here and os.path.exists(f"/proc/{thread.tid}")
+        ]
+        if state.filters > FILTERS_OF_A_JAIL:
+            reasons.append("it has restricted its system calls")
+        reasons += state.confined
+        if state.threads[0].tid != self.pid:
+            reasons.append("its process id differs")
+        return reasons
+
+    def _plan_vdso(self) -> list[str]:
+        state, present = self._state, self._present()
+        if not state.vdso:
+            return [] if state.vdso_digest == vdso_digest_of(self.pid, present) else ["the other node's kernel differs"]
+        try:
+            self._layout = home_layout(state.mappings, state.vdso, present, read_vdso(self.pid, present))
+        except OSError as error:
+            return [str(error.strerror)]
+        return []
+
+    def makes(self) -> list[tuple[int, str]]:
+        """Number and kind of each descriptor for events that must be made."""
+        opens = self._descriptors.opens if self._descriptors is not None else []
+        return [(entry.fd, entry.link) for entry in opens if entry.kind == "anonymous"]
+
+    def layouts(self) -> tuple[list[Mapping], list[Mapping]]:
+        """The mappings that the deputy keeps, without its own pages, and those of the body."""
+        present, wanted = self._present(), self._layout.mappings
+        return emptied(present, wanted) if self.is_other_program else present, wanted
+
+    def begin(self) -> None:
+        """Hold the deputy and give it the body's threads and layout. Raises RefillFailed, ProcessGone; abort() then."""
+        if self._descriptors is None:
+            raise RefillFailed(self.pid, "it was not planned")
+        with self._explained():
+            self._tracees = seize_all(self.pid)
+            for tracee in self._tracees:
+                tracee.die_with_us()
+                self._prepare(tracee)
+            match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
+            main = self._tracees[0]
+            show_own_arguments(main, self._hollow)
+            if self.is_other_program:
+                state = replace(self._state, mappings=self._layout.mappings)
+                become_program(main, self._hollow, self._present(), state)
+            if main.call(Call.BRK, self._state.brk) != self._state.brk:
+                raise RefillFailed(self.pid, "its heap does not fit")
+            for step in layout_steps(self._present(), self._layout.mappings):
+                self._lay(main, step)
+            main.write(self._layout.proxy_address, self._layout.proxy)
+            set_guards(main, self._state.guards)
+
+    @property
+    def held(self) -> Tracee:
+        """Its main thread, from `begin` on."""
+        return self._tracees[0]
+
+    @property
+    def threads(self) -> Sequence[Tracee]:
+        """All of them, that one first."""
+        return self._tracees
+
+    def write_pages(self, address: int, data: bytes) -> None:
+        """Put memory of the body in place. Raises RefillFailed for addresses that are not the process's."""
+        end = address + len(data)
+        if any(address < high and low < end for low, high in self._hollow.own_ranges):
+            raise RefillFailed(self.pid, f"pages at {address:#x} are not its own")
+        with self._explained():
+            put_pages(self._tracees[0], address, data)
+
+    def put(self, fd: int, numbers: list[int]) -> None:
+        """Put our descriptor `fd` at the descriptors `numbers` of the process.  Raises RefillFailed."""
+        flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in read_open_files(self.pid)}
+        leave_sets(self._tracees[0], self._sets, numbers)
+        self._put(fd, {number: flags.get(number, 0) for number in numbers})
+
+    def _put(self, fd: int, numbers: Table[int, int]) -> None:
+        """`numbers`: with O_CLOEXEC or 0 for each."""
+        with self._explained():
+            put_descriptor(self._tracees[0], self.pid, self._hollow, fd, numbers)
+
+    def take_foreground(self, number: int, group: int) -> None:
+        """Put `group` into the foreground of the terminal behind descriptor `number`; the process leads its session."""
+        with self._explained():
+            set_foreground(self._tracees[0], number, group)
+
+    def finish(self) -> None:
+        """Give it the rest of the state and let it run; nothing of ours is left. Raises RefillFailed, ProcessGone;
+        abort() then, which works until the deputy's own descriptors are closed.
+        """
+        self.restore()
+        self.complete()
+        self.take_locks()
+        self.end_deputy()
+        self.let_go()
+
+    def restore(self) -> None:
+        """First part of finish: all but signals, timers and registers."""
+        assert self._descriptors is not None
+        threads = {thread.tid: thread for thread in self._state.threads}
+        with self._explained():
+            leave_sets(self._tracees[0], self._sets, {*self._descriptors.replaced, *self._gifts})
+            for tracee in self._tracees:
+                revive_thread(tracee, threads[tracee.tid], self._hollow.stack)
+            revive_process(self._tracees[0], self._state, self._descriptors, self._hollow.stack, self._reopen)
+            self._give()
+            set_status_flags(self._tracees[0], self._state.files)
+            lock_again(self._tracees[0], self._state.locked)
+            revive_rights(self._tracees, self._state, self._hollow.stack)
+
+    def complete(self) -> None:
+        """Second part: what ticks or waits."""
+        main = self._tracees[0]
+        with self._explained():
+            late = late_signals(self.pid, self._hollow)
+            assert self._descriptors is not None
+            for entry in self._descriptors.events:
+                set_like(self.pid, entry)
+            join_sets(main, self.pid, self._state.files, self._hollow.stack)
+            start_timers(main, self._state, self._hollow.stack)
+            self._queue_signals(main, late)
+
+    def _give(self) -> None:
+        files = {entry.fd: entry for entry in self._state.files}
+        for number, holder in self._inherited.items():
+            if is_same_open_file(holder, (self.pid, number)):
+                mark(self._tracees[0], number, files[number].flags)
+            else:
+                self._to_close.append(number)
+                self._hand_over(copy_descriptor(*holder), files[number])
+        for fd in set(self._gifts.values()):
+            wanted = [files[number] for number, ours in self._gifts.items() if ours == fd]
+            if wanted[0].fd in self._locked:
+                os.lseek(fd, wanted[0].offset, os.SEEK_SET)
+                fcntl.fcntl(fd, fcntl.F_SETFL, wanted[0].flags)
+            self._to_close += [entry.fd for entry in wanted]
+            self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC for entry in wanted})
+
+    def take_locks(self) -> None:
+        """Third part: the record locks."""
+        main, scratch = self._tracees[0], self._hollow.stack
+        begun: list[TakenLock] = []
+        with self._explained():
+            try:
+                for record in self._records:
+                    begun.append(record)
+                    take_over(main, scratch, record)
+            except BaseException:
+                for record in begun:
+                    take_back(main, scratch, record)
+                raise
+
+    def end_deputy(self) -> None:
+        """Fourth part: nothing of ours is left in it."""
+        main, threads = self._tracees[0], {thread.tid: thread for thread in self._state.threads}
+        with self._explained():
+            main.move_site()
+            for fd in sorted(self._hollow.own_fds):
+                main.call(Call.CLOSE, fd)
+            for start, end in self._hollow.own_ranges:
+                main.call(Call.MUNMAP, start, end - start)
+            for tracee in self._tracees:
+                tracee.set_registers(resumable(threads[tracee.tid]))
+                tracee.set_mask(threads[tracee.tid].mask)
+
+    def let_go(self) -> None:
+        """Last part: it runs, as itself.  Never raises."""
+        tracees, self._tracees = self._tracees, []
+        release_all(tracees)
+
+    def forget_ended_children(self) -> None:
+        """Drop the SIGCHLD of children that have ended while it was held: the body had its own."""
+        main, scratch = self._tracees[0], self._hollow.stack
+        with self._explained():
+            for action in (struct.pack("4Q", _SIG_IGN, 0, 0, 0), self._state.actions.get(signal.SIGCHLD, bytes(32))):
+                main.write(scratch, action)
+                main.call(Call.RT_SIGACTION, signal.SIGCHLD, scratch, 0, 8)
+
+    def abort(self) -> None:
+        """Make it a deputy again, before finish() has succeeded. Never raises; harmless when nothing was begun."""
+        tracees, self._tracees = self._tracees, []
+        if not tracees:
+            return
+        with contextlib.suppress(OSError, MosixError):
+            for number in self._to_close:  # or a deputy would keep what its body gives back
+                tracees[0].call(Call.CLOSE, number)
+            for tracee in tracees:
+                with contextlib.suppress(OSError):
+                    tracee.unregister_rseq(tracee.rseq())
+            become_deputy(self.pid, tracees, self._hollow)
+            return
+        release_all(tracees)
+
+    @contextlib.contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, TimeoutError) as error:
+            raise RefillFailed(self.pid, str(error)) from error
+
+    def _inode_at(self, path: str) -> int | None:
+        with contextlib.suppress(OSError):
+            return os.stat(f"/proc/{self.pid}/root{path}").st_ino
+        return None
+
+    def _present(self) -> list[Mapping]:
+        return without(read_mappings(self.pid), *self._hollow.own_ranges)
+
+    def _prepare(self, tracee: Tracee) -> None:
+        tracee.prepare(self._hollow.site)
+        assert tracee.saved is not None
+        # sigaltstack refuses while the stack pointer lies in the old alternative stack.
+        tracee.saved.rsp = self._hollow.stack + PAGE_BYTES
+
+    def _lay(self, main: Tracee, step: Step) -> None:
+        size = step.end - step.start
+        match step:
+            case Unmap():
+                main.call(Call.MUNMAP, step.start, size)
+            case Protect():
+                main.call(Call.MPROTECT, step.start, size, step.protection)
+            case Grow():
+                main.write(step.start, b"\0")
+            case Map(path=""):
+                main.call(Call.MMAP, step.start, size, step.protection, self._kind(step) | _MAP_ANONYMOUS, WORD, 0)
+            case Map():
+                writes = step.is_shared and (step.protection & _PROT_WRITE or self._state.wishes.may_write(step.start))
+                if step.path in self._mapped:
+                    fd = take_descriptor(main, self.pid, self._hollow, self._mapped[step.path])
+                else:
+                    main.write(self._hollow.stack, os.fsencode(step.path) + b"\0")
+                    fd = main.call(Call.OPEN, self._hollow.stack, os.O_RDWR if writes else os.O_RDONLY, 0)
+                main.call(Call.MMAP, step.start, size, step.protection, self._kind(step), fd, step.offset)
+                main.call(Call.CLOSE, fd)
+
+    def _kind(self, step: Map) -> int:
+        sharing = _MAP_SHARED if step.is_shared else _MAP_PRIVATE
+        return sharing | _MAP_FIXED | self._state.wishes.mapped_with(step.start)
+
+    def _reopen(self, entry: OpenFile) -> bool:
+        """Put in place what the process itself cannot open: descriptors for events, and a file that the body has open
+        and the process may not; whether that is really so.
+        """
+        if entry.kind == "anonymous":
+            self._hand_over(made(entry), entry)
+            return True
+        if self._file_server is None:
+            return False
+        fd = open_served(self._file_server, self.pid, entry.link, entry.flags & ~CREATION_FLAGS)
+        if fd is None:
+            return False
+        os.lseek(fd, entry.offset, os.SEEK_SET)
+        self._hand_over(fd, entry)
+        return True
+
+    def _hand_over(self, fd: int, entry: OpenFile) -> None:
+        """Put our descriptor, which is closed, in the place of `entry`."""
+        try:
+            self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC})
+        finally:
+            os.close(fd)
+
+    def _queue_signals(self, main: Tracee, late: list[bytes]) -> None:
+        own = int(read_status(self.pid).get("NSpid", str(self.pid)).split()[-1])
+        scratch = self._hollow.stack
+        for info in (*self._state.pending, *late):
+            main.write(scratch, info)
+            main.call(Call.RT_SIGQUEUEINFO, own, struct.unpack_from("i", info)[0], scratch)
+        threads = {tracee.tid: tracee for tracee in self._tracees}
+        for thread in self._state.threads:
+            for info in thread.pending:
+                main.write(scratch, info)
+                signo = struct.unpack_from("i", info)[0]
+                # Only a thread itself may say that it was sent by tgkill(2).
+                threads[thread.tid].call(Call.RT_TGSIGQUEUEINFO, own, thread.tid, signo, scratch)

@@ -1,0 +1,181 @@
+"""Giving a held deputy the body's state, call by call: per thread and for the process.
+
+Every function needs a prepared Tracee and the address of a scratch page of which it uses the first half. Raises
+OSError when the kernel refuses what must not be left out.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import struct
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+from migrated.core.x86 import Call
+from migrated.inplace.fd_diff import SEEKABLE_KINDS, DescriptorPlan
+from migrated.probe.maps import read_status
+from migrated.ptrace.capabilities import assume_rights
+from migrated.ptrace.fd_state import CREATION_FLAGS, read_limits
+from migrated.ptrace.madvise import ask_again
+from migrated.ptrace.posix_timers import restore_timers
+from migrated.ptrace.process_state import BodyState, OpenFile, ThreadState
+from migrated.ptrace.timerfd_state import set_timer_descriptor
+from migrated.ptrace.tracee import InjectedCallFailed, Rseq, Tracee
+
+_PR_SET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 1, 3, 4, 15, 36
+_SS_ONSTACK = 1
+_O_CLOEXEC = 0o2000000
+_PATH_BYTES_MAX = 2047
+_NEVER = frozenset({9, 19})
+_REFUSED = frozenset({errno.EACCES, errno.EPERM})
+
+
+def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
+    """Everything of a thread but its registers and mask."""
+    start, flags, padding, size = struct.unpack("QiiQ", thread.alternate_stack)
+    tracee.write(scratch, struct.pack("QiiQ", start, flags & ~_SS_ONSTACK, padding, size))
+    tracee.call(Call.SIGALTSTACK, scratch, 0)
+    tracee.call(Call.SET_ROBUST_LIST, thread.robust_list[0], thread.robust_list[1] or 24)
+    tracee.call(Call.SET_TID_ADDRESS, thread.clear_tid)
+    if Path(f"/proc/{tracee.tid}/comm").read_bytes().rstrip(b"\n") != thread.name:
+        tracee.write(scratch, thread.name[:15] + b"\0")
+        tracee.call(Call.PRCTL, _PR_SET_NAME, scratch)
+    # What the guest's node could not keep the same is not worth failing for.
+    with contextlib.suppress(InjectedCallFailed):
+        if os.getpriority(os.PRIO_PROCESS, tracee.tid) != thread.nice:
+            tracee.call(Call.SETPRIORITY, 0, 0, thread.nice)
+    tracee.register_rseq(Rseq(*thread.rseq))
+    tracee.set_xstate(thread.xstate)
+
+
+def revive_process(
+    main: Tracee, state: BodyState, plan: DescriptorPlan, scratch: int, reopen: Callable[[OpenFile], bool]
+) -> None:
+    """Descriptors, directory, umask, limits, signal actions.  `reopen` puts in place what the process itself
+    cannot open: descriptors for events, and a file that it may not open any more, if it may have it.
+    """
+    flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in state.files}
+    _copy(main, plan, flags)
+    for fd in plan.marks:
+        mark(main, fd, flags[fd])
+    for fd in plan.closes:
+        main.call(Call.CLOSE, fd)
+    for entry in plan.opens:
+        if entry.kind == "anonymous":
+            reopen(entry)
+            continue
+        try:
+            _open(main, entry, scratch)
+        except InjectedCallFailed as error:
+            if error.errno not in _REFUSED or not reopen(entry):
+                raise
+    for source, target in plan.twins:
+        main.call(Call.DUP3, source, target, flags[target])
+    for entry in plan.seeks:
+        main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
+    # A directory that home has renamed or deleted is still the one the original stands in.
+    if os.readlink(f"/proc/{main.tid}/cwd") != state.cwd and os.path.isdir(f"/proc/{main.tid}/root{state.cwd}"):
+        main.write(scratch, _path(state.cwd))
+        main.call(Call.CHDIR, scratch)
+    main.call(Call.UMASK, state.umask)
+    _actions(main, state, scratch)
+    main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
+    ask_again(main, state.wishes)
+
+
+def mark(main: Tracee, fd: int, flags: int) -> None:
+    """Have a descriptor be closed by execve(2) or not, as O_CLOEXEC in these flags says."""
+    main.call(Call.FCNTL, fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC if flags & _O_CLOEXEC else 0)
+
+
+def revive_rights(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> None:
+    """Limits, and what every thread, the main thread first, may do.  After whatever needed those it left home with; a
+    change of rights also changes what is set behind it here.
+    """
+    _limits(tracees[0], state, scratch)
+    threads = {thread.tid: thread for thread in state.threads}
+    for tracee in tracees:
+        thread = threads[tracee.tid]
+        assume_rights(tracee, thread.rights, scratch)
+        tracee.call(Call.PRCTL, _PR_SET_PDEATHSIG, thread.death_signal)
+        tracee.call(Call.PERSONALITY, thread.personality)
+    with contextlib.suppress(InjectedCallFailed):
+        if tracees[0].call(Call.PRCTL, _PR_GET_DUMPABLE) != state.dumpable:
+            tracees[0].call(Call.PRCTL, _PR_SET_DUMPABLE, state.dumpable)
+
+
+def start_timers(main: Tracee, state: BodyState, scratch: int) -> None:
+    """POSIX timers under their old numbers, then the interval timers and those behind descriptors."""
+    restore_timers(main, state.timers, scratch)
+    for which, setting in enumerate(state.interval_timers):
+        if any(setting):
+            main.write(scratch, armed(setting))
+            main.call(Call.SETITIMER, which, scratch, 0)
+    for entry in state.files:
+        if entry.timer is not None and entry.twin == entry.fd:
+            set_timer_descriptor(main, entry.fd, entry.timer, scratch)
+
+
+def armed(setting: bytes) -> bytes:
+    """A struct itimerval as it must be set again. One that has run out, with its signal still pending, shows no time
+    left; set like that it would be off for good, while the kernel would have gone on with the next interval.
+    """
+    interval, value = setting[:16], setting[16:]
+    return setting if any(value) else interval + interval
+
+
+def _copy(main: Tracee, plan: DescriptorPlan, flags: Mapping[int, int]) -> None:
+    """One may be copied to where another is still to be copied from, as after `3>&1 1>&2 2>&3`."""
+    targets = {target for _, target in plan.copies}
+    in_the_way = targets & {source for source, _ in plan.copies}
+    spares = {fd: main.call(Call.FCNTL, fd, fcntl.F_DUPFD, max(targets) + 1) for fd in in_the_way}
+    for source, target in plan.copies:
+        main.call(Call.DUP3, spares.get(source, source), target, flags[target])
+    for spare in spares.values():
+        main.call(Call.CLOSE, spare)
+
+
+def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:
+    main.write(scratch, _path(entry.link))
+    fd = main.call(Call.OPEN, scratch, entry.flags & ~CREATION_FLAGS, 0)
+    if entry.is_served and os.stat(f"/proc/{main.tid}/fd/{fd}").st_ino != entry.inode:
+        main.call(Call.CLOSE, fd)
+        raise OSError(errno.ESTALE, f"{entry.link} has just been replaced")
+    if fd != entry.fd:
+        main.call(Call.DUP3, fd, entry.fd, entry.flags & _O_CLOEXEC)
+        main.call(Call.CLOSE, fd)
+    if entry.kind in SEEKABLE_KINDS and entry.offset:
+        main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
+
+
+def _path(path: str) -> bytes:
+    encoded = os.fsencode(path)
+    if len(encoded) > _PATH_BYTES_MAX:
+        raise OSError(errno.ENAMETOOLONG, f"{path[:80]}...: path too long")
+    return encoded + b"\0"
+
+
+def _actions(main: Tracee, state: BodyState, scratch: int) -> None:
+    status = read_status(main.tid)
+    present = int(status["SigCgt"], 16) | int(status["SigIgn"], 16)
+    for signo in range(1, 65):
+        if signo in _NEVER or not (signo in state.actions or present >> (signo - 1) & 1):
+            continue
+        main.write(scratch, state.actions.get(signo, bytes(32)))
+        main.call(Call.RT_SIGACTION, signo, scratch, 0, 8)
+
+
+def _limits(main: Tracee, state: BodyState, scratch: int) -> None:
+    """What the body has changed; not what its node could not give it."""
+    present = read_limits(main.tid)
+    for number, (soft, hard) in state.limits.items():
+        own_soft, own_hard = present[number]
+        given = min(own_hard, state.ceilings.get(number, own_hard))
+        wanted_hard = own_hard if hard == given else hard
+        wanted = min(own_soft if soft == min(own_soft, given) else soft, wanted_hard), wanted_hard
+        if wanted != (own_soft, own_hard):
+            main.write(scratch, struct.pack("QQ", *wanted))
+            main.call(Call.PRLIMIT64, 0, number, scratch, 0)

@@ -1,0 +1,283 @@
+"""The body, stopped and read: its state as one record and its memory as a stream of pages.
+
+Holds every thread by ptrace from construction to `release`. What it reads by injected calls needs one page of
+scratch memory in the body, which is unmapped again before the mappings are listed. Never changes the body.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import signal
+import struct
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from migrated.core.errors import CaptureFailed, ProcessGone
+from migrated.core.x86 import Call
+from migrated.deputy.pending_signals import STOPS
+from migrated.images.codec import signal_number
+from migrated.inplace.confinement import read_confinement
+from migrated.inplace.replace_exe import read_program
+from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
+from migrated.linux.sparse_file import CHUNK_BYTES, data_in
+from migrated.linux.syscalls import user_siginfo
+from migrated.probe.maps import Mapping, read_locked, read_mappings, read_status
+from migrated.probe.pagemap import own_pages
+from migrated.probe.paths import read_own_links
+from migrated.probe.timed_waits import Wait
+from migrated.ptrace.capabilities import read_rights
+from migrated.ptrace.fd_state import read_limits, read_open_files
+from migrated.ptrace.guard_regions import read_guards
+from migrated.ptrace.madvise import MemoryWishes, read_wishes
+from migrated.ptrace.posix_timers import capture_timers
+from migrated.ptrace.process_state import BodyState, ThreadState, Timer, decode_state, encode_state
+from migrated.ptrace.resume_syscall import take_up_call
+from migrated.ptrace.scratch import scratch_in
+from migrated.ptrace.seize import Freezing, release_all, seize_family
+from migrated.ptrace.tracee import Tracee
+from migrated.ptrace.vdso import leave_vdso, read_vdso, without_proxy
+from omprotocol.errors import MosixError
+
+__all__ = ["BodySnapshot", "BodyState", "decode_state", "encode_state"]
+
+_PR_GET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_GET_CHILD_SUBREAPER, _PR_GET_TID_ADDRESS = 2, 3, 37, 40
+_PERSONALITY_ASKED = 0xFFFF_FFFF
+_SIGCHLD = 17
+_WALL = 0x40000000
+
+
+class BodySnapshot:
+    """One stopped body. `state` is complete after construction; release() must follow."""
+
+    def __init__(self, pid: int, freezer: Freezing | None = None, held: list[Tracee] | None = None) -> None:
+        """Stop and read `pid` (as seen from here). Blocks some ms. With `freezer` the body must be frozen, and is
+        thawed once it is held. Raises ProcessGone, CaptureFailed; the body runs on then.
+
+        `held`: its threads, when they are stopped already.
+        """
+        self.pid = pid
+        self.waits: list[Wait] = []
+        """What `release` lets go on until its time."""
+        self._tracees = held if held is not None else _seized([pid], freezer)[pid]
+        try:
+            for tracee in self._tracees:
+                tracee.prepare()
+            leave_vdso(self._tracees)
+            self.state = self._read()
+        except BaseException as error:
+            self.release(kill=False)
+            if isinstance(error, MosixError) or not isinstance(error, Exception):
+                raise
+            raise CaptureFailed(pid, str(error)) from error
+
+    @classmethod
+    def of_family(cls, pids: Sequence[int], freezer: Freezing) -> dict[int, BodySnapshot]:
+        """Stop and read a frozen family at one moment, the first of `pids` being its root; by PID. Raises as above."""
+        held = _seized(pids, freezer)
+        taken: dict[int, BodySnapshot] = {}
+        try:
+            for pid in list(held):
+                taken[pid] = cls(pid, held=held.pop(pid))
+        except BaseException:
+            for tracees in held.values():
+                release_all(tracees)
+            for snapshot in taken.values():
+                snapshot.release(kill=False)
+            raise
+        return taken
+
+    def pages(self, told: set[tuple[int, int]] | None = None) -> Iterator[tuple[int, bytes]]:
+        """(address, bytes) of every page that is the body's own: anonymous, or a changed page of a private file
+        mapping. At most CHUNK_BYTES each, in address order. Raises OSError, ProcessGone.
+
+        `told`: memory that is shared and was had from another process of the family; grows.
+        """
+        told = set() if told is None else told
+        memory = os.open(f"/proc/{self.pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            pagemap = os.open(f"/proc/{self.pid}/pagemap", os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                for mapping in self.state.mappings:
+                    if not mapping.is_special and not mapping.is_shared:
+                        yield from _own_pages(memory, pagemap, mapping)
+                    elif mapping.is_shared_anonymous and (mapping.inode, mapping.offset) not in told:
+                        told.add((mapping.inode, mapping.offset))
+                        yield from _shared_pages(self.pid, mapping)
+            finally:
+                os.close(pagemap)
+        finally:
+            os.close(memory)
+
+    def release(self, kill: bool) -> None:
+        """Let the body run on as it was, or end it with SIGKILL. Harmless when it is gone or done before."""
+        tracees, self._tracees = self._tracees, []
+        if kill and tracees:
+            try:
+                os.kill(self.pid, 9)
+            except ProcessLookupError:
+                pass
+        for tracee in tracees:
+            with contextlib.suppress(OSError, MosixError):
+                try:
+                    take_up_call(tracee, self.waits)
+                finally:
+                    tracee.put_back()
+        release_all(tracees)
+        if kill:
+            _reap(self.pid, [tracee.tid for tracee in tracees])
+
+    def _read(self) -> BodyState:
+        main = self._tracees[0]
+        status = read_status(self.pid)
+        with scratch_in(main) as scratch:
+            inside = int(status.get("NSpid", str(self.pid)).split()[-1])
+            caught = int(status["SigCgt"], 16) | int(status["SigIgn"], 16) | 1 << (_SIGCHLD - 1)
+            actions = {}
+            for signo in range(1, 65):
+                if caught >> (signo - 1) & 1 and signo not in (9, 19):
+                    main.call(Call.RT_SIGACTION, signo, 0, scratch, 8)
+                    actions[signo] = main.read(scratch, 32)
+            interval_timers, timers, (pending, *signals) = self._ticking(main, scratch)
+            threads = [self._thread(*one, scratch) for one in zip(self._tracees, signals, strict=True)]
+            brk = main.call(Call.BRK, 0)
+            dumpable = main.call(Call.PRCTL, _PR_GET_DUMPABLE)
+            is_subreaper = _answer(main, _PR_GET_CHILD_SUBREAPER, scratch)
+        mappings = without_proxy(self.pid, read_mappings(self.pid))
+        filters = max(int(read_status(tracee.tid).get("Seccomp_filters", "0")) for tracee in self._tracees)
+        cwd, executable = read_own_links(self.pid, ["cwd", "exe"])
+        return BodyState(
+            pid=inside,
+            threads=threads,
+            mappings=mappings,
+            vdso_digest=vdso_digest_of(self.pid, mappings),
+            vdso=read_vdso(self.pid, mappings),
+            brk=brk,
+            actions=actions,
+            interval_timers=interval_timers,
+            timers=timers,
+            pending=self._still_pending(pending),
+            stop_signal=main.stop_signal,
+            files=read_open_files(self.pid),
+            cwd=cwd,
+            umask=int(status["Umask"], 8),
+            limits=read_limits(self.pid),
+            dumpable=dumpable,
+            is_subreaper=is_subreaper,
+            program=read_program(self.pid, executable, mappings),
+            locked=read_locked(self.pid),
+            guards=read_guards(self.pid),
+            confined=read_confinement(self.pid),
+            ceilings={number: hard for number, (_, hard) in read_limits(os.getpid()).items()},
+            filters=filters,
+            # A filter of its own may end it for being asked, and keeps it behind its deputy anyway.
+            wishes=read_wishes(main) if filters <= FILTERS_OF_A_JAIL else MemoryWishes(),
+        )
+
+    def _still_pending(self, pending: list[bytes]) -> list[bytes]:
+        """With a SIGSTOP that was met on the way; in a stopped process, without stops, which it will never take."""
+        if self._tracees[0].stop_signal:
+            return [info for info in pending if signal_number(info) not in STOPS]
+        is_stopping = any(tracee.swallowed for tracee in self._tracees)
+        return [*pending, user_siginfo(signal.SIGSTOP, 0, 0, 0)] if is_stopping else pending
+
+    def _ticking(self, main: Tracee, scratch: int) -> tuple[list[bytes], list[Timer], list[list[bytes]]]:
+        """Interval timers, timers, and signals (see `_signals`) at one moment.
+
+        One that runs out in between would come twice, or never.
+        """
+        signals = self._signals()
+        while True:
+            interval_timers = []
+            for which in range(3):
+                main.call(Call.GETITIMER, which, scratch)
+                interval_timers.append(main.read(scratch, 32))
+            timers = capture_timers(main, scratch)
+            before, signals = signals, self._signals()
+            if signals == before:
+                return interval_timers, timers, signals
+
+    def _signals(self) -> list[list[bytes]]:
+        """Those that wait for the process, and for each of its threads."""
+        return [self._tracees[0].pending(shared=True), *(tracee.pending(shared=False) for tracee in self._tracees)]
+
+    def _thread(self, tracee: Tracee, pending: list[bytes], scratch: int) -> ThreadState:
+        assert tracee.saved is not None
+        registers, rseq = tracee.saved.copy(), tracee.rseq()
+        tracee.call(Call.SIGALTSTACK, 0, scratch)
+        alternate = tracee.read(scratch, 24)
+        tracee.call(Call.GET_ROBUST_LIST, 0, scratch, scratch + 8)
+        head, size = struct.unpack("QQ", tracee.read(scratch, 16))
+        tracee.call(Call.PRCTL, _PR_GET_TID_ADDRESS, scratch)
+        (clear_tid,) = struct.unpack("Q", tracee.read(scratch, 8))
+        return ThreadState(
+            tid=self._inside(tracee.tid),
+            name=Path(f"/proc/{self.pid}/task/{tracee.tid}/comm").read_bytes().rstrip(b"\n"),
+            registers=bytes(registers),
+            xstate=tracee.xstate(),
+            mask=tracee.saved_mask,
+            rseq=(rseq.address, rseq.size, rseq.signature),
+            alternate_stack=alternate,
+            robust_list=(head, size),
+            clear_tid=clear_tid,
+            pending=pending,
+            rights=read_rights(tracee),
+            death_signal=_answer(tracee, _PR_GET_PDEATHSIG, scratch),
+            personality=tracee.call(Call.PERSONALITY, _PERSONALITY_ASKED),
+            nice=os.getpriority(os.PRIO_PROCESS, tracee.tid),
+        )
+
+    def _inside(self, tid: int) -> int:
+        """A thread id of ours as the body's own PID namespace counts it."""
+        return int(read_status(tid).get("NSpid", str(tid)).split()[-1])
+
+
+def _answer(tracee: Tracee, question: int, scratch: int) -> int:
+    """What prctl(2) says to a question that it answers in memory."""
+    tracee.call(Call.PRCTL, question, scratch)
+    return int(struct.unpack("i", tracee.read(scratch, 4))[0])
+
+
+def _seized(pids: Sequence[int], freezer: Freezing | None) -> dict[int, list[Tracee]]:
+    try:
+        return seize_family(pids, freezer)
+    except (OSError, TimeoutError) as error:
+        if freezer is not None:
+            freezer.thaw()
+        raise CaptureFailed(pids[0], str(error)) from error
+
+
+def _reap(pid: int, tids: list[int]) -> None:
+    """A thread killed while it is traced stays a zombie, and its PID namespace with it, until its tracer has waited."""
+    for tid in sorted(tids, key=lambda tid: tid == pid):
+        try:
+            os.waitpid(tid, _WALL)
+        except ChildProcessError:
+            continue
+
+
+def vdso_digest_of(pid: int, mappings: list[Mapping]) -> bytes:
+    """SHA-256 of the code the kernel put into the process; empty without one. Raises OSError."""
+    image = read_vdso(pid, mappings)
+    return hashlib.sha256(image).digest() if image else b""
+
+
+def _shared_pages(pid: int, mapping: Mapping) -> Iterator[tuple[int, bytes]]:
+    """What is in shared memory, whichever of its users has written it."""
+    memory = os.open(f"/proc/{pid}/map_files/{mapping.start:x}-{mapping.end:x}", os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        for at, data in data_in(memory, mapping.offset, mapping.offset + mapping.end - mapping.start):
+            yield mapping.start + at - mapping.offset, data
+    finally:
+        os.close(memory)
+
+
+def _own_pages(memory: int, pagemap: int, mapping: Mapping) -> Iterator[tuple[int, bytes]]:
+    for address, end in own_pages(pagemap, mapping):
+        while address < end:
+            data = os.pread(memory, min(CHUNK_BYTES, end - address), address)
+            if not data:
+                raise ProcessGone(0)
+            yield address, data
+            address += len(data)

@@ -1,0 +1,249 @@
+"""The processes of a jail before the guest is in it, so that PID, PPID, PGID and SID can be as at home.
+
+    supervisor (host's PID namespace) -> 1: own init -> session leader, PID = SID -> shepherd, PID = PPID -> the guest
+
+Leader and shepherd are one where SID = PPID; without a leader the guest makes its own session; where the
+parent at home was init, PID 1 is the shepherd itself and the guest is handed over to it (`launcher`). Init
+reaps everything and ends, and the whole namespace with it, when the shepherd does; it ends with the supervisor,
+too. When the parent at home dies, the shepherd does, too, and leaves its work to init, which the guest gets for a
+parent.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import signal
+import socket
+import struct
+import sys
+import termios
+from collections.abc import Callable
+from typing import Any
+
+from migrated.jail import rootfs
+from migrated.jail.devpts import make_terminal
+from migrated.jail.spec import JailSpec
+from migrated.linux import seqpacket, syscalls
+from migrated.linux.fork_with_pid import fork_as
+from migrated.linux.poll import readable
+from migrated.linux.process_title import set_title
+
+_SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
+_QUIET = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGHUP)
+
+
+class Chain:
+    """What the shepherd must know of its surroundings."""
+
+    def __init__(self, spec: JailSpec, sock: socket.socket, tty_fd: int | None, memory_group: int | None) -> None:
+        self.spec = spec
+        self.sock = sock
+        self.tty_fd = tty_fd
+        self.memory_group = memory_group  # see GuestLimits.open_memory_group
+        self.tty_master: int | None = None  # of a terminal of the jail's own; the shepherd hands it out
+        self.is_init = False
+        self.heir: socket.socket | None = None  # init's ear, for the shepherd's last words
+        self.legacy: tuple[dict[str, Any], list[int]] | None = None  # what it said, once init is the shepherd
+
+    def leave(self) -> None:
+        """The caller is not the shepherd: give up what only that may hold."""
+        self.sock.close()
+        if self.heir is not None:
+            self.heir.close()
+        if self.tty_master is not None:
+            os.close(self.tty_master)
+            self.tty_master = None
+
+    @property
+    def needs_launcher(self) -> bool:
+        """Whether the guest belongs to a session that PID 1, its parent, is not in."""
+        return self.is_init and self.spec.sid not in (0, 1, self.spec.pid)
+
+
+def fork_init() -> int:
+    """Fork PID 1 of a new namespace, which ends with the calling thread.  Returns 0 in it.  Raises OSError."""
+    with contextlib.ExitStack() as opened:
+        own = os.open("/proc/self/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
+        opened.callback(os.close, own)
+        supervisor = os.pidfd_open(os.getpid())  # its PID cannot be seen from in there
+        opened.callback(os.close, supervisor)
+        syscalls.unshare(syscalls.CLONE_NEWPID)
+        init = -1
+        try:
+            init = os.fork()
+        finally:
+            if init:
+                syscalls.set_namespace(own, syscalls.CLONE_NEWPID)  # for the caller's other children, and its threads
+        if init == 0:
+            set_title("jail")
+            syscalls.set_parent_death_signal(signal.SIGKILL)
+            if readable([supervisor], 0):
+                os._exit(1)
+    return init
+
+
+def run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[Chain], None]) -> None:
+    """The life of PID 1; never returns. Errors before the guest is there are sent as "failed"."""
+    try:
+        _run_init(chain, fuse_fd, runtime_dir, shepherd)
+    except BaseException as error:
+        _report(chain.sock, error)
+    finally:
+        os._exit(1)
+
+
+def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[Chain], None]) -> None:
+    spec = chain.spec
+    os.chdir("/")
+    os.umask(0o022)
+    syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET)
+    if spec.root != "local":
+        syscalls.unshare(syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
+    if spec.sid != 0:
+        os.setsid()
+    for signo in _QUIET:
+        signal.signal(signo, signal.SIG_IGN)
+    rootfs.build(spec, fuse_fd, runtime_dir, lambda: seqpacket.send(chain.sock, {"ev": "mounted"}))
+    if spec.tty_index is not None:
+        chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
+    if spec.root != "local":
+        _forget_host_python()
+        if spec.hostname:
+            socket.sethostname(spec.hostname)
+        if spec.domainname:
+            with open("/proc/sys/kernel/domainname", "w", encoding="utf-8") as file:
+                file.write(spec.domainname)
+    _loopback_up()
+    if spec.ppid <= 1:
+        chain.is_init = True
+        if spec.sid == 1:
+            _take_terminal(chain)
+        shepherd(chain)
+        return
+    ear, chain.heir = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    child = _fork_leader_or_shepherd(chain, shepherd)
+    chain.leave()
+    legacy = _reap_until_left(child, ear)
+    if legacy is not None:
+        chain.sock = socket.socket(fileno=legacy[1].pop(0))
+        chain.tty_fd = legacy[1].pop(0) if legacy[0]["tty"] else None
+        chain.legacy = legacy
+        shepherd(chain)
+    os._exit(0)
+
+
+def _fork_leader_or_shepherd(chain: Chain, shepherd: Callable[[Chain], None]) -> int:
+    spec = chain.spec
+    leads = spec.sid not in (0, 1, spec.pid)
+    first = spec.sid if leads else spec.ppid
+    child = fork_as(first)
+    if child:
+        return child
+    try:
+        if leads:
+            os.setsid()
+            _take_terminal(chain)
+        if first == spec.ppid:
+            _run_shepherd(chain, shepherd)
+        else:
+            own = fork_as(spec.ppid)
+            if own == 0:
+                _run_shepherd(chain, shepherd)
+            chain.leave()
+            reap_until(own)
+            while True:  # the session lives on when the guest's parent alone has died
+                signal.pause()
+    except BaseException as error:
+        _report(chain.sock, error)
+    finally:
+        os._exit(1)
+
+
+def _run_shepherd(chain: Chain, shepherd: Callable[[Chain], None]) -> None:
+    spec = chain.spec
+    try:
+        if spec.sid == spec.pid or (spec.pgid == spec.ppid != spec.sid):
+            os.setpgid(0, 0)
+        shepherd(chain)
+    except BaseException as error:
+        _report(chain.sock, error)
+    finally:
+        os._exit(1)
+
+
+def start_session(chain: Chain) -> None:
+    """Make the caller, whose PID is the SID, what the session leader was: used by the launcher of PID 1."""
+    os.setsid()
+    _take_terminal(chain)
+
+
+def hold_group(pgid: int) -> int:
+    """Fork a process that leads group `pgid` in the caller's session, until it is killed. Returns its PID."""
+    holder = fork_as(pgid)
+    if holder == 0:
+        try:
+            os.setpgid(0, 0)
+            signal.set_wakeup_fd(-1)
+            syscalls.close_descriptors_except({0, 1, 2})
+            while True:
+                signal.pause()
+        finally:
+            os._exit(1)
+    os.setpgid(holder, holder)
+    return holder
+
+
+def reap_until(child: int) -> None:
+    """Reap whatever ends, until `child` has."""
+    while True:
+        try:
+            pid, _ = os.wait()
+        except ChildProcessError:
+            return
+        if pid == child:
+            return
+
+
+def _reap_until_left(child: int, ear: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
+    """Reap whatever ends, until `child` has; what the shepherd has left before that, if it has."""
+    reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.set_wakeup_fd(writer)
+    while True:
+        if ear.fileno() in readable([reader, ear.fileno()]):
+            message, fds = seqpacket.receive(ear)
+            return None if message is None else (message, fds)
+        os.read(reader, 4096)
+        while (ended := os.waitpid(-1, os.WNOHANG)[0]) != 0:
+            if ended == child:
+                return None
+
+
+def _take_terminal(chain: Chain) -> None:
+    if chain.spec.ctty and chain.tty_fd is not None:
+        fcntl.ioctl(chain.tty_fd, termios.TIOCSCTTY, 1)
+
+
+def _forget_host_python() -> None:
+    """From here on a file of the root is home's: nothing may be imported from it."""
+    sys.path.clear()
+    sys.meta_path.clear()
+    sys.path_hooks.clear()
+
+
+def _loopback_up() -> None:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        request = struct.pack("16sH14x", b"lo", 0)
+        (flags,) = struct.unpack_from("16xH", fcntl.ioctl(sock, _SIOCGIFFLAGS, request))
+        fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sH14x", b"lo", flags | _IFF_UP))
+
+
+def _report(sock: socket.socket, error: BaseException) -> None:
+    if isinstance(error, SystemExit):
+        return
+    try:
+        seqpacket.send(sock, {"ev": "failed", "message": f"{type(error).__name__}: {error}"})
+    except OSError:
+        pass

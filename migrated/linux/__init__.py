@@ -1,0 +1,1 @@
+"""System calls, cgroups and process creation.  The only folder that loads libc."""

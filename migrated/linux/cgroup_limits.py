@@ -1,0 +1,216 @@
+"""The control groups that limit a jail, in each hierarchy that has one of the controllers.
+
+    openmosix-jail-MID    what any guest may take of this host, with the jail's own processes counted in
+        helpers           init, the guest's parent, CRIU
+        job               the guest, under the limits that it has at home; in version 2 its freezer lies in here
+
+A node that cannot create them takes only guests that have no limits of their own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from collections.abc import Collection
+from typing import Annotated
+
+import msgspec
+
+from migrated.linux.cgroups import (
+    find_groups,
+    groups_of,
+    jail_parent,
+    read_words,
+    remove_group,
+    with_controller,
+    write_file,
+)
+from omprotocol.errors import EXIT_FAILED, MosixError
+
+MEMORY_SHARE = 0.9
+"""Of the host's memory.  A guest that wants more is ended by the kernel, and nothing of the host's own."""
+TASKS_LIMIT = 16384
+PREFIX = "openmosix-jail-"
+_HELPERS, _JOB = "helpers", "job"
+_OUTGROWN = "it uses more memory here than its limit allows"
+FEW_TASKS = 512
+"""A limit on tasks below this was set for the job.  systemd's defaults, 15 % or 33 % of the kernel's, are above it."""
+_Count = Annotated[int, msgspec.Meta(ge=0)]
+_Microseconds = Annotated[int, msgspec.Meta(ge=1000)]
+
+
+class JobLimits(msgspec.Struct, frozen=True, omit_defaults=True):
+    """None: no limit.  `swap_bytes`: what it can swap out beyond `memory_bytes`.  `cpu_us`: quota and period."""
+
+    memory_bytes: _Count | None = None
+    swap_bytes: _Count = 0
+    cpu_us: tuple[_Microseconds, _Microseconds] | None = None
+    tasks: _Count | None = None
+
+    @property
+    def deliberate(self) -> JobLimits:
+        """Without a limit on tasks that may be only systemd's default, which must not keep a job from moving."""
+        return self if self.tasks is not None and self.tasks < FEW_TASKS else msgspec.structs.replace(self, tasks=None)
+
+
+_NO_LIMITS = JobLimits()
+
+
+class GuestLimits:
+    """The groups of one jail."""
+
+    def __init__(self, wanted: JobLimits = _NO_LIMITS) -> None:
+        self._wanted = wanted
+        self._jails: dict[str, str] = {}  # by controller
+        self.freezer_parent: str | None = None
+        """Where the freezer of the guest must lie; None: where it likes."""
+
+    @property
+    def paths(self) -> list[str]:
+        """The jail's group in each hierarchy."""
+        return list(dict.fromkeys(self._jails.values()))
+
+    @classmethod
+    def create(cls, mid: str, wanted: JobLimits = _NO_LIMITS, *, is_guest: bool = True) -> GuestLimits:
+        """Make the groups of the jail `mid`; `wanted` holds from `enforce` on.  The host's own limits apply only if
+        `is_guest`.  Raises MosixError if this node cannot enforce `wanted`.
+        """
+        made, own = cls(wanted), groups_of()
+        for controller in dict.fromkeys([*(("memory", "pids") if is_guest else ()), *_controllers(wanted)]):
+            try:
+                group = with_controller(own, controller)
+                parent = group and jail_parent(group, is_guest=is_guest)
+                if not group or not parent:
+                    raise OSError("no such cgroup is delegated to openMosix")
+                made._add(controller, group.version, os.path.join(parent, PREFIX + mid))
+            except OSError as error:
+                if controller in _controllers(wanted.deliberate):
+                    made.remove(0.0)
+                    raise _refusal(f"its {controller} limit cannot be enforced here ({error})") from error
+        if is_guest:
+            made._cap()
+        if wanted.swap_bytes and (wanted.memory_bytes or 0) < _memory_share() and not swap_bytes():
+            made.remove(0.0)
+            raise _refusal("beyond its memory limit it swaps at home, and would be killed here, where there is no swap")
+        return made
+
+    @classmethod
+    def of(cls, mid: str) -> GuestLimits:
+        """The groups that an earlier process has created for the jail `mid`."""
+        found = cls()
+        for path in find_groups(PREFIX + mid):
+            for controller in ("memory", "pids", "cpu"):
+                if _is_version_2(path) or any(name.startswith(f"{controller}.") for name in os.listdir(path)):
+                    found._jails.setdefault(controller, path)
+        return found
+
+    def _add(self, controller: str, version: int, jail: str) -> None:
+        if version == 2:
+            write_file(os.path.dirname(jail), "cgroup.subtree_control", f"+{controller}")
+        for leaf in (_HELPERS, _JOB):
+            os.makedirs(os.path.join(jail, leaf), 0o755, exist_ok=True)
+        self._jails[controller] = jail
+        if version == 2:
+            self.freezer_parent = os.path.join(jail, _JOB)
+            write_file(jail, "cgroup.subtree_control", f"+{controller}")
+
+    def _cap(self) -> None:
+        if (jail := self._jails.get("memory")) is not None:
+            write_file(jail, "memory.max" if _is_version_2(jail) else "memory.limit_in_bytes", _memory_share())
+        if (jail := self._jails.get("pids")) is not None:
+            write_file(jail, "pids.max", TASKS_LIMIT)
+
+    def join(self) -> None:
+        """Put the calling process, which has one thread, in, and with it all that it will start.  Raises OSError."""
+        for path in self.paths:
+            # For a thread that moves itself version 1 waits for nobody, for a process some 10 ms.
+            write_file(os.path.join(path, _HELPERS), "cgroup.procs" if _is_version_2(path) else "tasks", 0)
+
+    def open_memory_group(self) -> int | None:
+        """The cgroup.procs into which CRIU must be written before it restores a job that has a memory limit: pages
+        stay charged to the group in which they were first touched.  Raises OSError.
+        """
+        if self._wanted.memory_bytes is None:
+            return None
+        return os.open(os.path.join(self._jails["memory"], _JOB, "cgroup.procs"), os.O_WRONLY | os.O_CLOEXEC)
+
+    def enforce(self, family: Collection[int]) -> None:
+        """Put the restored processes, and no others, under the job's limits.  Raises MosixError, OSError."""
+        wanted = self._wanted
+        jobs = {name: os.path.join(self._jails[name], _JOB) for name in _controllers(wanted) if name in self._jails}
+        if not family and wanted.deliberate != _NO_LIMITS:
+            raise _refusal("its limits cannot be enforced here (no cgroup freezer)")
+        for job in set(jobs.values()):
+            present = set(map(int, read_words(job, "cgroup.procs")))
+            for pid in present.difference(family):
+                with contextlib.suppress(ProcessLookupError):
+                    write_file(os.path.join(os.path.dirname(job), _HELPERS), "cgroup.procs", pid)
+            for pid in set(family) - present if job != self.freezer_parent else ():
+                write_file(job, "cgroup.procs", pid)
+        if "pids" in jobs:
+            write_file(jobs["pids"], "pids.max", wanted.tasks)
+        if wanted.cpu_us is not None:
+            _limit_cpu(jobs["cpu"], *wanted.cpu_us)
+        if wanted.memory_bytes is not None:
+            _limit_memory(jobs["memory"], wanted.memory_bytes, wanted.swap_bytes)
+
+    def remove(self, timeout_s: float) -> bool:
+        """Remove the groups once the jail is gone; False if that takes too long."""
+        gone = [remove_group(path, timeout_s) for path in self.paths]
+        return all(gone)
+
+
+def _controllers(limits: JobLimits) -> list[str]:
+    values = {"memory": limits.memory_bytes, "pids": limits.tasks, "cpu": limits.cpu_us}
+    return [name for name, value in values.items() if value is not None]
+
+
+def _limit_cpu(group: str, quota_us: int, period_us: int) -> None:
+    if _is_version_2(group):
+        write_file(group, "cpu.max", f"{quota_us} {period_us}")
+        return
+    write_file(group, "cpu.cfs_period_us", period_us)
+    try:
+        write_file(group, "cpu.cfs_quota_us", quota_us)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # version 1 says that when a group above has a smaller quota, which holds
+            raise
+
+
+def _limit_memory(group: str, memory_bytes: int, swap: int) -> None:
+    """The files for swap are missing where the kernel does not account for it."""
+    if _is_version_2(group):
+        if read_words(group, "memory.swap.max"):
+            write_file(group, "memory.swap.max", swap)
+        write_file(group, "memory.max", memory_bytes)
+        events = read_words(group, "memory.events")
+        if events[events.index("oom") + 1] != "0":
+            raise _refusal(_OUTGROWN)
+        return
+    try:
+        write_file(group, "memory.limit_in_bytes", memory_bytes)
+        if read_words(group, "memory.memsw.limit_in_bytes"):
+            write_file(group, "memory.memsw.limit_in_bytes", memory_bytes + swap)
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        raise _refusal(_OUTGROWN) from error
+
+
+def _is_version_2(group: str) -> bool:
+    return os.path.exists(os.path.join(group, "cgroup.controllers"))
+
+
+def _memory_share() -> int:
+    return int(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") * MEMORY_SHARE)
+
+
+def _refusal(why: str) -> MosixError:
+    return MosixError("no-limits", f"{why}.", EXIT_FAILED)
+
+
+def swap_bytes() -> int:
+    """How much swap space this machine has."""
+    with open("/proc/meminfo", encoding="ascii") as file:
+        return next((int(line.split()[1]) << 10 for line in file if line.startswith("SwapTotal:")), 0)

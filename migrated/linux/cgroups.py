@@ -1,0 +1,187 @@
+"""Our places in the hierarchies of control groups, version 1 and 2: finding, entering and removing them."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import subprocess
+import time
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from migrated.linux import systemd_scopes
+
+_RETRY_S = 0.01
+_SHIMS = "shims"
+"""A leaf: in version 2 a group that hands controllers on holds no process, so the jails are made beside it."""
+_UNMANAGED = "openmosix"
+"""The parent of that leaf where there is no scope."""
+_holders: list[subprocess.Popen[bytes]] = []
+"""Keeps the guests' scope in being for as long as the zygote, or a shim that was forked from it, lives."""
+
+
+class Group(NamedTuple):
+    """A process's group in one hierarchy.  `controllers` is empty for version 2."""
+
+    version: int
+    controllers: list[str]
+    mount_point: str
+    path: str
+
+
+def groups_of(pid: int | str = "self") -> list[Group]:
+    """The groups of a process in the hierarchies that are mounted here, version 2 first.  Raises OSError."""
+    own: dict[str, str] = {}
+    with open(f"/proc/{pid}/cgroup", encoding="utf-8", errors="surrogateescape") as file:
+        for line in file:
+            _, controllers, path = line.rstrip("\n").split(":", 2)
+            own[controllers] = path
+    found: list[Group] = []
+    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
+        for line in file:
+            before, _, after = line.partition(" - ")
+            if not after.startswith("cgroup"):
+                continue
+            kind, _, options = after.split()[:3]
+            top, point = before.split()[3:5]
+            if kind == "cgroup2" and "" in own:
+                found.append(Group(2, [], point, _below(point, top, own[""])))
+            elif kind == "cgroup":
+                names = [name for name in own if name and set(name.split(",")) <= set(options.split(","))]
+                found += [Group(1, name.split(","), point, _below(point, top, own[name])) for name in names]
+    return sorted(found, key=lambda group: -group.version)
+
+
+def own_groups(*controllers: str) -> list[tuple[int, str]]:
+    """(version, directory) of the caller's group in each hierarchy that may have one of these, version 2 first."""
+    return [(one.version, one.path) for one in groups_of() if one.version == 2 or {*controllers} & {*one.controllers}]
+
+
+def with_controller(groups: list[Group], controller: str) -> Group | None:
+    """The one of `groups` whose hierarchy can have this controller."""
+    bound = [group for group in groups if controller in group.controllers]
+    return next(iter(bound or [group for group in groups if group.version == 2]), None)
+
+
+def jail_parent(own: Group, *, is_guest: bool) -> str | None:
+    """Where a shim in `own` may create groups with limits; None if systemd has delegated nothing to it.
+
+    `is_guest`: for a process of another node, not for one that is at home behind its deputy.
+    """
+    parent = os.path.dirname(own.path)
+    if (name := systemd_scopes.guests_scope_of(os.path.basename(parent))) is not None:
+        guests = os.path.join(own.mount_point, systemd_scopes.GUESTS_SLICE, name)
+        return guests if is_guest and os.path.isdir(guests) else parent
+    if systemd_scopes.has_systemd():
+        return None
+    return own.path if own.version == 1 or own.path == own.mount_point else parent
+
+
+def leave_service() -> None:
+    """Move the caller to where no stop of the daemon's service, and no end of a login, reaches it.  Raises OSError."""
+    if systemd_scopes.has_systemd():
+        _enter_scopes()
+        return
+    for group in groups_of():
+        parent, name = os.path.split(group.path)
+        if "omdiscd" in name:  # another service manager's group for the daemon, which it may kill as a whole
+            _move(0, os.path.join(parent, _UNMANAGED, _SHIMS))
+
+
+def _enter_scopes() -> None:
+    shims, guests = systemd_scopes.new_names()
+    with systemd_scopes.start_shims_scope(shims, _own_slice()) as holder:
+        for path in _scope_paths(holder.pid, shims):
+            _move(0, os.path.join(path, _SHIMS))
+    _holders.append(systemd_scopes.start_guests_scope(guests, shims))
+    for path in _scope_paths(_holders[-1].pid, guests):
+        _move(_holders[-1].pid, os.path.join(path, "holder"))
+
+
+def _own_slice() -> str:
+    """The slice of the daemon's service; system.slice for a daemon that was started from a login."""
+    for group in groups_of():
+        parent, name = os.path.split(group.path)
+        if name == "omdiscd.service" and parent.endswith(".slice"):
+            return os.path.basename(parent)
+    return "system.slice"
+
+
+def _scope_paths(pid: int, name: str) -> list[str]:
+    return [group.path for group in groups_of(pid) if os.path.basename(group.path) == name]
+
+
+def _move(pid: int, path: str) -> None:
+    os.makedirs(path, 0o755, exist_ok=True)
+    write_file(path, "cgroup.procs", pid)
+
+
+def find_groups(*names: str) -> list[str]:
+    """Every group with one of these names, in all hierarchies, children before their parents.
+
+    A guest outlives the daemon that took it in, whose release and whose groups may have been others than ours.
+    """
+    points = dict.fromkeys(group.mount_point for group in groups_of())
+    return [path for point in points for path in subgroups(point) if os.path.basename(path) in names]
+
+
+def subgroups(path: str) -> Iterator[str]:
+    """`path` and all groups below it, children before their parents.  Skips those that vanish meanwhile."""
+    try:
+        has_children = os.stat(path).st_nlink > 2
+        children = [entry.path for entry in os.scandir(path) if entry.is_dir()] if has_children else []
+    except (FileNotFoundError, PermissionError):
+        return
+    for child in children:
+        yield from subgroups(child)
+    yield path
+
+
+def remove_group(path: str, timeout_s: float) -> bool:
+    """Remove the group and those below it once their last process is gone; False if that takes too long."""
+    end_s = time.monotonic() + timeout_s
+    while True:
+        try:
+            for group in list(subgroups(path)):
+                with contextlib.suppress(FileNotFoundError):
+                    os.rmdir(group)
+            return True
+        except OSError:
+            if time.monotonic() > end_s:
+                return False
+            time.sleep(_RETRY_S)
+
+
+def remove_unmanaged() -> None:
+    """Under systemd, remove the group that earlier releases made beside the service, if it has no process left."""
+    if not systemd_scopes.has_systemd():
+        return
+    for path in find_groups(_UNMANAGED):
+        if os.path.dirname(path).endswith(".slice"):
+            for group in (os.path.join(path, _SHIMS), path):
+                with contextlib.suppress(OSError):  # shims or guests of that release still run in it
+                    os.rmdir(group)
+
+
+def write_file(group: str, name: str, value: object) -> None:
+    """Write one of a group's files.  Raises OSError."""
+    with open(os.path.join(group, name), "w", encoding="ascii") as file:
+        file.write(str(value))
+
+
+def read_words(group: str, name: str) -> list[str]:
+    """The words in one of a group's files; none where its controller is off, or the group is gone."""
+    try:
+        with open(os.path.join(group, name), encoding="ascii") as file:
+            return file.read().split()
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):  # the last: a threaded group
+            raise
+        return []
+
+
+def _below(mount_point: str, top: str, path: str) -> str:
+    if top != "/" and path.startswith(top):
+        path = path[len(top) :]
+    return os.path.join(mount_point, path.lstrip("/")) if path.strip("/") else mount_point

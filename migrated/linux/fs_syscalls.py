@@ -1,0 +1,277 @@
+"""System calls that Python's os module lacks, by ctypes.
+
+Owns: mounts (mount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
+utimensat, getdents64, fstatfs, setfsuid, setfsgid, getxattr, inotify, file handles and quotactl_fd.
+Each wrapper raises OSError with the kernel's errno; none of them keeps state or decides anything.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import fcntl
+import os
+import struct
+import termios
+import uuid
+from collections.abc import Iterator
+from typing import Final
+
+_EVENT: Final = struct.Struct("=iIII")
+_EVENTS_BYTES: Final = 1 << 16
+CLONE_NEWNS: Final = 0x00020000
+MS_RDONLY: Final = 1
+MS_NOSUID: Final = 2
+MS_NODEV: Final = 4
+MS_NOEXEC: Final = 8
+MS_BIND: Final = 4096
+MS_REC: Final = 16384
+MS_PRIVATE: Final = 1 << 18
+MS_SLAVE: Final = 1 << 19
+MNT_DETACH: Final = 2
+UMOUNT_NOFOLLOW: Final = 8
+UTIME_NOW: Final = (1 << 30) - 1
+UTIME_OMIT: Final = (1 << 30) - 2
+PR_SET_DUMPABLE: Final = 4
+PR_SET_SECUREBITS: Final = 28
+PR_SET_NO_NEW_PRIVS: Final = 38
+SECBIT_NO_SETUID_FIXUP: Final = 4
+
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+_i: Final = ctypes.c_int
+_u: Final = ctypes.c_uint
+_l: Final = ctypes.c_long
+_ul: Final = ctypes.c_ulong
+_s: Final = ctypes.c_char_p
+_p: Final = ctypes.c_void_p
+_off: Final = ctypes.c_int64
+_libc.mount.argtypes = [_s, _s, _s, _ul, _s]
+_libc.umount2.argtypes = [_s, _i]
+_libc.setns.argtypes = [_i, _i]
+_libc.unshare.argtypes = [_i]
+_libc.prctl.argtypes = [_i, _ul, _ul, _ul, _ul]
+_libc.renameat2.argtypes = [_i, _s, _i, _s, _u]
+_libc.fallocate64.argtypes = [_i, _i, _off, _off]
+_libc.utimensat.argtypes = [_i, _s, _p, _i]
+_libc.getdents64.argtypes = [_i, _p, ctypes.c_size_t]
+_libc.getdents64.restype = ctypes.c_ssize_t
+_libc.fstatfs.argtypes = [_i, _p]
+_libc.pivot_root.argtypes = [_s, _s]
+_libc.syscall.restype = _l
+_libc.setfsuid.argtypes = [_u]
+_libc.setfsgid.argtypes = [_u]
+_libc.capset.argtypes = [_p, _p]
+_libc.inotify_init1.argtypes = [_i]
+_libc.inotify_add_watch.argtypes = [_i, _s, _u]
+_libc.inotify_rm_watch.argtypes = [_i, _i]
+_libc.getxattr.argtypes = [_s, _s, _p, ctypes.c_size_t]
+_libc.name_to_handle_at.argtypes = [_i, _s, _p, _p, _i]
+_libc.open_by_handle_at.argtypes = [_i, _s, _i]
+_AT_FDCWD: Final = -100
+_AT_EMPTY_PATH: Final = 0x1000
+_HANDLE: Final = struct.Struct("=Ii")
+_HANDLE_BYTES: Final = 128
+_ATTRIBUTE_BYTES: Final = 1 << 16
+_AT_RECURSIVE: Final = 0x8000
+_OPEN_TREE_CLONE: Final = 1
+_MOVE_MOUNT_F_EMPTY_PATH: Final = 4
+_SYS_OPEN_TREE: Final = 428
+_SYS_MOVE_MOUNT: Final = 429
+_SYS_QUOTACTL_FD: Final = 443
+"""System calls from 424 on have one number on every architecture."""
+_CAPABILITY_VERSION_3: Final = 0x20080522
+_GET_QUOTA: Final = 0x800007 << 8
+_OF_GROUP: Final = 1
+_QUOTA_BYTES: Final = 72
+_STATFS_WORDS: Final = 32
+_BTRFS_FS_INFO: Final = 0x8400941F  # linux/btrfs.h
+_BTRFS_INFO: Final = struct.Struct("=16x16s992x")
+_TIMESPECS: Final = struct.Struct("=qqqq")
+MODIFY, ATTRIB, MOVED, CREATE, DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
+WISHES: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # and only directories
+
+
+def _check(result: int, what: str) -> int:
+    if result < 0:
+        error = ctypes.get_errno()
+        raise OSError(error, os.strerror(error), what)
+    return result
+
+
+def mount(source: str, target: str, fstype: str | None, flags: int, data: str | None = None) -> None:
+    """mount(2)."""
+    kind = fstype.encode() if fstype is not None else None
+    options = os.fsencode(data) if data is not None else None
+    _check(_libc.mount(os.fsencode(source), os.fsencode(target), kind, flags, options), target)
+
+
+def umount(target: str, flags: int = MNT_DETACH) -> None:
+    """umount2(2)."""
+    _check(_libc.umount2(os.fsencode(target), flags), target)
+
+
+def clone_tree(path: str) -> int:
+    """Descriptor of a copy, not yet attached anywhere, of everything mounted at and below `path` (open_tree(2))."""
+    flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
+    return _check(_libc.syscall(_l(_SYS_OPEN_TREE), _l(_AT_FDCWD), _s(os.fsencode(path)), _l(flags)), path)
+
+
+def attach_tree(tree_fd: int, target: str) -> None:
+    """Mount what clone_tree() copied at `target` (move_mount(2))."""
+    here, there = _s(b""), _s(os.fsencode(target))
+    flags = _l(_MOVE_MOUNT_F_EMPTY_PATH)
+    _check(_libc.syscall(_l(_SYS_MOVE_MOUNT), _l(tree_fd), here, _l(_AT_FDCWD), there, flags), target)
+
+
+def pivot_root_here() -> None:
+    """Make the working directory, a mount point, the root; what was mounted before is detached (pivot_root(2))."""
+    _check(_libc.pivot_root(b".", b"."), "pivot_root")
+    umount(".", MNT_DETACH)
+
+
+def setns(fd: int, kind: int) -> None:
+    """setns(2); for mount namespaces the caller must be single-threaded."""
+    _check(_libc.setns(fd, kind), "setns")
+
+
+def unshare(flags: int) -> None:
+    """unshare(2)."""
+    _check(_libc.unshare(flags), "unshare")
+
+
+def prctl(option: int, value: int) -> None:
+    """prctl(2) with one argument."""
+    _check(_libc.prctl(option, value, 0, 0, 0), f"prctl {option}")
+
+
+def renameat2(old_dir: int, old: bytes, new_dir: int, new: bytes, flags: int) -> None:
+    """renameat2(2)."""
+    _check(_libc.renameat2(old_dir, old, new_dir, new, flags), "renameat2")
+
+
+def fallocate(fd: int, mode: int, offset: int, length: int) -> None:
+    """fallocate(2)."""
+    _check(_libc.fallocate64(fd, mode, offset, length), "fallocate")
+
+
+def utimens(path: str, atime: tuple[int, int], mtime: tuple[int, int]) -> None:
+    """utimensat(2) on a path; pairs of seconds and nanoseconds, the latter may be UTIME_NOW or UTIME_OMIT."""
+    times = _TIMESPECS.pack(*atime, *mtime)
+    _check(_libc.utimensat(_AT_FDCWD, os.fsencode(path), times, 0), path)
+
+
+def getdents(fd: int, buffer: ctypes.Array[ctypes.c_char]) -> int:
+    """getdents64(2): bytes filled, 0 at the end of the directory."""
+    return _check(_libc.getdents64(fd, buffer, len(buffer)), "getdents64")
+
+
+def file_system_type(fd: int) -> int:
+    """The magic number that fstatfs(2) gives."""
+    words = (_ul * _STATFS_WORDS)()
+    _check(_libc.fstatfs(fd, words), "fstatfs")
+    return int(words[0])
+
+
+def set_fs_ids(uid: int, gid: int) -> None:
+    """Identity that new files get. The kernel silently ignores what this process may not be."""
+    _libc.setfsgid(gid)
+    _libc.setfsuid(uid)
+
+
+def keep_capabilities(mask: int) -> None:
+    """Give up every capability of this thread but those of `mask` (bits below 32), for good (capset(2))."""
+    head = struct.pack("=Ii", _CAPABILITY_VERSION_3, 0)
+    sets = struct.pack("=6I", mask, mask, 0, 0, 0, 0)  # effective, permitted, inheritable, and their upper halves
+    _check(_libc.capset(head, sets), "capset")
+
+
+def inotify_init(flags: int) -> int:
+    """inotify_init1(2)."""
+    return _check(_libc.inotify_init1(flags), "inotify_init1")
+
+
+def inotify_add_watch(fd: int, path: str, mask: int) -> int:
+    """inotify_add_watch(2)."""
+    return _check(_libc.inotify_add_watch(fd, os.fsencode(path), mask), path)
+
+
+def inotify_rm_watch(fd: int, number: int) -> None:
+    """inotify_rm_watch(2)."""
+    _check(_libc.inotify_rm_watch(fd, number), "inotify_rm_watch")
+
+
+def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
+    """Number of the watch, mask and name of each event that waits; `fd` does not block."""
+    while True:
+        try:
+            data = os.read(fd, _EVENTS_BYTES)
+        except BlockingIOError:
+            return
+        for number, mask, _, name in _events_in(data):
+            yield number, mask, name
+        if len(data) < _EVENTS_BYTES // 2:
+            return  # there was room for more
+
+
+def waiting_inotify_events(fd: int) -> Iterator[tuple[int, int, int, bytes]]:
+    """The same with the cookie before the name, of a descriptor that may be one that blocks."""
+    size = waiting_bytes(fd)
+    return _events_in(os.read(fd, size) if size else b"")
+
+
+def _events_in(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
+    at = 0
+    while at < len(data):
+        number, mask, cookie, length = _EVENT.unpack_from(data, at)
+        at += _EVENT.size + length
+        yield number, mask, cookie, data[at - length : at].rstrip(b"\0")
+
+
+def waiting_bytes(fd: int) -> int:
+    """FIONREAD."""
+    return int(struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))[0])
+
+
+def long_attribute(path: str, name: str) -> bytes:
+    """getxattr(2), once: the os module asks again when the value is longer than it has guessed."""
+    value = ctypes.create_string_buffer(_ATTRIBUTE_BYTES)
+    size = _check(_libc.getxattr(os.fsencode(path), name.encode(), value, len(value)), path)
+    return value.raw[:size]
+
+
+def handle_of(fd: int) -> tuple[int, bytes]:
+    """name_to_handle_at(2): kind and handle."""
+    packed = ctypes.create_string_buffer(_HANDLE.pack(_HANDLE_BYTES, 0) + bytes(_HANDLE_BYTES))
+    _check(_libc.name_to_handle_at(fd, b"", packed, ctypes.byref(_i()), _AT_EMPTY_PATH), "name_to_handle_at")
+    size, kind = _HANDLE.unpack_from(packed)
+    return kind, packed.raw[_HANDLE.size :][:size]
+
+
+def open_by_handle(kind: int, handle: bytes) -> int:
+    """open_by_handle_at(2) with O_PATH, in the file system of the working directory."""
+    packed = _HANDLE.pack(len(handle), kind) + handle
+    return _check(_libc.open_by_handle_at(_AT_FDCWD, packed, os.O_PATH | os.O_CLOEXEC), "open_by_handle_at")
+
+
+def may_have_quotas(fd: int) -> bool:
+    """Whether a write to this file may fail because this process's user or group has a quota (quotactl_fd(2))."""
+    if _has_quota_groups(fd):
+        return True
+    errors = _quota_error(fd, 0, os.geteuid()), _quota_error(fd, _OF_GROUP, os.getegid())
+    return any(error not in (errno.ENOSYS, errno.ESRCH) for error in errors)
+
+
+def _has_quota_groups(fd: int) -> bool:
+    """Whether it is on a btrfs with quotas, of which quotactl knows nothing; true as well where /sys does not tell."""
+    try:
+        (name,) = _BTRFS_INFO.unpack(fcntl.ioctl(fd, _BTRFS_FS_INFO, bytes(_BTRFS_INFO.size)))
+    except OSError:
+        return False
+    facts = f"/sys/fs/btrfs/{uuid.UUID(bytes=name)}"
+    return os.path.exists(f"{facts}/qgroups") or not os.path.exists(facts)
+
+
+def _quota_error(fd: int, kind: int, number: int) -> int:
+    found = ctypes.create_string_buffer(_QUOTA_BYTES)
+    result = _libc.syscall(_l(_SYS_QUOTACTL_FD), _l(fd), _l(_GET_QUOTA | kind), _l(number), found)
+    return ctypes.get_errno() if result < 0 else 0

@@ -1,0 +1,111 @@
+"""The cgroup a guest and its descendants live in, so that all of them can be stopped without being told.
+
+Version 2 where it is mounted, the freezer of version 1 otherwise; below the jail's limits (version 2) or the
+supervisor's own cgroup. Only processes of the guest are ever put in: CRIU and the jail's own must go on while it is
+frozen.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+
+from migrated.linux.cgroup_limits import PREFIX as _JAIL_PREFIX
+from migrated.linux.cgroups import find_groups, groups_of, remove_group, remove_unmanaged
+from omprotocol.errors import EXIT_TIMEOUT, MosixError
+
+_PREFIX = "openmosix-guest-"
+_LOOK_S = 0.001
+
+
+class GuestCgroup:
+    """One cgroup directory, made by `create`."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self._version_2 = os.path.exists(os.path.join(path, "cgroup.freeze"))
+
+    @classmethod
+    def create(cls, mid: str, below: str | None = None) -> GuestCgroup:
+        """Make the cgroup of the guest `mid`, in the group `below` if one is given. OSError when this node has no
+        writable freezer.
+        """
+        for parent in [below] if below else _parents():
+            path = os.path.join(parent, _PREFIX + mid)
+            try:
+                os.mkdir(path, 0o755)
+            except FileExistsError:
+                pass
+            except OSError:
+                continue
+            return cls(path)
+        raise OSError("no cgroup on this node can freeze processes")
+
+    def freeze(self, timeout_s: float) -> None:
+        """Stop all of it; returns when it stands still. MosixError "timeout" when it does not (it is thawed
+        then).
+        """
+        self.hold()
+        end_s = time.monotonic() + timeout_s
+        while not self.is_frozen:
+            if time.monotonic() > end_s:
+                self.thaw()
+                raise MosixError("timeout", f"The guest in {self.path} could not be stopped.", EXIT_TIMEOUT)
+            time.sleep(_LOOK_S)
+
+    def hold(self) -> None:
+        """Have all of it stop, at the latest when it would go on from a wait of its own; does not wait for that."""
+        self._write("1" if self._version_2 else "FROZEN")
+
+    def thaw(self) -> None:
+        """Let it go on."""
+        self._write("0" if self._version_2 else "THAWED")
+
+    def kill(self) -> None:
+        """End all of it; who is stopped does nothing more before it dies."""
+        for pid in self.members():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        with contextlib.suppress(OSError):  # the group is gone already
+            self.thaw()  # version 1 does not let a stopped process die
+
+    def members(self) -> list[int]:
+        """The PIDs in it, as this host counts them."""
+        try:
+            with open(f"{self.path}/cgroup.procs", "rb", buffering=0) as file:
+                return [int(word) for word in file.read().split()]
+        except OSError:
+            return []
+
+    def remove(self, timeout_s: float) -> bool:
+        """Remove the directory once its last process is gone; False if that takes too long."""
+        return remove_group(self.path, timeout_s)
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether all of it stands still."""
+        name, said = ("cgroup.events", "frozen 1") if self._version_2 else ("freezer.state", "FROZEN")
+        with open(os.path.join(self.path, name), encoding="ascii") as file:
+            return said in file.read()
+
+    def _write(self, state: str) -> None:
+        name = "cgroup.freeze" if self._version_2 else "freezer.state"
+        with open(os.path.join(self.path, name), "w", encoding="ascii") as file:
+            file.write(state)
+
+
+def end(mid: str, timeout_s: float) -> bool:
+    """Thaw and remove the cgroup of a guest whose supervisor died: only then can what was frozen die. Blocks."""
+    paths = find_groups(_PREFIX + mid, _JAIL_PREFIX + mid)
+    for path in paths:
+        if os.path.basename(path).startswith(_PREFIX):
+            GuestCgroup(path).kill()
+    gone = [remove_group(path, timeout_s) for path in paths]
+    remove_unmanaged()
+    return all(gone)
+
+
+def _parents() -> list[str]:
+    return [group.path for group in groups_of() if group.version == 2 or "freezer" in group.controllers]

@@ -1,0 +1,191 @@
+"""A TLS byte stream that goes on over a new connection when the old one is reset or times out.
+
+Nothing is acknowledged.  The socket buffers of both ends are capped, so the bytes that can be lost with a connection
+are always among the last RETAINED_BYTES sent, and those are kept.  Over a new connection both ends state how many bytes
+they have sent and received, and exchange the difference; then the stream goes on as if nothing had happened.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import ssl
+import struct
+from collections.abc import Callable
+from typing import Final
+
+from migrated.linux.buffers import buffer
+from omprotocol.timeouts import scaled
+
+_SOCKET_BUFFER_BYTES: Final = 512 << 10
+"""The kernel doubles it."""
+RETAINED_BYTES: Final = 6 * _SOCKET_BUFFER_BYTES
+"""A send buffer, a receive buffer, and as much again as margin for what the kernel and TLS hold beyond them."""
+EXCHANGE_TIMEOUT_S: Final = scaled(20.0)
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
+_TOTALS: Final = struct.Struct("!QQ")
+_WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+
+
+class StreamLost(OSError):
+    """The stream cannot go on: the other end is gone for good, or needs bytes that are no longer kept."""
+
+
+class ResumableStream:
+    """The part of a socket's interface that MFS uses.  Its descriptor keeps its number.
+
+    A call that finds the connection broken blocks until there is another one, even on a non-blocking stream.  After any
+    call, `pending` may be true without the descriptor being readable.  `reconnect` returns a new connection to the same
+    peer or raises StreamLost.  Exactly one end `leads`.
+    """
+
+    def __init__(self, connection: ssl.SSLSocket, reconnect: Callable[[], ssl.SSLSocket], *, leads: bool) -> None:
+        _cap_buffers(connection)
+        self.family = connection.family
+        self._connection = connection
+        self._fd = os.dup(connection.fileno())
+        self._reconnect = reconnect
+        self._leads = leads
+        self._timeout_s = connection.gettimeout()
+        self._retained = buffer(RETAINED_BYTES)
+        self._sent = self._received = 0
+        self._recovered = memoryview(b"")
+
+    def fileno(self) -> int:
+        """For poll(2)."""
+        return self._fd
+
+    def pending(self) -> int:
+        """Bytes that can be received although poll(2) does not say so."""
+        return len(self._recovered) or self._connection.pending()
+
+    def settimeout(self, seconds: float | None) -> None:
+        """None: blocking; 0: non-blocking."""
+        self._timeout_s = seconds
+        self._connection.settimeout(seconds)
+
+    def setsockopt(self, level: int, option: int, value: int) -> None:
+        """Of the present connection only."""
+        self._connection.setsockopt(level, option, value)
+
+    def recv_into(self, room: memoryview) -> int:
+        """At least one byte.  Raises StreamLost, and when non-blocking what an SSLSocket raises then."""
+        while not self._recovered:
+            try:
+                if count := self._connection.recv_into(room):
+                    self._received += count
+                    return count
+            except _WOULD_BLOCK:
+                raise
+            except OSError:
+                pass  # as the end of the connection
+            self._resume()
+        count = min(len(room), len(self._recovered))
+        room[:count], self._recovered = self._recovered[:count], self._recovered[count:]
+        return count
+
+    def wait_for_bytes(self) -> None:
+        """Block until there is something to receive.  Raises StreamLost."""
+        first = memoryview(bytearray(1))
+        self.recv_into(first)
+        self._recovered = memoryview(bytes(first) + self._recovered)
+
+    def send(self, data: bytes | memoryview) -> int:
+        """How many bytes were taken.  Raises as `recv_into`."""
+        while True:
+            try:
+                count = self._connection.send(data)
+            except _WOULD_BLOCK:
+                raise
+            except OSError:
+                self._resume()
+            else:
+                self._retain(memoryview(data)[:count])
+                return count
+
+    def sendall(self, data: bytes | memoryview) -> None:
+        """On a blocking stream.  Raises StreamLost."""
+        rest = memoryview(data)
+        while rest:
+            rest = rest[self.send(rest) :]
+
+    def close(self) -> None:
+        """End the connection."""
+        self._connection.close()
+        os.close(self._fd)
+
+    def _retain(self, data: memoryview) -> None:
+        while data:
+            at = self._sent % RETAINED_BYTES
+            count = min(len(data), RETAINED_BYTES - at)
+            self._retained[at : at + count], data = data[:count], data[count:]
+            self._sent += count
+
+    def _resume(self) -> None:
+        with contextlib.suppress(OSError):  # it may be gone already; if not, this tells the other end
+            self._connection.shutdown(socket.SHUT_RDWR)
+        while True:
+            connection = self._reconnect()
+            try:
+                missed = self._exchange(connection)
+                break
+            except OSError as error:
+                connection.close()
+                if isinstance(error, StreamLost):
+                    raise
+        connection.settimeout(self._timeout_s)
+        self._connection.close()
+        self._connection = connection
+        os.dup2(connection.fileno(), self._fd, inheritable=False)
+        self._received += len(missed)
+        self._recovered = memoryview(bytes(self._recovered) + missed)
+
+    def _exchange(self, connection: ssl.SSLSocket) -> bytearray:
+        """Send what the peer has missed and return what this end has; in turns, or both could wait for room."""
+        _cap_buffers(connection)
+        connection.settimeout(EXCHANGE_TIMEOUT_S)
+        connection.sendall(_TOTALS.pack(self._sent, self._received))
+        peer_sent, peer_received = _TOTALS.unpack(_receive(connection, _TOTALS.size))
+        to_send, to_receive = self._sent - peer_received, peer_sent - self._received
+        if not (0 <= to_send <= RETAINED_BYTES and 0 <= to_receive <= RETAINED_BYTES):
+            raise StreamLost(f"cannot resume: {to_send} bytes would have to be sent again and {to_receive} received")
+        if self._leads:
+            self._send_last(connection, to_send)
+        missed = _receive(connection, to_receive)
+        if not self._leads:
+            self._send_last(connection, to_send)
+        return missed
+
+    def _send_last(self, connection: ssl.SSLSocket, count: int) -> None:
+        end = self._sent % RETAINED_BYTES
+        if count > end:
+            connection.sendall(self._retained[end - count :])
+        connection.sendall(self._retained[max(0, end - count) : end])
+
+
+Stream = socket.socket | ResumableStream
+"""What MFS runs over."""
+
+
+def pending(stream: Stream) -> bool:
+    """Whether bytes can be received although poll(2) does not say so."""
+    return isinstance(stream, (ssl.SSLSocket, ResumableStream)) and stream.pending() > 0
+
+
+def _cap_buffers(connection: socket.socket) -> None:
+    for forced, plain in ((_SO_SNDBUFFORCE, socket.SO_SNDBUF), (_SO_RCVBUFFORCE, socket.SO_RCVBUF)):
+        try:
+            connection.setsockopt(socket.SOL_SOCKET, forced, _SOCKET_BUFFER_BYTES)
+        except PermissionError:  # a file server that has become its user; the system's limit may be lower
+            connection.setsockopt(socket.SOL_SOCKET, plain, _SOCKET_BUFFER_BYTES)
+
+
+def _receive(connection: ssl.SSLSocket, count: int) -> bytearray:
+    received = bytearray(count)
+    room = memoryview(received)
+    while room:
+        if not (got := connection.recv_into(room)):
+            raise ConnectionResetError("the connection ended while the stream was resumed")
+        room = room[got:]
+    return received

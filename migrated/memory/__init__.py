@@ -1,0 +1,1 @@
+"""The page stream, and which mappings can be migrated."""

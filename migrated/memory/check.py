@@ -1,0 +1,55 @@
+"""Why a process must stay for what it has mapped: devices, and memory that others outside its family have, too."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.probe.status import ProcessVanished, read_lines
+
+
+def mapping_reasons(pid: int, family: set[int]) -> list[str]:
+    """In the words of `cantmove`; empty when there is none.  Raises ProcessVanished."""
+    try:
+        lines = read_lines(f"/proc/{pid}/maps")
+    except (FileNotFoundError, ProcessLookupError) as gone:
+        raise ProcessVanished(pid) from gone
+    if not lines:
+        return ["clone_vm"]
+    reasons = []
+    own_memory: set[str] = set()
+    for line in lines:
+        fields = line.split(None, 5)
+        name = fields[5] if len(fields) > 5 else ""
+        shared = fields[1][3] == "s"
+        if shared and _is_common(name, is_written=fields[1][1] == "w"):
+            own_memory.add(f" {fields[3]} {fields[4]} ")
+        elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
+            if name not in ("/dev/zero", "/dev/null"):
+                reasons.append("mmap_dev")
+        elif shared and name.startswith(("/memfd:", "/dev/zero", "anon_inode:")):
+            reasons.append("monkey")
+    if own_memory and _mapped_elsewhere(family, own_memory):
+        reasons.append("monkey")
+    return reasons
+
+
+def _is_common(name: str, *, is_written: bool) -> bool:
+    """Whether a shared mapping is memory that a family can have in common, but not two nodes."""
+    if name.startswith(("/memfd:", "/dev/zero")):
+        return name.endswith(DELETED)
+    is_file = name.startswith("/") and not name.startswith(("/dev/", "/SYSV"))
+    return name.startswith("/dev/shm/") or (is_file and is_written)
+
+
+def _mapped_elsewhere(family: set[int], wanted: set[str]) -> bool:
+    """Whether a process outside the family maps one of these, named by device and inode as in /proc/PID/maps."""
+    for name in os.listdir("/proc"):
+        if name.isdigit() and int(name) not in family:
+            with contextlib.suppress(OSError):  # gone meanwhile
+                text = Path(f"/proc/{name}/maps").read_text(errors="replace")
+                if any(key in text for key in wanted):
+                    return True
+    return False

@@ -1,0 +1,1 @@
+"""The FUSE proxy on the host."""

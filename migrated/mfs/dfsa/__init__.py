@@ -1,0 +1,1 @@
+"""Directory trees that are identical on two nodes, and are therefore read locally."""

@@ -1,0 +1,84 @@
+"""Hears at once when anything changes below some directories: names, contents, rights, mounts.
+
+Owns an inotify descriptor with a watch on every directory there.  What is written through a mapping, or by another
+machine to a network file system, is not heard of.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import time
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.linux.fs_syscalls import WISHES
+
+_SELF: Final = 0xC00
+"""The directory itself is moved or deleted."""
+_IGNORED: Final = 0x8000
+"""The kernel says so when a watch is gone."""
+
+
+class TreeChanges:
+    """For some trees, each named by its top directory.  `unheeded`: changes of this name do not count."""
+
+    def __init__(self, unheeded: str) -> None:
+        self._unheeded = os.fsencode(unheeded)
+        self._fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._tops: dict[int, str] = {}
+        self._mounts_file = open("/proc/self/mountinfo", "rb")  # noqa: SIM115 - open as long as we are
+        self._mounts = self._mounts_file.read()
+
+    def close(self) -> None:
+        """Give the descriptors back."""
+        os.close(self._fd)
+        self._mounts_file.close()
+
+    def add(self, directory: str, top: str) -> None:
+        """Hear of `directory`, which lies below `top`.  Raises OSError, ENOSPC when there are too many watches."""
+        self._tops[fs_syscalls.inotify_add_watch(self._fd, directory, WISHES | _SELF)] = top
+
+    def forget(self, top: str) -> None:
+        """Hear no more of what is below `top`."""
+        for number in [number for number, one in self._tops.items() if one == top]:
+            del self._tops[number]
+            try:
+                fs_syscalls.inotify_rm_watch(self._fd, number)
+            except OSError:
+                continue  # the directory is gone, and its watch with it
+
+    def wait(self, for_s: float | None) -> set[str]:
+        """The trees that have changed since the last call, as soon as there are any; none after `for_s` seconds."""
+        until_s = None if for_s is None else time.monotonic() + for_s
+        while True:
+            left_s = None if until_s is None else max(0.0, until_s - time.monotonic())
+            heard, _, remounted = select.select([self._fd], [], [self._mounts_file], left_s)
+            changed = self._events() if heard else set()
+            if remounted:
+                changed |= self._remounted()
+            if changed or not (heard or remounted):
+                return changed
+
+    def _events(self) -> set[str]:
+        changed: set[str] = set()
+        for number, mask, name in fs_syscalls.inotify_events(self._fd):
+            if number < 0:  # more has happened than the kernel could tell
+                changed.update(self._tops.values())
+            elif mask & _IGNORED:
+                self._tops.pop(number, None)
+            elif number in self._tops and name != self._unheeded:
+                changed.add(self._tops[number])
+        return changed
+
+    def _remounted(self) -> set[str]:
+        """Those with another mount in them, or on them, than before."""
+        self._mounts_file.seek(0)
+        before, self._mounts = self._mounts, self._mounts_file.read()
+        points = {line.split()[4] for line in set(before.splitlines()) ^ set(self._mounts.splitlines())}
+        tops = {top: os.fsencode(top) for top in self._tops.values()}
+        return {
+            top
+            for top, path in tops.items()
+            if any(point == path or point.startswith(path + b"/") or path.startswith(point + b"/") for point in points)
+        }

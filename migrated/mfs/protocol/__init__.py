@@ -1,0 +1,1 @@
+"""FUSE structures, and the extensions that both ends of MFS know."""

@@ -1,0 +1,176 @@
+"""Framing of the kernel's FUSE messages: whole requests, replies, names and directory entries.
+
+Pure: it knows nothing of file systems, sockets or /dev/fuse. Messages are self-delimiting (the first four
+bytes are the length), so the same bytes travel over any stream. A malformed message raises WireError.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from collections.abc import Iterator
+from os import O_TRUNC
+from typing import Final
+
+from migrated.mfs.protocol.fuse_constants import Notify, Opcode
+from migrated.mfs.protocol.fuse_structs import (
+    ATTR,
+    BATCH_FORGET_IN,
+    CREATE_IN,
+    DIRENT_HEAD,
+    ENTRY_HEAD,
+    FORGET_ONE,
+    HEADER,
+    LINK_IN,
+    MKDIR_IN,
+    MKNOD_IN,
+    RENAME2_IN,
+    RENAME_IN,
+    REPLY_HEADER,
+    Buffer,
+    ForgetOne,
+    WireError,
+)
+
+_ATTR: Final = "QQQqqqIIIIIIIIII"
+HEADER_BYTES: Final = HEADER.size
+REPLY_HEADER_BYTES: Final = REPLY_HEADER.size
+NO_ANSWER: Final = 0
+"""In place of the number of a request, which is never 0: the guest's end has answered it."""
+ENTRY_BYTES: Final = ENTRY_HEAD.size + ATTR.size
+pack_entry: Final = struct.Struct("=QQQQII" + _ATTR).pack
+"""EntryHead and Attr in one call: the 6 + 16 fields in order."""
+pack_entry_and_dirent: Final = struct.Struct("=QQQQII" + _ATTR + "QQII").pack
+"""The same and the 4 fields of a directory entry, which its padded name must follow."""
+pack_attr_out: Final = struct.Struct("=QI4x" + _ATTR).pack
+"""AttrHead and Attr in one call: the 2 + 16 fields in order."""
+_LOOKING: Final = frozenset(
+    {
+        Opcode.LOOKUP, Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.GETATTR, Opcode.STATX, Opcode.READLINK, Opcode.READ,
+        Opcode.STATFS, Opcode.RELEASE, Opcode.FSYNC, Opcode.GETXATTR, Opcode.LISTXATTR, Opcode.FLUSH, Opcode.INIT,
+        Opcode.OPENDIR, Opcode.READDIR, Opcode.READDIRPLUS, Opcode.RELEASEDIR, Opcode.FSYNCDIR, Opcode.GETLK,
+        Opcode.SETLK, Opcode.SETLKW, Opcode.NOTIFY_REPLY,
+        Opcode.ACCESS, Opcode.INTERRUPT, Opcode.BMAP, Opcode.DESTROY, Opcode.POLL, Opcode.LSEEK, Opcode.SYNCFS,
+    }
+)  # fmt: skip
+"""Requests that leave everything at home as it is; an OPEN does unless it truncates."""
+MAKES_OR_REMOVES_NAMES: Final = {
+    Opcode.UNLINK: (0, 1),
+    Opcode.RMDIR: (0, 1),
+    Opcode.SYMLINK: (0, 1),
+    Opcode.CREATE: (CREATE_IN.size, 1),
+    Opcode.MKNOD: (MKNOD_IN.size, 1),
+    Opcode.MKDIR: (MKDIR_IN.size, 1),
+    Opcode.LINK: (LINK_IN.size, 1),
+    Opcode.RENAME: (RENAME_IN.size, 2),
+    Opcode.RENAME2: (RENAME2_IN.size, 2),
+}
+"""Requests that change the directory which they name: where in the body the names begin, and how many there are."""
+_NO_ENTRY: Final = bytes(ENTRY_BYTES)
+_INODE: Final = struct.Struct("=Qqq")
+_NAME: Final = struct.Struct("=QII")
+_EXPIRE_ONLY: Final = 1
+
+
+def message_length(data: Buffer, offset: int = 0) -> int:
+    """Length in bytes, header included, of the message that starts at `offset` (4 bytes must be there)."""
+    return int.from_bytes(data[offset : offset + 4], sys.byteorder)
+
+
+def request(
+    opcode: int, unique: int, nodeid: int, body: Buffer = b"", *, uid: int = 0, gid: int = 0, pid: int = 0
+) -> bytes:
+    """A whole request as the kernel would send it."""
+    return HEADER.pack(HEADER_BYTES + len(body), opcode, unique, nodeid, uid, gid, pid, 0) + bytes(body)
+
+
+def reply(unique: int, body: Buffer = b"") -> bytes:
+    """A whole successful reply."""
+    return REPLY_HEADER.pack(REPLY_HEADER_BYTES + len(body), 0, unique) + bytes(body)
+
+
+def error_reply(unique: int, error: int) -> bytes:
+    """A whole reply that makes the caller's system call fail with `error` (positive errno)."""
+    return REPLY_HEADER.pack(REPLY_HEADER_BYTES, -error, unique)
+
+
+def notification(code: int, body: Buffer = b"") -> bytes:
+    """A whole unsolicited message (see fuse_constants.Notify)."""
+    return REPLY_HEADER.pack(REPLY_HEADER_BYTES + len(body), code, 0) + bytes(body)
+
+
+def ask_for_name(directory: int, name: bytes, *, expire_only: bool = True) -> bytes:
+    """The message that makes the kernel look a name up again; it may have to wait for the directory."""
+    flags = _EXPIRE_ONLY if expire_only else 0
+    return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), flags) + name + b"\0")
+
+
+def forget_pages(node_id: int) -> bytes:
+    """The message that makes the kernel drop what it remembers of a file; an answer behind it waits until it has."""
+    return notification(Notify.INVAL_INODE, _INODE.pack(node_id, 0, 0))
+
+
+def ask_for_attributes(node_id: int) -> bytes:
+    """The same for attributes alone.  To drop pages it might wait for a read that waits for us: it compares times."""
+    return notification(Notify.INVAL_INODE, _INODE.pack(node_id, -1, 0))
+
+
+def changes_something(opcode: int, body: memoryview) -> bool:
+    """Whether a request may leave anything at home other than it is."""
+    if opcode == Opcode.OPEN:
+        return bool(int.from_bytes(body[:4], "little") & O_TRUNC)
+    return opcode not in _LOOKING
+
+
+def changed_names(opcode: int, body: memoryview) -> list[bytes]:
+    """The names that a request makes or removes."""
+    if opcode not in MAKES_OR_REMOVES_NAMES:
+        return []
+    offset, count = MAKES_OR_REMOVES_NAMES[opcode]
+    return bytes(body[offset:]).split(b"\0")[:count]
+
+
+def name_at(body: Buffer, offset: int = 0) -> tuple[bytes, int]:
+    """The zero-terminated name at `offset` and the offset behind its zero; raises WireError without one."""
+    head, zero, _ = bytes(body[offset:]).partition(b"\0")
+    if not zero:
+        raise WireError("a name without its end")
+    return head, offset + len(head) + 1
+
+
+def forgets(body: Buffer) -> Iterator[ForgetOne]:
+    """The single forgets inside the body of a BATCH_FORGET."""
+    count = BATCH_FORGET_IN.unpack(body).value
+    for index in range(count):
+        yield FORGET_ONE.unpack(body, BATCH_FORGET_IN.size + index * FORGET_ONE.size)
+
+
+def dirent(ino: int, off: int, kind: int, name: bytes) -> bytes:
+    """One directory entry (READDIR), padded to 8 bytes; `kind` is DT_*."""
+    return DIRENT_HEAD.pack(ino, off, len(name), kind) + name + bytes(-len(name) % 8)
+
+
+def dirent_bytes(name: bytes) -> int:
+    """Size of dirent() for this name; a READDIRPLUS entry is ENTRY_BYTES longer."""
+    return (DIRENT_HEAD.size + len(name) + 7) & ~7
+
+
+def dirent_plus(entry: bytes | None, ino: int, off: int, kind: int, name: bytes) -> bytes:
+    """One entry of READDIRPLUS; `entry` None means "no lookup was made" (used for . and ..)."""
+    return (entry or _NO_ENTRY) + dirent(ino, off, kind, name)
+
+
+def encode_dev(major: int, minor: int) -> int:
+    """Device number as the protocol carries it (the kernel's new_encode_dev: 12 + 20 bits)."""
+    return (minor & 0xFF) | (major & 0xFFF) << 8 | (minor & 0xFFF00) << 12
+
+
+def decode_dev(dev: int) -> tuple[int, int]:
+    """(major, minor) of an encoded device number."""
+    return (dev >> 8) & 0xFFF, (dev & 0xFF) | (dev >> 12) & 0xFFF00
+
+
+def split_seconds(seconds: float) -> tuple[int, int]:
+    """(seconds, nanoseconds) as validity times are carried; `seconds` >= 0."""
+    whole = int(seconds)
+    return whole, int((seconds - whole) * 1e9)

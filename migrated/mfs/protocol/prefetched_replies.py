@@ -1,0 +1,101 @@
+"""Replies that home sends before the host's kernel asks: their format, and the cache on the host."""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from migrated.mfs.protocol.empty_xattrs import NO_LIST
+from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_wire import (
+    HEADER_BYTES,
+    REPLY_HEADER_BYTES,
+    changes_something,
+    error_reply,
+    name_at,
+    notification,
+    reply,
+)
+
+FORETOLD: Final = NO_LIST << 1
+"""Code of the message, which is not for the kernel."""
+HELD_S: Final = 10.0
+"""Longer than any restore takes before it has looked everything up, also on a node that is full."""
+TOUCHED_S: Final = 0.25
+"""The same for a directory that was just changed, which home may be unable to watch."""
+_HEAD: Final = struct.Struct("=Qid")
+_NODE_ID: Final = struct.Struct("=Q")
+ATTRIBUTES: Final = b""
+"""In place of a name: the attributes of the node."""
+END_OF_DIRECTORY: Final = b"/"
+"""In place of a name: where an open directory ends."""
+LINK_TARGET: Final = b"//"
+"""In place of a name: what a symbolic link says."""
+READDIR_POSITION: Final = struct.Struct("=QQ")
+"""Handle and offset, with which a READDIR begins."""
+
+
+def prefetch_message(node_id: int, name: bytes, error: int, answer: bytes, held_s: float) -> bytes:
+    return notification(FORETOLD, _HEAD.pack(node_id, error, held_s) + name + b"\0" + answer)
+
+
+class Foretold:
+    """What the guest's end has been told, and has not given to its kernel yet.  `now`: monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._names: dict[tuple[int, bytes], tuple[float, int, bytes]] = {}
+        self._attributes: dict[int, tuple[float, int, bytes]] = {}
+        self._end: tuple[float, int, bytes] | None = None
+        self._target: dict[int, tuple[float, int, bytes]] = {}  # of the last link
+
+    def told(self, message: memoryview, now: float) -> None:
+        """Take in a message of home's."""
+        if len(message) > REPLY_HEADER_BYTES + _HEAD.size:
+            node_id, error, held_s = _HEAD.unpack_from(message, REPLY_HEADER_BYTES)
+            name, _, body = bytes(message[REPLY_HEADER_BYTES + _HEAD.size :]).partition(b"\0")
+            answer = now + min(held_s, HELD_S), error, body
+            if name == ATTRIBUTES:
+                self._attributes[node_id] = answer
+            elif name == END_OF_DIRECTORY:
+                self._end = answer
+            elif name == LINK_TARGET:
+                self._target = {node_id: answer}
+            else:
+                self._names[node_id, name] = answer
+
+    def __bool__(self) -> bool:
+        return bool(self._names or self._attributes or self._end or self._target)
+
+    def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
+        """The reply to a request of the kernel, empty when home must be asked."""
+        if opcode == Opcode.LOOKUP:
+            told = self._names.pop((node_id, name_at(request, HEADER_BYTES)[0]), None)
+        elif opcode == Opcode.GETATTR:
+            told = self._attributes.pop(node_id, None)
+        elif opcode == Opcode.READLINK:
+            told = self._target.pop(node_id, None)
+        elif opcode in (Opcode.READDIR, Opcode.READDIRPLUS):
+            end, self._end = self._end, None
+            told = (end[0], 0, b"") if end and request[HEADER_BYTES:][: READDIR_POSITION.size] == end[2] else None
+        else:
+            if opcode == Opcode.WRITE:
+                self._names.clear()
+                self._attributes.pop(node_id, None)
+            elif changes_something(opcode, request[HEADER_BYTES:]):
+                self._names.clear()
+                self._attributes.clear()
+                self._end = None
+            return b""
+        if told is None or now >= told[0]:
+            return b""
+        _, error, body = told
+        return error_reply(unique, error) if error else reply(unique, body)
+
+    def forget(self, node_id: int) -> None:
+        """Home has changed a file, or what is in a directory."""
+        self._attributes.pop(node_id, None)
+        self._end = None
+        about = _NODE_ID.pack(node_id)
+        for slot, (_, error, body) in list(self._names.items()):
+            if body.startswith(about) or (slot[0] == node_id and error):
+                del self._names[slot]

@@ -1,0 +1,282 @@
+"""What the home end of MFS answers to each request, whatever stream that has come by.
+
+Owns the dispatch of requests, and the replies until they are taken.  What arrives malformed gets an error.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import time
+from collections.abc import Callable
+from typing import Final
+
+from migrated.linux.buffers import buffer
+from migrated.linux.kernel_features import FuseFeature, is_switched_off
+from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
+from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
+from migrated.mfs.protocol.fuse_structs import (
+    COPY_FILE_RANGE_IN,
+    FORGET_IN,
+    HEADER,
+    RELEASE_IN,
+    REPLY_HEADER,
+    Header,
+    WireError,
+)
+from migrated.mfs.protocol.fuse_wire import (
+    HEADER_BYTES,
+    MAKES_OR_REMOVES_NAMES,
+    NO_ANSWER,
+    REPLY_HEADER_BYTES,
+    changed_names,
+    changes_something,
+    error_reply,
+    forget_pages,
+    reply,
+)
+from migrated.mfs.protocol.write_behind import done
+from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
+from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
+from migrated.mfs.server.inotify_replay_ops import TELLER, Retelling
+from migrated.mfs.server.lookup_prefetch import foretell, tell_directory
+from migrated.mfs.server.session import AnsweredLater, Operation, Session
+
+FLAGS: Final = (
+    InitFlag.ASYNC_READ
+    | InitFlag.ATOMIC_O_TRUNC
+    | InitFlag.EXPORT_SUPPORT
+    | InitFlag.DONT_MASK
+    | InitFlag.AUTO_INVAL_DATA
+    | InitFlag.DO_READDIRPLUS
+    | InitFlag.READDIRPLUS_AUTO
+    | InitFlag.ASYNC_DIO
+    | InitFlag.PARALLEL_DIROPS
+    | InitFlag.ABORT_ERROR
+    | InitFlag.CACHE_SYMLINKS
+    | InitFlag.HANDLE_KILLPRIV_V2
+    | InitFlag.DIRECT_IO_ALLOW_MMAP
+)
+"""What the operations here can do, whoever agrees with the kernel about it."""
+_OPTIONAL: Final = {
+    FuseFeature.EXPIRE_ONLY: InitFlag.HAS_EXPIRE_ONLY,
+    FuseFeature.DIRECT_IO_MMAP: InitFlag.DIRECT_IO_ALLOW_MMAP,
+}
+_SLACK_BYTES: Final = 64 << 10
+"""Room for the head of a request or reply around its data, and for the longest xattr."""
+REQUESTS_AHEAD: Final = 4
+_NOBODYS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
+"""Requests that the kernel makes in no user's name, and that need no rights."""
+_REVEALING_NOTHING: Final = _NOBODYS | {Opcode.FLUSH}
+"""From their answers the guest cannot learn what others have done at home."""
+
+_OPERATIONS: Final[dict[int, Operation]] = {
+    **ops_names.OPERATIONS,
+    **ops_attributes.OPERATIONS,
+    **ops_files.OPERATIONS,
+    **ops_directories.OPERATIONS,
+    **ops_locks.OPERATIONS,
+}
+
+
+class Connection:
+    """Requests in, replies out, for one session; knows nothing of the stream they travel on."""
+
+    def __init__(self, session: Session, before_change: Callable[[], None] | None = None) -> None:
+        self.session = session
+        self.before_change = before_change
+        self.ended = False
+        self.refused = 0
+        limit = session.options.max_write + _SLACK_BYTES
+        self.max_message = limit
+        self._view = buffer(REQUESTS_AHEAD * limit)
+        self._used = 0
+        self._has_revealed = False
+        self._retelling = _OPERATIONS | Retelling(session.chronicle).operations
+
+    @property
+    def full(self) -> bool:
+        """True when replies must be taken away before the next request."""
+        return self._used + self.max_message > len(self._view)
+
+    def take(self) -> memoryview:
+        """The replies made since the last take(); valid until the next answer()."""
+        session = self.session
+        if session.told_ahead != session.done_ahead and not self.full:  # else with the next, which follows at once
+            session.told_ahead = session.done_ahead
+            self._add_asides(bytearray(done(session.done_ahead)))
+        replies = self._view[: self._used]
+        self._used = 0
+        if self._has_revealed:
+            self._hear_for_rosters()
+        news = self._news_of_rosters()
+        return memoryview(news + replies) if news else replies
+
+    def _hear_for_rosters(self) -> None:
+        """Have rosters amended by all that has happened until now."""
+        rosters, self._has_revealed = self.session.rosters, False
+        if rosters is not None and rosters.keeper.given and rosters.keeper.has_events():
+            (self.session.watch or rosters.keeper).look()
+
+    def _news_of_rosters(self) -> bytes:
+        """What must go before all else that is sent."""
+        rosters = self.session.rosters
+        return b"" if rosters is None else rosters.keeper.take(time.monotonic())
+
+    def answer(self, message: memoryview) -> None:
+        """Carry out one whole request and append its reply; raises WireError only for a broken header."""
+        header = HEADER.unpack(message)
+        opcode = header.opcode
+        session = self.session
+        end = len(message) - 8 * header.extlen
+        if end < HEADER_BYTES:
+            raise WireError("extensions longer than the message")
+        body = message[HEADER_BYTES:end]
+        watch = session.watch
+        if opcode == Opcode.NOTIFY_REPLY:
+            if watch is not None and watch.order is not None:
+                watch.order.echoed(header.unique)
+            return
+        if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
+            ops_names.forget(session, header, body)
+            return
+        changes = opcode == Opcode.WRITE or (header.uid != TELLER and changes_something(opcode, body))
+        if changes and self.before_change is not None:
+            self.before_change()
+        is_heard = session.chronicle.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
+        if is_heard:
+            session.chronicle.hear()
+        if opcode != Opcode.WRITE or not ops_files.write_answered(session, header, body):
+            session.nodes.trim(len(session.files) + len(session.directories))
+            self._carry_out(header, body)
+            self._has_revealed |= opcode not in _REVEALING_NOTHING
+            if session.asides:
+                self._add_asides(session.asides)
+        if is_heard:
+            self._hear_own(header, body)
+        if watch is None:
+            return
+        if opcode == Opcode.WRITE:
+            watch.writes(header.nodeid)
+        elif changes:
+            watch.look(header.nodeid, changed_names(opcode, body))
+            self._has_revealed = False
+            if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
+                watch.told(node)
+
+    def _hear_own(self, header: Header, body: memoryview) -> None:
+        """The request was just carried out."""
+        chronicle = self.session.chronicle
+        if names := changed_names(header.opcode, body):
+            chronicle.hear_of_names(names)
+        elif header.opcode == Opcode.COPY_FILE_RANGE and len(body) >= COPY_FILE_RANGE_IN.size:
+            chronicle.hear_of_file(COPY_FILE_RANGE_IN.unpack(body).nodeid_out, MODIFY | ATTRIB)
+        elif header.opcode != Opcode.RELEASE:
+            chronicle.hear_of_file(header.nodeid, MODIFY | ATTRIB)
+        elif len(body) >= RELEASE_IN.size and (wish := RELEASE_IN.unpack(body)).fh and wish.flags & os.O_ACCMODE:
+            chronicle.hear_of_file(header.nodeid, CLOSE_WRITE)
+
+    def _add_asides(self, asides: bytearray) -> None:
+        end = self._used + len(asides)
+        if end <= len(self._view):  # else the kernel just has to ask
+            self._view[self._used : end] = asides
+            self._used = end
+        asides.clear()
+
+    def late(self) -> bytes:
+        """What nobody asks for at this moment: what home has changed, and answers that had to wait.  Send it behind
+        what take() has given.
+        """
+        watch, locks = self.session.watch, self.session.locks
+        late = bytearray(watch.take() if watch is not None else b"")
+        late += self.session.promises.look(time.monotonic())
+        if self.session.to_tell or self.session.asides:
+            self.session.tell_listed()
+            late += self.session.asides
+            self.session.asides.clear()
+        for gained in locks.take() if locks is not None else ():
+            if gained.node_id:
+                late += forget_pages(gained.node_id) if watch is None else watch.gained(gained.node_id)
+            late += error_reply(gained.unique, gained.error) if gained.error else reply(gained.unique, gained.body)
+        for unique, entry in self.session.doors.take() if self.session.doors is not None else ():
+            late += reply(unique, entry)
+        if late:
+            self._hear_for_rosters()
+            late += watch.take() if watch is not None else b""
+        return self._news_of_rosters() + late
+
+    def _carry_out(self, header: Header, body: memoryview) -> None:
+        session, opcode = self.session, header.opcode
+        try:
+            if session.asker is not None and opcode not in _NOBODYS:
+                session.asker.become(header.uid, header.gid)
+            if opcode == Opcode.READ:
+                room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
+                self._reply(header, ops_files.read_into(session, body, room), 0)
+                return
+            operation = (_OPERATIONS if header.uid != TELLER else self._retelling).get(opcode)
+            if operation is not None:
+                answer = operation(session, header, body)
+            elif opcode == Opcode.INIT:
+                answer = self._init(body)
+            elif opcode == Opcode.DESTROY:
+                self.ended = True
+                answer = b""
+            else:
+                raise OSError(errno.ENOSYS, "not an operation of this server")
+            if opcode in UNANSWERED or header.unique == NO_ANSWER:
+                return
+            if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES and header.uid != TELLER:
+                tell_directory(session, header.nodeid)
+            if session.ahead:
+                self._add_asides(session.ahead)
+            size = len(answer)
+            start = self._used + REPLY_HEADER_BYTES
+            if start + size > len(self._view):
+                raise OSError(errno.EIO, "a reply longer than agreed")
+            self._view[start : start + size] = answer
+            self._reply(header, size, 0)
+        except AnsweredLater:
+            return
+        except OSError as error:
+            self._fail(header, error.errno or errno.EIO)
+        except (ValueError, OverflowError):
+            self.refused += 1
+            self._fail(header, errno.EINVAL)
+
+    def _fail(self, header: Header, error: int) -> None:
+        if header.opcode not in UNANSWERED and header.unique != NO_ANSWER:
+            self._reply(header, 0, -error)
+
+    def _reply(self, header: Header, size: int, error: int) -> None:
+        length = REPLY_HEADER_BYTES + size
+        REPLY_HEADER.pack_into(self._view, self._used, length, error, header.unique)
+        self._used += length
+
+    def _init(self, body: memoryview) -> bytes:
+        options = self.session.options
+        flags = FLAGS
+        if options.writeback:
+            flags |= InitFlag.WRITEBACK_CACHE
+        if self.session.locks is not None:
+            flags |= InitFlag.POSIX_LOCKS | InitFlag.FLOCK_LOCKS
+        if options.posix_acl:
+            flags |= InitFlag.POSIX_ACL
+        offer = parse_init(body)
+        for feature, flag in _OPTIONAL.items():
+            if is_switched_off(feature):
+                offer = offer._replace(flags=offer.flags & ~flag.value)
+        self.session.promises.expiry.has_expire_only = bool(offer.flags & InitFlag.HAS_EXPIRE_ONLY)
+        agreement = agree(
+            offer,
+            InitChoice(
+                flags,
+                max_write=options.max_write,
+                max_readahead=options.max_readahead,
+                request_timeout_s=options.request_timeout_s,
+            ),
+        )
+        self.session.maps_uncached = InitFlag.DIRECT_IO_ALLOW_MMAP in agreement.flags
+        if options.foretold:
+            foretell(self.session, options.foretold)
+        return agreement.body

@@ -1,0 +1,69 @@
+"""Acting as the user who asks, request by request, as a file server for many users must.
+
+Owns the file system identity of its thread: user, group and the groups this node gives that user.  The kernel takes
+root's rights over files away with the identity and gives them back with it.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import stat
+import time
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.empty_xattrs import may_have_list
+from migrated.mfs.protocol.inode import Node
+
+REMEMBERED_S: Final = 60.0
+"""How long the groups of a user are believed."""
+MAX_REMEMBERED: Final = 4096
+NO_GROUP: Final = 65534
+
+
+def is_searched_by_mode(directory: Node) -> bool:
+    """Whether another node's kernel, which does not know who is in which group here, can tell who may search it."""
+    searchers = os.stat(directory.fd).st_mode & (stat.S_IXGRP | stat.S_IXOTH)
+    return not searchers or (searchers == stat.S_IXGRP | stat.S_IXOTH and not may_have_list(directory))
+
+
+class Asker:
+    """The identity of the calling thread, root's at first.  Group numbers of other nodes are worth nothing here."""
+
+    def __init__(self) -> None:
+        self._now = (0, 0)
+        self._since_s = time.monotonic()
+        self._known: dict[int, tuple[float, int, list[int]]] = {}
+        os.setgroups([])
+
+    @property
+    def uid(self) -> int:
+        """Who it is now."""
+        return self._now[0]
+
+    def become(self, uid: int, gid: int) -> None:
+        """Act as user `uid`; with group `gid` if the user is in it here, else with the user's own.  Raises OSError."""
+        if (uid, gid) == self._now and time.monotonic() - self._since_s <= REMEMBERED_S:
+            return
+        self._now = (-1, -1)
+        fs_syscalls.set_fs_ids(0, 0)
+        self._since_s, own_gid, groups = self._groups(uid)
+        os.setgroups(groups)
+        fs_syscalls.set_fs_ids(uid, gid if gid in groups or uid == 0 else own_gid)
+        self._now = (uid, gid)
+
+    def _groups(self, uid: int) -> tuple[float, int, list[int]]:
+        """Since when they are known, the user's own group, and all."""
+        now = time.monotonic()
+        known = self._known.get(uid)
+        if known is None or now - known[0] > REMEMBERED_S:
+            if len(self._known) >= MAX_REMEMBERED:
+                self._known.clear()
+            try:
+                entry = pwd.getpwuid(uid)
+                known = (now, entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid))
+            except KeyError:
+                known = (now, NO_GROUP, [])
+            self._known[uid] = known
+        return known

@@ -1,0 +1,385 @@
+"""Inodes known to the guest's kernel: node number to file at home.
+
+Owns: one O_PATH descriptor per node in use, the kernel's lookup counts, and the cap on descriptors. At the cap
+the descriptors of nodes that have not been used lately are closed; such a node is opened again by its parent and
+name and must then be the same inode, else ESTALE. A node whose name no longer leads to it keeps its descriptor.
+The process must have /proc/self/fd as working directory: "17" is then the path of descriptor 17.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import resource
+from collections import deque
+from itertools import chain
+from typing import Final
+
+from migrated.mfs.protocol.fuse_constants import ROOT_ID
+from migrated.mfs.protocol.inode import Key, Node
+from migrated.mfs.server.open_fd_access import Grants
+
+MAX_NODES: Final = 2_000_000
+"""Inodes one guest kernel may hold; beyond it lookups fail with ENFILE."""
+FD_MARGIN: Final = 128
+"""Descriptors of the process's limit that stay free for one request's needs."""
+MAX_DEPTH: Final = 4096
+"""Directories in each other that are opened again one after the other; a path has fewer."""
+_CONTESTED_MAX: Final = 8
+_DOTS: Final = (b".", b"..")
+_FOR_EVER: Final = 1 << 62
+_DIRECTORY: Final = 0o040000
+_REGULAR: Final = 0o100000
+_PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
+
+
+class NodeTable:
+    """All nodes of one connection.
+
+    max_fds: O_PATH descriptors kept open between requests, None for as many as the process may have. first_id: by
+    which the root is asked for until it has been looked up (see inner_root); its own number and others follow.
+    """
+
+    def __init__(
+        self, root_fd: int, max_fds: int | None = None, max_nodes: int = MAX_NODES, first_id: int = ROOT_ID
+    ) -> None:
+        status = os.stat(root_fd)
+        key = (status.st_dev, status.st_ino)
+        self.root = Node(first_id + 1, root_fd, key, status.st_mode & 0o170000, None, b"")
+        self.root_dev = status.st_dev
+        self._limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        self.max_fds = self._limit if max_fds is None else max_fds
+        self.max_nodes = max_nodes
+        self._by_id = {first_id: self.root, self.root.id: self.root}
+        self._by_key = {key: self.root}
+        self._open: dict[int, Node] = {}
+        self._closed_names: dict[tuple[int, bytes], Node] = {}
+        self._next = self.root.id + 1
+        self._making_room = False
+        self.grants = Grants()
+        self.contested: deque[tuple[int, bytes]] = deque(maxlen=_CONTESTED_MAX)
+        """Directory and name of the last files that home has replaced between a lookup and their use."""
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    @property
+    def crowded(self) -> bool:
+        """True when a request that would open many nodes should open no more."""
+        return len(self._open) >= self.max_fds
+
+    def get(self, number: int) -> Node:
+        """The node with an open descriptor; raises OSError ESTALE when it is unknown or cannot be opened again."""
+        node = self._by_id.get(number)
+        if node is None:
+            raise OSError(errno.ESTALE, "unknown node")
+        if node.fd < 0:
+            self._reopen(node)
+        node.used = True
+        return node
+
+    def known(self, number: int) -> Node | None:
+        """The node as it is, without opening it."""
+        return self._by_id.get(number)
+
+    def knows(self, status: os.stat_result) -> bool:
+        """Whether the kernel knows the inode."""
+        return (status.st_dev, status.st_ino) in self._by_key
+
+    def path(self, number: int) -> str:
+        """Path of the inode itself (also when it is a symbolic link), relative to /proc/self/fd."""
+        return str(self.get(number).fd)
+
+    def lookup(self, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+        """Find `name` in `parent` and count one lookup of the kernel; raises OSError.
+
+        Only directories get a descriptor at once: they are what a process stands in when home renames them.
+        """
+        try:
+            status = os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
+        except PermissionError:
+            granted = self.grants.open_name(parent.key, name)
+            if granted is None:
+                raise
+            return self._adopt(granted, parent, name)
+        kind = status.st_mode & 0o170000
+        key = (status.st_dev, status.st_ino)
+        slot = (parent.id, name)
+        node = self._by_key.get(key)
+        if node is None or node.kind != kind:
+            if kind == _DIRECTORY or slot in self._closed_names:
+                return self.hold(parent, name)
+            return self._add_closed(key, kind, parent, name), status
+        node.refs += 1
+        if node is self.root or name in _DOTS:
+            return node, status
+        if node.fd >= 0:
+            node.parent = parent
+            node.name = name
+        elif slot not in self._closed_names:
+            self._move_closed(node, parent, name)
+        return node, status
+
+    def hold(self, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+        """As lookup(), and what is found stays of use whatever becomes of the name."""
+        return self._adopt(self._open_path(name, parent.fd), parent, name)
+
+    def status(self, number: int) -> os.stat_result:
+        """Attributes of the node, without opening it for that; raises OSError."""
+        node = self._by_id.get(number)
+        if node is not None and node.fd < 0 and node.parent is not None and node.parent.fd >= 0:
+            with contextlib.suppress(FileNotFoundError, PermissionError):
+                status = os.stat(node.name, dir_fd=node.parent.fd, follow_symlinks=False)
+                if node.is_like(status):
+                    return status
+        return os.stat(self.get(number).fd)
+
+    def open_file(self, number: int, flags: int) -> int | None:
+        """A closed regular file opened by its name, which must still lead to it; None when that is not the way."""
+        node = self._by_id.get(number)
+        if node is None or node.fd >= 0 or node.parent is None or node.parent.fd < 0:
+            return None
+        try:
+            fd = os.open(node.name, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=node.parent.fd)
+        except OSError:
+            return None  # whoever does it the long way finds out why
+        if node.is_like(os.stat(fd)):
+            return fd
+        os.close(fd)
+        return None
+
+    def adopt_open(self, fd: int, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+        """As lookup(), for a file that is open already as `fd`; `name` is empty when it has none."""
+        status = os.stat(fd)
+        key = (status.st_dev, status.st_ino)
+        if name and status.st_mode & 0o170000 == _REGULAR and not self._is_known(key, parent, name):
+            return self._add_closed(key, _REGULAR, parent, name), status
+        return self._adopt(os.open(str(fd), os.O_PATH | os.O_CLOEXEC), parent, name)
+
+    def add_unknown(self, status: os.stat_result, parent: Node, name: bytes) -> Node | None:
+        """As lookup(), for a regular file that was found to be like `status`; None when it or its name is known."""
+        key = (status.st_dev, status.st_ino)
+        return None if self._is_known(key, parent, name) else self._add_closed(key, _REGULAR, parent, name)
+
+    def again(self, node: Node) -> tuple[Node, os.stat_result]:
+        """Count one more lookup of a node that is known."""
+        status = os.stat(node.fd)
+        node.refs += 1
+        return node, status
+
+    def second(self, directory: Node) -> Node:
+        """Another node for a directory, which the kernel takes for another one.  It is never forgotten."""
+        node = Node(self._next, os.dup(directory.fd), (0, 0), _DIRECTORY, None, b"")
+        node.refs = _FOR_EVER
+        self._next += 1
+        self._by_id[node.id] = node
+        return node
+
+    def forget(self, number: int, count: int) -> None:
+        """The kernel drops `count` lookups; at zero the node and its descriptor are gone."""
+        node = self._by_id.get(number)
+        if node is not None and node is not self.root:
+            self._unref(node, count)
+
+    def name_changes(self, parent: Node, name: bytes) -> None:
+        """Must be called before `name` in `parent` is removed or replaced: a closed node there is opened first."""
+        node = self._closed_names.get((parent.id, name))
+        if node is not None:
+            try:
+                self._reopen(node)
+            except OSError:
+                return
+
+    def unused(self, parent: Node, name: bytes) -> Node | None:
+        """The closed node of a regular file that the guest has not open: nobody comes back to it without its name."""
+        node = self._closed_names.get((parent.id, name))
+        return node if node is not None and node.kind == _REGULAR and not node.handles else None
+
+    def removed(self, node: Node) -> None:
+        """The name of an unused node is gone. The next file with its inode number is another one."""
+        parent = node.parent
+        if parent is None:
+            return
+        self._closed_names.pop((parent.id, node.name), None)
+        if self._by_key.get(node.key) is node:
+            del self._by_key[node.key]
+        node.parent = None
+        self._unref(parent, 1)
+
+    def close(self) -> None:
+        """Close every descriptor; the table is of no use afterwards."""
+        for node in self._by_id.values():
+            if node.fd >= 0:
+                os.close(node.fd)
+                node.fd = -1
+        self.grants.close()
+        self._by_id.clear()
+        self._by_key.clear()
+        self._open.clear()
+        self._closed_names.clear()
+
+    def trim(self, others: int) -> None:
+        """Between requests: get below the cap when `others` descriptors are in use beside the nodes'."""
+        cap = min(self.max_fds, self._limit - FD_MARGIN - others)
+        if len(self._open) > cap:
+            self.make_room(len(self._open) - cap + cap // 8)
+
+    def make_room(self, count: int) -> int:
+        """Close up to `count` descriptors of nodes not used since the last call; how many were closed.
+
+        Nodes used by the request being served are spared. Files go first, then directories, the newest first: a
+        directory is needed to close what is in it.
+        """
+        if self._making_room:
+            return 0
+        self._making_room = True
+        try:
+            files = [node for node in self._open.values() if node.kind != _DIRECTORY]
+            directories = [node for node in reversed(self._open.values()) if node.kind == _DIRECTORY]
+            before = len(self._open)
+            for node in chain(files, directories):
+                if before - len(self._open) >= count:
+                    break
+                if node.used:
+                    node.used = False
+                elif node.fd >= 0:
+                    self._shut(node)
+            return before - len(self._open)
+        finally:
+            self._making_room = False
+
+    def _is_known(self, key: Key, parent: Node, name: bytes) -> bool:
+        return key in self._by_key or (parent.id, name) in self._closed_names
+
+    def _add_closed(self, key: Key, kind: int, parent: Node, name: bytes) -> Node:
+        node = self._add(-1, key, kind, parent, name)
+        self._closed_names[parent.id, name] = node
+        parent.refs += 1
+        return node
+
+    def _add(self, fd: int, key: Key, kind: int, parent: Node | None, name: bytes) -> Node:
+        if len(self._by_id) >= self.max_nodes:
+            raise OSError(errno.ENFILE, "too many nodes")
+        node = Node(self._next, fd, key, kind, parent, name)
+        self._next += 1
+        self._by_id[node.id] = node
+        self._by_key[key] = node
+        return node
+
+    def _adopt(self, fd: int, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+        try:
+            status = os.stat(fd)
+            kind = status.st_mode & 0o170000
+            key = (status.st_dev, status.st_ino)
+            node = self._by_key.get(key)
+            if node is None or node.kind != kind:
+                node = self._add(fd, key, kind, None if name in _DOTS else parent, name)
+                self._open[node.id] = node
+                return node, status
+        except BaseException:
+            os.close(fd)
+            raise
+        node.refs += 1
+        if node.fd >= 0:
+            os.close(fd)
+        else:
+            self._opened(node, fd)
+        if node is not self.root and name not in _DOTS:
+            node.parent = parent
+            node.name = name
+        return node, status
+
+    def _move_closed(self, node: Node, parent: Node, name: bytes) -> None:
+        """The closed node was just seen under another name."""
+        before = node.parent
+        parent.refs += 1
+        if before is not None:
+            self._closed_names.pop((before.id, node.name), None)
+            self._unref(before, 1)
+        node.parent = parent
+        node.name = name
+        self._closed_names[parent.id, name] = node
+
+    def _open_path(self, name: bytes, dir_fd: int) -> int:
+        try:
+            return os.open(name, _PATH_FLAGS, dir_fd=dir_fd)
+        except OSError as error:
+            if error.errno != errno.EMFILE or not self.make_room(FD_MARGIN):
+                raise
+            return os.open(name, _PATH_FLAGS, dir_fd=dir_fd)
+
+    def _shut(self, node: Node) -> None:
+        """Close the node's descriptor if its name still leads to it."""
+        parent = node.parent
+        if parent is None or self._by_id.get(parent.id) is not parent:
+            return
+        if (parent.id, node.name) in self._closed_names:
+            return
+        try:
+            if parent.fd < 0:
+                self._reopen(parent)
+            status = os.stat(node.name, dir_fd=parent.fd, follow_symlinks=False)
+        except OSError:
+            return
+        if not node.is_like(status):
+            return
+        os.close(node.fd)
+        node.fd = -1
+        del self._open[node.id]
+        parent.refs += 1
+        self._closed_names[parent.id, node.name] = node
+
+    def _reopen(self, node: Node) -> None:
+        """Open a closed node again by its name; parents first, without recursion."""
+        path = [node]
+        while (parent := path[-1].parent) is not None and parent.fd < 0:
+            path.append(parent)
+            if len(path) > MAX_DEPTH:
+                raise OSError(errno.ESTALE, "directories that contain each other")
+        for item in reversed(path):
+            above = item.parent
+            if above is None:
+                raise OSError(errno.ESTALE, "no way back to the inode")
+            above.used = True
+            self._opened(item, self._find_again(item, above))
+            item.used = True
+
+    def _find_again(self, node: Node, above: Node) -> int:
+        """By its name, else, where that is gone or out of reach, through a file that the guest has open."""
+        with contextlib.suppress(FileNotFoundError if node.used_fd < 0 else OSError):
+            fd = self._open_path(node.name, above.fd)
+            if node.is_like(os.stat(fd)):
+                return fd
+            os.close(fd)
+        if node.used_fd < 0:
+            self.contested.append((above.id, node.name))
+            raise OSError(errno.ESTALE, "the file has moved")
+        return os.open(str(node.used_fd), os.O_PATH | os.O_CLOEXEC)
+
+    def _opened(self, node: Node, fd: int) -> None:
+        parent = node.parent
+        node.fd = fd
+        self._open[node.id] = node
+        if parent is not None:
+            self._closed_names.pop((parent.id, node.name), None)
+            self._unref(parent, 1)
+
+    def _unref(self, node: Node, count: int) -> None:
+        while True:
+            node.refs -= count
+            if node.refs > 0 or node is self.root:
+                return
+            del self._by_id[node.id]
+            if self._by_key.get(node.key) is node:
+                del self._by_key[node.key]
+            if node.fd >= 0:
+                del self._open[node.id]
+                os.close(node.fd)
+                node.fd = -1
+                return
+            parent = node.parent
+            if parent is None:
+                return
+            self._closed_names.pop((parent.id, node.name), None)
+            node, count = parent, 1

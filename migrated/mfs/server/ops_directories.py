@@ -1,0 +1,225 @@
+"""Reading directories.
+
+Positions are the home file system's own, so that a process migrated in the middle of a directory goes on where it
+was, on either node.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import statistics
+import struct
+import time
+from itertools import islice
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
+from migrated.mfs.protocol.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
+from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes
+from migrated.mfs.protocol.inode import Node
+from migrated.mfs.server.attr_leases import PROMISED_S, is_settled
+from migrated.mfs.server.lookup_prefetch import tell_end
+from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, Made
+from migrated.mfs.server.readdirplus import Entry, Listing, look_up_all
+from migrated.mfs.server.session import DIRECTORY, REGULAR, OpenDirectory, Operation, Session
+
+_GETDENTS_BYTES: Final = 32 << 10
+_MAX_READ_BYTES: Final = 1 << 20
+_HEAD: Final = struct.Struct("=QQHB")
+_DT_DIR: Final = 4
+_SAMPLE: Final = 9
+
+
+def opendir(session: Session, header: Header, body: memoryview) -> bytes:
+    node = session.nodes.get(header.nodeid)
+    try:
+        fd = session.open_retrying(str(node.fd), os.O_RDONLY | os.O_DIRECTORY)
+    except PermissionError:
+        # The guest's kernel has checked its user's rights: this is CRIU, for a process that stands in the directory.
+        # What it gets cannot be read.
+        fd = os.dup(node.fd)
+        caching = 0
+    else:
+        caching = _caching(session, node)
+    try:
+        handle = session.new_handle()
+    except OSError:
+        os.close(fd)
+        raise
+    session.directories[handle] = OpenDirectory(fd, node)
+    return OPEN_OUT.pack(handle, caching, 0)
+
+
+def _caching(session: Session, node: Node) -> int:
+    """The kernel keeps a listing no longer than the attributes that came with it, or it would ask for each of those."""
+    if not session.options.keep_cache:
+        return 0
+    now, status = time.monotonic(), os.stat(node.fd)
+    if node.listed[0] == status.st_ctime_ns and now < node.listed[1]:
+        return OpenReply.KEEP_CACHE | OpenReply.CACHE_DIR
+    is_lasting = session.promises.are_of_use and is_settled(status)
+    node.listed = status.st_ctime_ns, now + (PROMISED_S if is_lasting else session.options.attr_timeout_s)
+    return OpenReply.CACHE_DIR
+
+
+def releasedir(session: Session, header: Header, body: memoryview) -> bytes:
+    directory = session.directories.pop(RELEASE_IN.unpack(body).fh, None)
+    if directory is not None:
+        os.close(directory.fd)
+    return b""
+
+
+def fsyncdir(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = FSYNC_IN.unpack(body)
+    fd = session.directory(wish.fh).fd
+    if wish.fsync_flags & FSYNC_FDATASYNC:
+        os.fdatasync(fd)
+    else:
+        os.fsync(fd)
+    return b""
+
+
+def readdir(session: Session, header: Header, body: memoryview) -> bytes:
+    wish, directory = _wished(session, body)
+    return b"".join(dirent(*entry) for entry in _read(session, wish, directory, 0)[0])
+
+
+def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
+    wish, directory = _wished(session, body)
+    parent, walk = session.nodes.get(directory.node.id), session.walk
+    may_promise = session.may_promise(parent)
+    if session.watch is not None:
+        session.watch.enter(parent)
+    if wish.offset == 0 and (made := walk.enters(parent, wish.size, time.monotonic(), may_promise=may_promise)):
+        listing, is_end = made.listing, made.is_end
+        _seek(directory, made.position)
+        if is_end:
+            tell_end(session, parent.id, wish.fh, made.position)
+    else:
+        entries, is_end = _read(session, wish, directory, ENTRY_BYTES)
+        listing = look_up_all(session, parent, entries, may_promise=may_promise)
+        _may_be_asked_about(session, listing)
+    if listing.nodes:
+        if session.watch is not None:
+            session.watch.listed(listing.ids)
+        # To ask for a few does no harm.
+        believed_s = statistics.median_low(map(session.believed_s, listing.nodes[:_SAMPLE]))
+        parent.listed = parent.listed[0], min(parent.listed[1], time.monotonic() + believed_s)
+    if len(directory.inner) < GUESSES_MAX:
+        directory.inner += [node for node in listing.nodes if node.kind == DIRECTORY]
+    if is_end:
+        walk.leaves(parent, directory.inner)
+        directory.inner = []
+    return listing.body
+
+
+def list_ahead(session: Session) -> None:
+    """Make the listing that a walk is about to ask for (see walks).  Blocks as long as to read a directory does."""
+    walk, node_id = session.walk, session.walk.next
+    walk.next = None
+    if node_id is None:
+        return
+    try:
+        parent = session.nodes.get(node_id)
+        rosters = session.rosters
+        is_quiet = (lambda: False) if rosters is None else rosters.listens_to(parent, time.monotonic())
+        may_promise, status = session.may_promise(parent), os.stat(parent.fd)
+        directory = OpenDirectory(os.open(str(parent.fd), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC), parent)
+        try:
+            entries, is_end = _fitting(session, directory, walk.read_bytes, ENTRY_BYTES)
+        finally:
+            os.close(directory.fd)
+    except OSError:  # who asks will hear why
+        return
+    # A promise is compared with what the kernel was told last, and this it may never be told.
+    if not session.promises.has_any([(node_id, entry[3]) for entry in entries]):
+        now = time.monotonic()
+        listing = look_up_all(session, parent, entries, may_promise=may_promise)
+        _may_be_asked_about(session, listing)
+        walk.keep(Made(parent, status, may_promise, listing, directory.position, is_end, is_quiet), now)
+
+
+def _may_be_asked_about(session: Session, listing: Listing) -> None:
+    told = session.listed
+    if listing.nodes and session.listings_to_tell:
+        session.listings_to_tell -= 1
+        told = session.to_tell
+    told.extend(listing.ids.values())
+
+
+def _wished(session: Session, body: memoryview) -> tuple[ReadIn, OpenDirectory]:
+    """The request, and its directory at the position that it names.  Raises OSError for one that cannot be read."""
+    wish = READ_IN.unpack(body)
+    if wish.size > _MAX_READ_BYTES:
+        raise WireError("a directory read larger than agreed")
+    directory = session.directory(wish.fh)
+    if wish.offset != directory.position or wish.offset == 0:
+        _seek(directory, wish.offset)
+    return wish, directory
+
+
+def _read(session: Session, wish: ReadIn, directory: OpenDirectory, extra_bytes: int) -> tuple[list[Entry], bool]:
+    entries, is_end = _fitting(session, directory, wish.size, extra_bytes)
+    if entries and is_end:
+        tell_end(session, directory.node.id, wish.fh, directory.position)
+    return entries, is_end
+
+
+def _seek(directory: OpenDirectory, position: int) -> None:
+    os.lseek(directory.fd, position - ((position & 1 << 63) << 1), os.SEEK_SET)
+    directory.entries = []
+    directory.inner = []
+    directory.index = 0
+    directory.position = position
+
+
+def _fitting(session: Session, directory: OpenDirectory, room_bytes: int, extra_bytes: int) -> tuple[list[Entry], bool]:
+    """The next entries that there is room for when each takes `extra_bytes` more, and whether they are the last."""
+    entries: list[Entry] = []
+    while True:
+        if directory.index >= len(directory.entries):
+            directory.entries = _next_entries(session, directory)
+            directory.index = 0
+            if not directory.entries:
+                return entries, True
+        end = start = directory.index
+        for entry in islice(directory.entries, start, None):
+            room_bytes -= dirent_bytes(entry[3]) + extra_bytes
+            if room_bytes < 0:
+                break
+            end += 1
+        entries += directory.entries[start:end]
+        directory.index = end
+        if entries:
+            directory.position = entries[-1][1]
+        if room_bytes < 0:
+            return entries, False
+
+
+def _next_entries(session: Session, directory: OpenDirectory) -> list[Entry]:
+    buffer = ctypes.create_string_buffer(_GETDENTS_BYTES)
+    filled = fs_syscalls.getdents(directory.fd, buffer)
+    data = ctypes.string_at(buffer, filled)
+    device = directory.node.key[0]
+    changed = session.options.node or device != session.nodes.root_dev
+    entries = []
+    at = 0
+    while at < filled:
+        ino, position, length, kind = _HEAD.unpack_from(data, at)
+        name = data[at + _HEAD.size : data.index(b"\0", at + _HEAD.size)]
+        if changed:
+            ino = session.shown_ino(device, ino, DIRECTORY if kind == _DT_DIR else REGULAR)
+        entries.append((ino, position, kind, name))
+        at += length
+    return entries
+
+
+OPERATIONS: Final[dict[int, Operation]] = {
+    Opcode.OPENDIR: opendir,
+    Opcode.RELEASEDIR: releasedir,
+    Opcode.FSYNCDIR: fsyncdir,
+    Opcode.READDIR: readdir,
+    Opcode.READDIRPLUS: readdirplus,
+}

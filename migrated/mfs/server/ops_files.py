@@ -1,0 +1,358 @@
+"""Operations on the contents of regular files.
+
+Appending is decided per write, not per descriptor: the kernel may write back a mapped page through a descriptor that
+was opened for appending, and that page must land where it belongs.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+import time
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.fuse_constants import (
+    FMODE_EXEC,
+    FSYNC_FDATASYNC,
+    OPEN_KILL_SUIDGID,
+    WRITE_CACHE,
+    WRITE_KILL_SUIDGID,
+    Notify,
+    Opcode,
+    OpenReply,
+)
+from migrated.mfs.protocol.fuse_structs import (
+    ATTR,
+    COPY_FILE_RANGE_IN,
+    CREATE_IN,
+    ENTRY_HEAD,
+    FALLOCATE_IN,
+    FLUSH_IN,
+    FSYNC_IN,
+    LSEEK_IN,
+    LSEEK_OUT,
+    OPEN_IN,
+    OPEN_OUT,
+    READ_IN,
+    RELEASE_IN,
+    WRITE_IN,
+    WRITE_OUT,
+    Header,
+    WireError,
+    WriteIn,
+)
+from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, notification, pack_entry
+from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.write_behind import ANSWERED, SMALL_BYTES
+from migrated.mfs.server.open_file import OpenFile
+from migrated.mfs.server.ops_attributes import kill_suidgid
+from migrated.mfs.server.session import REGULAR, AnsweredLater, Operation, Session, checked_name
+
+_DROPPED: Final = (
+    os.O_CREAT
+    | os.O_EXCL
+    | os.O_NOCTTY
+    | os.O_NOFOLLOW
+    | os.O_DIRECT
+    | os.O_APPEND
+    | os.O_SYNC
+    | os.O_DSYNC
+    | os.O_NONBLOCK
+    | FMODE_EXEC
+)
+"""Flags the kernel of the guest deals with itself, or that every single write repeats."""
+SENT_ALONG_BYTES: Final = 64 << 10
+_STORED: Final = struct.Struct("=QQI4x")
+COPY_MAX_BYTES: Final = 64 << 20
+"""One COPY_FILE_RANGE request copies at most this much, so that it ends in a reasonable time."""
+
+
+def _home_flags(session: Session, flags: int) -> int:
+    flags &= ~_DROPPED
+    if session.options.writeback and flags & os.O_ACCMODE == os.O_WRONLY:
+        flags = flags & ~os.O_ACCMODE | os.O_RDWR
+    return flags
+
+
+def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
+    try:
+        handle = session.new_handle()
+    except OSError:
+        os.close(fd)
+        raise
+    session.files[handle] = file = OpenFile(fd, node)
+    if session.locks is not None:
+        session.locks.opened(file)
+    if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
+        file.log = common
+    if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles:
+        _send_along(session, fd, node)
+    elif flags & os.O_ACCMODE != os.O_RDONLY and session.credits is not None:
+        session.ahead += session.credits.of(handle, file, time.monotonic())
+    node.handles += 1
+    node.used_fd = fd
+    if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
+        session.tells_of(node)  # the kernel is about to ask for its capabilities
+    how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
+    if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
+        how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor
+    if _passes_cache(session, file, flags):
+        how |= OpenReply.DIRECT_IO
+    return OPEN_OUT.pack(handle, how, 0)
+
+
+def _passes_cache(session: Session, file: OpenFile, flags: int) -> bool:
+    """Whether a file that is being opened is used without the cache of the guest's kernel.
+
+    That would cut an appended line at the end of a page, and others' come in between.  But who reads from the cache
+    while another appends past it gets zeros: so all of the guest do as the first who has opened the file.
+    """
+    node, access = file.node, flags & os.O_ACCMODE
+    if node.handles == 1:
+        node.is_uncached = node.is_read_cached = False
+    appends = access != os.O_RDONLY and bool(flags & os.O_APPEND) and not node.is_read_cached
+    may = access == os.O_WRONLY or session.maps_uncached
+    passes = file.log is not None or (may and (appends or node.is_uncached))
+    node.is_uncached |= passes
+    node.is_read_cached |= not passes and access != os.O_WRONLY
+    return passes
+
+
+def _send_along(session: Session, fd: int, node: Node) -> None:
+    """Who opens a small file reads it, so all of it goes before the answer, into the cache of the guest's kernel.
+
+    Only while the guest has it open nowhere: the kernel would wait for reads, which wait for us.
+    """
+    status = os.fstat(fd)
+    version = status.st_mtime_ns, status.st_size
+    if version == node.sent or not 0 < status.st_size <= min(SENT_ALONG_BYTES, session.options.max_write):
+        return
+    if session.watch is None and time.time() - status.st_ctime < 2 * session.options.attr_timeout_s:
+        return  # the kernel may still believe in another size
+    data = os.pread(fd, status.st_size, 0)
+    if len(data) == status.st_size:
+        session.ahead += notification(Notify.STORE, _STORED.pack(node.id, 0, len(data)) + data)
+        node.sent = version
+
+
+def open_(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = OPEN_IN.unpack(body)
+    flags = _home_flags(session, wish.flags)
+    asked = flags | wish.flags & (FMODE_EXEC | os.O_APPEND)
+    node = session.nodes.known(header.nodeid)
+    if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
+        quickly = session.nodes.open_file(header.nodeid, flags)
+        if quickly is not None:
+            return _opened(session, quickly, node, asked)
+    node = session.nodes.get(header.nodeid)
+    if node.kind != REGULAR:
+        raise OSError(errno.ENXIO, "only regular files are opened at home")
+    path = str(node.fd)
+    try:
+        fd = session.open_retrying(path, flags)
+    except PermissionError as error:
+        granted = session.nodes.grants.open_file(node.key, flags)
+        if granted is not None:
+            return _opened(session, granted, node, asked)
+        if error.errno != errno.EPERM or not wish.flags & os.O_APPEND:
+            raise
+        fd = session.open_retrying(path, flags | os.O_APPEND)
+    if wish.open_flags & OPEN_KILL_SUIDGID and wish.flags & os.O_TRUNC:
+        kill_suidgid(session, fd)
+    return _opened(session, fd, node, asked)
+
+
+def create(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = CREATE_IN.unpack(body)
+    name, _ = checked_name(body, CREATE_IN.size)
+    parent = session.nodes.get(header.nodeid)
+    session.create_as(header, wish.umask)
+    flags = _home_flags(session, wish.flags) | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
+    fd = session.open_retrying(name, flags | wish.flags & os.O_EXCL, wish.mode & 0o7777, parent.fd)
+    answer = _created(session, fd, parent, name, flags | wish.flags & os.O_APPEND)
+    is_restored = header.uid == 0 != session.uid and session.asker is None and wish.flags & os.O_EXCL
+    return _as_roots_for_a_moment(answer) if is_restored else answer
+
+
+def _as_roots_for_a_moment(answer: bytes) -> bytes:
+    """The answer to CREATE with root as the owner, in attributes that expire at once.
+
+    CRIU makes deleted files again as root, and they become the user's.  Under fs.protected_regular, which systemd sets,
+    the guest's kernel would refuse root such a file in /tmp or /dev/shm, although it has just created it.
+    """
+    head = ENTRY_HEAD.unpack(answer)._replace(attr_valid=0, attr_valid_nsec=0)
+    attributes = ATTR.unpack(answer, ENTRY_HEAD.size)._replace(uid=0)
+    return pack_entry(*head, *attributes) + answer[ENTRY_BYTES:]
+
+
+def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = CREATE_IN.unpack(body)
+    parent = session.nodes.get(header.nodeid)
+    if session.doors is not None and parent is session.doors.directory:
+        return _tmpfile_again(session, parent)
+    session.create_as(header, wish.umask)
+    flags = _home_flags(session, wish.flags) | os.O_TMPFILE | wish.flags & os.O_EXCL
+    fd = session.open_retrying(str(parent.fd), flags, wish.mode & 0o7777)
+    return _created(session, fd, parent, b"", flags)
+
+
+def _tmpfile_again(session: Session, parent: Node) -> bytes:
+    """The next tmpfile that the guest has come with: a kernel gives a name only to one that it has seen being made."""
+    file = next((file for file in session.common.values() if file.is_tmpfile and not file.is_made_again), None)
+    if file is None:
+        raise OSError(errno.ENOENT, "it has come with no more")
+    file.is_made_again = True
+    return _created(session, os.dup(file.fd), parent, b"", os.O_RDWR)
+
+
+def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -> bytes:
+    try:
+        node, status = session.nodes.adopt_open(fd, parent, name)
+        if node.kind != REGULAR:
+            session.nodes.forget(node.id, 1)
+            raise OSError(errno.ENXIO, "only regular files are opened at home")
+    except OSError:
+        os.close(fd)
+        raise
+    try:
+        return session.entry(node, status) + _opened(session, fd, node, flags)
+    except OSError:
+        session.nodes.forget(node.id, 1)
+        raise
+
+
+def read_into(session: Session, body: memoryview, room: memoryview) -> int:
+    """READ straight into `room`; the number of bytes read. Raises WireError when `room` is too small."""
+    wish = READ_IN.unpack(body)
+    if wish.size > len(room):
+        raise WireError("a read larger than agreed")
+    return os.preadv(session.file(wish.fh).fd, [room[: wish.size]], wish.offset)
+
+
+def _data_of(wish: WriteIn, body: memoryview) -> memoryview:
+    data = body[WRITE_IN.size : WRITE_IN.size + wish.size]
+    if len(data) != wish.size:
+        raise WireError("a write shorter than announced")
+    return data
+
+
+def write_answered(session: Session, header: Header, body: memoryview) -> bool:
+    """Carry out a WRITE if it is one that the guest's end has answered; whether it is.  Never raises."""
+    try:
+        wish = WRITE_IN.unpack(body)
+        if not wish.write_flags & ANSWERED:
+            return False
+        data, file = _data_of(wish, body), session.file(wish.fh)
+    except (WireError, OSError):
+        return False  # `write` says what is wrong
+    session.done_ahead += wish.size
+    try:
+        if session.asker is not None:
+            session.asker.become(header.uid, header.gid)
+        if wish.write_flags & WRITE_KILL_SUIDGID:
+            kill_suidgid(session, file.fd)
+        if file.write(data, wish.offset, os.RWF_APPEND if wish.flags & os.O_APPEND else 0) < len(data):
+            file.late_error = errno.ENOSPC
+    except OSError as error:
+        file.late_error = error.errno or errno.EIO
+    except OverflowError:
+        file.late_error = errno.EFBIG
+    return True
+
+
+def write(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = WRITE_IN.unpack(body)
+    data, file = _data_of(wish, body), session.file(wish.fh)
+    file.tell_late_error()
+    how = 0
+    if not wish.write_flags & WRITE_CACHE:
+        if wish.flags & os.O_APPEND:
+            how = os.RWF_APPEND
+        if wish.flags & os.O_SYNC == os.O_SYNC:
+            how |= os.RWF_SYNC
+        elif wish.flags & os.O_DSYNC:
+            how |= os.RWF_DSYNC
+    written = file.write(data, wish.offset, how)
+    if wish.write_flags & WRITE_KILL_SUIDGID:
+        kill_suidgid(session, file.fd)
+    if session.credits is not None and wish.size <= SMALL_BYTES:
+        session.ahead += session.credits.of(wish.fh, file, time.monotonic())
+    return WRITE_OUT.pack(written)
+
+
+def flush(session: Session, header: Header, body: memoryview) -> bytes:
+    """Close of one of the guest's descriptors: record locks end, and network file systems report late errors."""
+    if not session.flush:
+        raise OSError(errno.ENOSYS, "closing needs no word from home")
+    wish = FLUSH_IN.unpack(body)
+    file = session.file(wish.fh)
+    file.tell_late_error()
+    if session.hears_errors:
+        os.close(os.dup(file.fd))
+    if session.locks is not None and session.locks.closes(header.unique, file, wish.lock_owner):
+        raise AnsweredLater
+    return b""
+
+
+def release(session: Session, header: Header, body: memoryview) -> bytes:
+    file = session.files.pop(RELEASE_IN.unpack(body).fh, None)
+    if file is not None:
+        if session.locks is not None:
+            session.locks.released(file)
+        os.close(file.fd)
+        file.node.handles -= 1
+        is_given_up = not file.node.handles and session.locks is not None and not session.locks.is_arriving
+        if is_given_up and (common := session.common.pop(file.node.key, None)):
+            os.close(common.fd)
+        if file.node.used_fd == file.fd:
+            others = session.files.values() if file.node.handles else ()
+            file.node.used_fd = next((other.fd for other in others if other.node is file.node), -1)
+    return b""
+
+
+def fsync(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = FSYNC_IN.unpack(body)
+    file = session.file(wish.fh)
+    file.tell_late_error()
+    fd = file.fd
+    if wish.fsync_flags & FSYNC_FDATASYNC:
+        os.fdatasync(fd)
+    else:
+        os.fsync(fd)
+    return b""
+
+
+def fallocate(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = FALLOCATE_IN.unpack(body)
+    fs_syscalls.fallocate(session.file(wish.fh).fd, wish.mode, wish.offset, wish.length)
+    return b""
+
+
+def lseek(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = LSEEK_IN.unpack(body)
+    return LSEEK_OUT.pack(os.lseek(session.file(wish.fh).fd, wish.offset, wish.whence))
+
+
+def copy_file_range(session: Session, header: Header, body: memoryview) -> bytes:
+    wish = COPY_FILE_RANGE_IN.unpack(body)
+    source, target = session.file(wish.fh_in), session.file(wish.fh_out)
+    size = min(wish.length, COPY_MAX_BYTES)
+    if target.log is not None:
+        raise OSError(errno.EOPNOTSUPP, "the guest's kernel is to read and write instead")
+    return WRITE_OUT.pack(os.copy_file_range(source.fd, target.fd, size, wish.off_in, wish.off_out))
+
+
+OPERATIONS: Final[dict[int, Operation]] = {
+    Opcode.OPEN: open_,
+    Opcode.CREATE: create,
+    Opcode.TMPFILE: tmpfile,
+    Opcode.WRITE: write,
+    Opcode.FLUSH: flush,
+    Opcode.RELEASE: release,
+    Opcode.FSYNC: fsync,
+    Opcode.FALLOCATE: fallocate,
+    Opcode.LSEEK: lseek,
+    Opcode.COPY_FILE_RANGE: copy_file_range,
+}

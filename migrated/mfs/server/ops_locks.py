@@ -1,0 +1,52 @@
+"""Requests about locks on files; the answers come when they are there (see `locks`)."""
+
+from __future__ import annotations
+
+import errno
+from typing import Final, NoReturn
+
+from migrated.core.file_locks import NONE, READ, TO_THE_END, WRITE
+from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_structs import INTERRUPT_IN, LOCK_IN, Header, LockIn
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.session import AnsweredLater, Operation, Session
+
+
+def getlk(session: Session, header: Header, body: memoryview) -> NoReturn:
+    lock = _lock(body)
+    _locks(session).test(header.unique, session.file(lock.fh), lock)
+    raise AnsweredLater
+
+
+def setlk(session: Session, header: Header, body: memoryview) -> NoReturn:
+    lock = _lock(body)
+    _locks(session).change(header.unique, session.file(lock.fh), lock, waits=header.opcode == Opcode.SETLKW)
+    raise AnsweredLater
+
+
+def interrupt(session: Session, header: Header, body: memoryview) -> bytes:
+    """Only locks are waited for: everything else is answered by the time this is read."""
+    if session.locks is not None:
+        session.locks.interrupt(INTERRUPT_IN.unpack(body).value)
+    return b""
+
+
+def _lock(body: memoryview) -> LockIn:
+    lock = LOCK_IN.unpack(body)
+    if lock.type not in (READ, WRITE, NONE) or not lock.start <= lock.end <= TO_THE_END:
+        raise OSError(errno.EINVAL, "no such lock")
+    return lock
+
+
+def _locks(session: Session) -> Locks:
+    if session.locks is None:
+        raise OSError(errno.ENOSYS, "the guest's kernel keeps the locks")
+    return session.locks
+
+
+OPERATIONS: Final[dict[int, Operation]] = {
+    Opcode.GETLK: getlk,
+    Opcode.SETLK: setlk,
+    Opcode.SETLKW: setlk,
+    Opcode.INTERRUPT: interrupt,
+}

@@ -1,0 +1,90 @@
+"""Record locks that a file server holds for the guest: each owner has a description of its own for each file.
+
+Several owners may use one open file of the guest, and the kernel tells owners apart by the description ("open file
+description locks").  Never waits for a lock.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+
+from migrated.core.file_locks import NONE, OFD_GETLK, OFD_SETLK, from_kernel, to_kernel
+from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
+from migrated.mfs.server.lock_ranges import Ranges, with_range, without_range
+from migrated.mfs.server.open_file import OpenFile
+
+Place = tuple[int, tuple[int, int]]
+"""A lock owner as the guest's kernel numbers them, and a file by device and inode."""
+
+
+class _Record:
+    __slots__ = ("fd", "files", "pid", "ranges")
+
+    def __init__(self, fd: int, pid: int) -> None:
+        self.fd = fd
+        self.pid = pid
+        self.ranges: Ranges = []
+        self.files: set[OpenFile] = set()
+
+
+class RecordLocks:
+    """All of one connection."""
+
+    def __init__(self) -> None:
+        self._records: dict[Place, _Record] = {}
+
+    def holders(self) -> dict[int, int]:
+        """The descriptors that hold locks, and the guest's PID of each owner."""
+        return {record.fd: record.pid for record in self._records.values()}
+
+    def adopt(self, place: Place, file: OpenFile, lock: LockIn, fd: int) -> None:
+        """Go on holding a lock of this owner, which the description behind `fd` has already.  Owns `fd`."""
+        record = self._records.get(place)
+        if record is None:
+            record = self._records[place] = _Record(fd, lock.pid)
+        else:
+            os.close(fd)
+        record.files.add(file)
+        record.ranges = with_range(record.ranges, lock.start, lock.end)
+
+    def change(self, place: Place, file: OpenFile, lock: LockIn) -> None:
+        """Take, convert or give back.  Raises OSError, EAGAIN for a lock that somebody else has."""
+        record, gives_back = self._records.get(place), lock.type == NONE
+        if record is None:
+            if gives_back:
+                return
+            mode = fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE
+            fd = os.open(str(file.fd), mode | os.O_CLOEXEC)  # the working directory is /proc/self/fd
+            record = _Record(fd, lock.pid)
+            self._records[place] = record
+        try:
+            fcntl.fcntl(record.fd, OFD_SETLK, to_kernel(lock.type, lock.start, lock.end))
+            record.files.add(file)
+            record.ranges = (without_range if gives_back else with_range)(record.ranges, lock.start, lock.end)
+        finally:
+            if not record.ranges:
+                self.drop(place)
+
+    def test(self, place: Place, file: OpenFile, lock: LockIn) -> bytes:
+        """What is in the way, as the body of an answer.  Raises OSError."""
+        record = self._records.get(place)
+        fd = file.fd if record is None else record.fd
+        kind, start, end, pid = from_kernel(fcntl.fcntl(fd, OFD_GETLK, to_kernel(lock.type, lock.start, lock.end)))
+        return LOCK_OUT.pack(start, end, kind, max(pid, 0))
+
+    def drop(self, place: Place) -> None:
+        """The owner gives back all that it has on the file."""
+        record = self._records.pop(place, None)
+        if record is not None:
+            os.close(record.fd)
+
+    def released(self, file: OpenFile) -> None:
+        """An open file is closed for good, and with it go the locks taken through it."""
+        for place in [place for place, record in self._records.items() if file in record.files]:
+            self.drop(place)
+
+    def close(self) -> None:
+        """Give back everything."""
+        for place in list(self._records):
+            self.drop(place)

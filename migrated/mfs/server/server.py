@@ -1,0 +1,216 @@
+"""The home end of MFS: answers a guest kernel's requests from the files of this node.
+
+Owns: the loop of one connection in one process. Everything is done inline, in order: a slow disk delays this guest and
+nobody else. It never serves two connections, and never gives the guest more rights than the process it runs in has.
+What arrives malformed gets an error, or ends this connection only.
+"""
+
+from __future__ import annotations
+
+import enum
+import fcntl
+import gc
+import os
+import resource
+import select
+import socket
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from migrated.linux.buffers import buffer
+from migrated.linux.resumable_stream import Stream, pending
+from migrated.linux.syscalls import parent_death_signal, set_parent_death_signal
+from migrated.mfs.protocol.fuse_structs import WireError
+from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, message_length
+from migrated.mfs.protocol.invalidation_order import NewsOrder
+from migrated.mfs.server import ops_directories
+from migrated.mfs.server.dispatch import REQUESTS_AHEAD, Connection
+from migrated.mfs.server.export import View
+from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
+from migrated.mfs.server.impersonation import Asker
+from migrated.mfs.server.inotify_backlog import OldEvents
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.open_fd_access import Grants
+from migrated.mfs.server.session import ServerOptions, Session
+from migrated.mfs.server.shared_descriptions import CommonFile
+from migrated.mfs.server.socket_files import Doors
+
+_TABLE_FDS: Final = 4096
+"""A power of two, as the size of that table is; 8 bytes each."""
+_NEW_OBJECTS_MAX: Final = 50_000
+"""Between two looks for garbage: those of nodes stay, and a listing makes a thousand."""
+
+
+class ServeEnd(enum.Enum):
+    """Why serve() came back."""
+
+    GUEST_GONE = "the guest's node closed the connection"
+    UNMOUNTED = "the guest's node unmounted the file system"
+    BROKEN = "the guest's node sent something that is no FUSE request"
+
+
+def serve(
+    stream: Stream,
+    view: View,
+    options: ServerOptions | None = None,
+    before_change: Callable[[], None] | None = None,
+    grants: Grants | None = None,
+    locks: Locks | None = None,
+    doors: socket.socket | None = None,
+    news: NewsOrder | None = None,
+    common: Sequence[CommonFile] = (),
+    old_events: OldEvents | None = None,
+) -> ServeEnd:
+    """Serve the guest at the other end of `stream` until it is gone. Blocks; needs a process of its own.
+
+    The process becomes the user of `view` and enters its root for good, keeps /proc/self/fd as its working directory
+    and must have no other thread. `stream` is blocking and stays open. `before_change` is called before each request
+    that can change anything at home is carried out. `grants`: what the user may open beyond its rights; `locks`: those
+    of the guest, None leaves them to its kernel; `doors`, `news`, `common`, `old_events`: see doors, news_order,
+    common_files and old_events.  Raises OSError or MosixError when the view cannot be entered.
+    """
+    options = options or ServerOptions()
+    _make_room_for_descriptors(stream.fileno())
+    gc.freeze()  # or a collection copies each page that is shared with the parent
+    gc.set_threshold(_NEW_OBJECTS_MAX)
+
+    def take_files_along() -> None:
+        for file in common:
+            file.enter_view()
+
+    parent, death_signal = os.getppid(), parent_death_signal()
+    root_fd, flush_matters = view.enter(take_files_along)
+    set_parent_death_signal(death_signal)  # a change of user has cleared it
+    if death_signal and os.getppid() != parent:
+        return ServeEnd.GUEST_GONE
+    asker = Asker() if view.for_everybody else None
+    stream.settimeout(None)
+    if stream.family in (socket.AF_INET, socket.AF_INET6):
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    flush = flush_matters if options.flush is None else options.flush
+    session = Session(root_fd, options, flush=flush, asker=asker, locks=locks)
+    session.common = {file.key: file for file in common}
+    if grants is not None:
+        session.nodes.grants = grants
+    if old_events is not None:
+        session.chronicle.old = old_events
+    if doors is not None:
+        session.doors = Doors(doors, session.nodes)
+    if news is not None and session.watch is not None:
+        session.watch.keep(news)
+    try:
+        with Heartbeat(stream, options.heartbeat_s) as heartbeat:
+            return _loop(stream, Connection(session, before_change), heartbeat)
+    finally:
+        session.close()
+
+
+def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> ServeEnd:
+    lock = heartbeat.stream_lock
+    window = buffer(REQUESTS_AHEAD * connection.max_message)
+    filled = 0
+    poller = _poller(stream, connection.session)
+    try:
+        while True:
+            while not filled and (late := connection.late()):  # not after each TLS record of a long request
+                stream.sendall(late)
+            if connection.session.walk.next is not None and not (filled or poller.poll(0)):
+                heartbeat.served += 1
+                lock.release()
+                try:
+                    ops_directories.list_ahead(connection.session)
+                finally:
+                    lock.acquire()
+                continue
+            _await_request(stream, connection, poller)
+            count = stream.recv_into(window[filled:])
+            if count == 0:
+                return ServeEnd.GUEST_GONE
+            filled += count
+            start = 0
+            while filled - start >= HEADER_BYTES:
+                length = message_length(window, start)
+                if not HEADER_BYTES <= length <= connection.max_message:
+                    return ServeEnd.BROKEN
+                if filled - start < length:
+                    break
+                heartbeat.served += 1
+                lock.release()
+                try:
+                    connection.answer(window[start : start + length])
+                finally:
+                    lock.acquire()
+                start += length
+                if connection.full:
+                    stream.sendall(connection.take())
+            replies = connection.take()
+            if len(replies):
+                stream.sendall(replies)
+            if connection.ended:
+                return ServeEnd.UNMOUNTED
+            if start:
+                rest = filled - start
+                window[:rest] = window[start:filled]
+                filled = rest
+    except WireError:
+        return ServeEnd.BROKEN
+    except OSError:
+        return ServeEnd.GUEST_GONE
+
+
+def _poller(stream: Stream, session: Session) -> select.poll:
+    watch, locks, doors = session.watch, session.locks, session.doors
+    poller = select.poll()
+    poller.register(stream, select.POLLIN)
+    if watch is not None:
+        poller.register(watch.fd, select.POLLIN)
+        if watch.order is not None:
+            poller.register(watch.order.asked, select.POLLIN)
+    elif session.rosters is not None:
+        poller.register(session.rosters.keeper.fd, select.POLLIN)
+    if locks is not None and locks.desk is not None:
+        poller.register(locks.desk, select.POLLIN)
+    if doors is not None:
+        poller.register(doors.channel, select.POLLIN)
+    return poller
+
+
+def _await_request(stream: Stream, connection: Connection, poller: select.poll) -> None:
+    """Wait until the guest asks, and tell it meanwhile what home has changed, and what it waits for."""
+    watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
+    sign_s, rosters = connection.session.options.heartbeat_s, connection.session.rosters
+    told_at = time.monotonic()
+    while not pending(stream):
+        if watch is not None and doors is not None:
+            doors.tell_renamed(watch.take_renamed())
+        waits_s = [] if locks is None or not locks.waiting else [sign_s, locks.wait_s()]
+        timeout_s = connection.session.promises.wait_s(time.monotonic())
+        if waits_s:
+            timeout_s = min(one for one in (*waits_s, timeout_s) if one is not None)
+        ready = [fd for fd, _ in poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)]
+        if ready == [stream.fileno()] and not waits_s:
+            return
+        if watch is not None and watch.order is not None and watch.order.asked in ready:
+            watch.answer(watch.order)
+        elif watch is not None and watch.fd in ready:
+            watch.look()
+        elif rosters is not None and rosters.keeper.fd in ready:
+            rosters.keeper.look()
+        if doors is not None and doors.channel.fileno() in ready:
+            doors.look()
+        late = connection.late()
+        if not late and waits_s and time.monotonic() - told_at >= sign_s:
+            late = ALIVE  # or this node would count as hung, since it owes an answer
+        if late:
+            stream.sendall(late)
+            told_at = time.monotonic()
+        if stream.fileno() in ready:
+            return
+
+
+def _make_room_for_descriptors(any_fd: int) -> None:
+    """Once there is a second thread, the kernel waits 15 ms or more each time that it doubles their table."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    os.close(fcntl.fcntl(any_fd, fcntl.F_DUPFD_CLOEXEC, min(hard, _TABLE_FDS) // 2))

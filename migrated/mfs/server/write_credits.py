@@ -1,0 +1,32 @@
+"""Grants of write-behind credit, given while a file's disk has room."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.fuse_wire import notification
+from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, GOOD_FOR_S
+from migrated.mfs.server.open_file import OpenFile
+
+CREDIT_BYTES: Final = 16 << 20
+ROOM_BYTES: Final = 1 << 30
+"""Home's disk must have so much more room, which nobody fills in twice the time that a credit is good for."""
+
+
+class Credits:
+    """Home's side: which disks have room.  `now`: monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._disks: dict[int, tuple[float, bool]] = {}
+
+    def of(self, handle: int, file: OpenFile, now: float) -> bytes:
+        """The message that `file` may be written ahead; empty when its disk is nearly full, or its user has a quota."""
+        device = file.node.key[0]
+        looked_s, has_room = self._disks.get(device, (-GOOD_FOR_S, False))
+        if now - looked_s >= GOOD_FOR_S:
+            disk = os.fstatvfs(file.fd)
+            has_room = disk.f_bavail * disk.f_frsize >= ROOM_BYTES and not fs_syscalls.may_have_quotas(file.fd)
+            self._disks[device] = now, has_room
+        return notification(CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if has_room else b""

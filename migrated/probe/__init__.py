@@ -1,0 +1,1 @@
+"""Read-only facts about processes and sockets, from /proc and sock_diag."""

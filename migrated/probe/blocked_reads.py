@@ -1,0 +1,81 @@
+"""How much a process waits to read from a pipe, as its system calls in progress tell (/proc/PID/task/TID/syscall).
+
+Reads only.  Numbers and arguments are those of x86-64.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+
+from migrated.linux.cached_stat import quiet_stat
+
+_READ, _READV, _SENDFILE, _SPLICE = 0, 19, 40, 275
+_ACCEPTS = (43, 288)
+_RECVFROM, _MESSAGES = 45, (47, 299)  # recvmsg, recvmmsg
+_POLLS = (7, 271, 219)  # poll, ppoll, and poll begun again by the kernel
+_SELECTS = (23, 270)
+_EPOLLS = (232, 281, 441)
+_POLLIN = 0x41
+_POLLFD = struct.Struct("=ihh")
+_IOVEC = struct.Struct("=QQ")
+_MOST_BYTES = 64 << 10
+_ONCE_READABLE_BYTES = 4096
+"""What who waits for a pipe to become readable is likely to read then."""
+_LIMIT = 1024
+OWN_TERMINAL = os.makedev(5, 0)
+"""/dev/tty."""
+
+
+def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = False) -> int:
+    """The most that a thread of `pid` waits for at the pipe of this device and inode, or at /dev/tty; 0 for none."""
+    most = 0
+    with contextlib.suppress(OSError):  # it has just ended
+        for name in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(OSError, ValueError, struct.error):  # running, or not in a call
+                words = Path(f"/proc/{pid}/task/{name}/syscall").read_text().split()
+                number, *arguments = int(words[0]), *(int(word, 16) for word in words[1:7])
+                for descriptor, count in _asked(pid, number, arguments):
+                    status = quiet_stat(f"/proc/{pid}/fd/{descriptor}")
+                    if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
+                        most = max(most, min(count, _MOST_BYTES))
+    return most
+
+
+def _asked(pid: int, number: int, arguments: list[int]) -> Iterator[tuple[int, int]]:
+    """Descriptors that a call waits to read from, with bytes."""
+    first, second, third, fourth, fifth, _ = arguments
+    if number in (_READ, _RECVFROM):
+        yield first, third
+    elif number in _MESSAGES:
+        yield first, _MOST_BYTES
+    elif number in _ACCEPTS:
+        yield first, 1
+    elif number == _READV:
+        vector = _memory(pid, second, min(third, _LIMIT) * _IOVEC.size)
+        yield first, sum(length for _, length in _IOVEC.iter_unpack(vector))
+    elif number == _SPLICE:
+        yield first, fifth
+    elif number == _SENDFILE:
+        yield second, fourth
+    elif number in _POLLS:
+        for descriptor, events, _ in _POLLFD.iter_unpack(_memory(pid, first, min(second, _LIMIT) * _POLLFD.size)):
+            if descriptor >= 0 and events & _POLLIN:
+                yield descriptor, _ONCE_READABLE_BYTES
+    elif number in _SELECTS and second:
+        bits = int.from_bytes(_memory(pid, second, (min(first, _LIMIT) + 7) // 8), "little")
+        yield from ((descriptor, _ONCE_READABLE_BYTES) for descriptor in range(first) if bits >> descriptor & 1)
+    elif number in _EPOLLS:
+        for line in Path(f"/proc/{pid}/fdinfo/{first}").read_text().splitlines():
+            words = line.split()
+            if words[0] == "tfd:" and int(words[3], 16) & _POLLIN:
+                yield int(words[1]), _ONCE_READABLE_BYTES
+
+
+def _memory(pid: int, address: int, count: int) -> bytes:
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        memory.seek(address)
+        return memory.read(count)

@@ -1,0 +1,72 @@
+"""Descriptors that were sent over a unix socket (SCM_RIGHTS) and are not received yet.
+
+No process has them, so no survey sees them.  CRIU restores a pipe among them apart from its other end, and hangs over
+a socket.  Only regular files with a name can move, and only those that the first message in a socket shows.
+For shims, not for the daemon: closing our copy of a file may wait for its server.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import stat
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from migrated.linux.cached_stat import quiet_stat
+from migrated.probe.fds import socket_links
+from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
+from migrated.probe.socket_state import copy_socket
+
+IN_FLIGHT: Final = "a descriptor that was sent to one of its sockets is not received yet"
+_DESCRIPTORS_MAX: Final = 253
+"""SCM_MAX_FD."""
+
+
+def in_flight_reason(pids: Iterable[int]) -> str:
+    """IN_FLIGHT when these processes have one that cannot move, else ""."""
+    for pid in pids:
+        for fd, count in sockets_with_descriptors(pid).items():
+            with contextlib.suppress(ProcessLookupError), peeked(pid, fd) as links:
+                if len(links) != count or not all(map(_is_named_file, links)):
+                    return IN_FLIGHT
+    return ""
+
+
+def sockets_with_descriptors(pid: int) -> dict[int, int]:
+    """Descriptor of each such socket of `pid` -> how many wait in it."""
+    counts = {}
+    for fd in socket_links(pid).values():
+        with contextlib.suppress(OSError):  # closed meanwhile
+            _, found, rest = Path(f"/proc/{pid}/fdinfo/{fd}").read_bytes().partition(b"scm_fds:")
+            if found and (count := int(rest.split()[0])):
+                counts[fd] = count
+    return counts
+
+
+@contextlib.contextmanager
+def peeked(pid: int, fd: int) -> Iterator[list[str]]:
+    """Links in /proc to copies of the first descriptors that wait in this socket, which keeps them.
+
+    Empty when they cannot be looked at without a trace.
+    """
+    copies: list[int] = []
+    with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:
+        if sock.getsockopt(socket.SOL_SOCKET, PEEK_OFFSET) < 0:
+            flags = socket.MSG_PEEK | socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
+            _, ancillary, _, _ = sock.recvmsg(PACKET_BYTES, socket.CMSG_SPACE(4 * _DESCRIPTORS_MAX), flags)
+            for level, kind, data in ancillary:
+                if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
+                    copies += memoryview(data).cast("i").tolist()
+    try:
+        yield [f"/proc/self/fd/{copy}" for copy in copies]
+    finally:
+        for copy in copies:
+            os.close(copy)
+
+
+def _is_named_file(link: str) -> bool:
+    status = quiet_stat(link)
+    return stat.S_ISREG(status.st_mode) and status.st_nlink > 0

@@ -1,0 +1,51 @@
+"""Which processes of this node have a file open or mapped.  Reads only, and waits for no file system."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Collection, Iterator
+
+from migrated.linux.cached_stat import quiet_stat
+from migrated.probe.fds import open_flags
+from migrated.probe.status import read_lines
+
+FileKey = tuple[int, int]
+"""Device and inode."""
+
+
+def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
+    """The regular files with this inode number that the process has open, each with a link to it in /proc."""
+    found = {}
+    with contextlib.suppress(OSError):  # it has ended
+        for fd in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(OSError):  # closed meanwhile
+                status = quiet_stat(link := f"/proc/{pid}/fd/{fd}")
+                if status.st_ino == inode and stat.S_ISREG(status.st_mode) and not open_flags(pid, fd) & os.O_PATH:
+                    found[status.st_dev, inode] = link
+    return found
+
+
+def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -> bool:
+    """Whether a process outside `own` has the file open, or mapped shared."""
+    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) not in own):
+        for link in _links(pid, file[1]):
+            with contextlib.suppress(OSError):  # closed or unmapped meanwhile
+                status = quiet_stat(link)
+                # The mode of the link shows how the file was opened; with O_PATH it has neither bit.
+                access = stat.S_IWUSR if only_writers else stat.S_IRUSR | stat.S_IWUSR
+                if (status.st_dev, status.st_ino) == file and os.lstat(link).st_mode & access:
+                    return True
+    return False
+
+
+def _links(pid: int, inode: int) -> Iterator[str]:
+    """Descriptors first: a process that maps a file and closes it meanwhile is then seen in one place or the other."""
+    with contextlib.suppress(OSError):  # it has ended
+        yield from (f"/proc/{pid}/fd/{fd}" for fd in os.listdir(f"/proc/{pid}/fd"))
+        mark = f" {inode} "
+        for line in read_lines(f"/proc/{pid}/maps"):
+            if mark in line and (fields := line.split())[1].endswith("s"):
+                start, end = (int(address, 16) for address in fields[0].split("-"))
+                yield f"/proc/{pid}/map_files/{start:x}-{end:x}"

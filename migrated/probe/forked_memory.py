@@ -1,0 +1,37 @@
+"""Private pages that the processes of a tree still share since their fork.
+
+A refill writes the memory of each process by itself, so each gets its own copy.  CRIU restores such pages shared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from migrated.probe.maps import read_text
+
+_TOLERATED_BYTES: Final = 32 << 20
+_TOLERATED_SHARE: Final = 0.25
+
+
+class ForkedMemory(msgspec.Struct, frozen=True):
+    """Anonymous memory of a tree: what it takes now, and what it would take without sharing."""
+
+    used_bytes: int = 0
+    unshared_bytes: int = 0
+
+    @property
+    def would_multiply(self) -> bool:
+        """Whether a refill would need noticeably more memory than the tree does now."""
+        return self.unshared_bytes - self.used_bytes > max(_TOLERATED_BYTES, _TOLERATED_SHARE * self.used_bytes)
+
+
+def read_forked_memory(pids: Collection[int]) -> ForkedMemory:
+    """That of these stopped processes.  The kernel walks their page tables.  Raises ProcessGone."""
+    if len(pids) < 2:
+        return ForkedMemory()
+    rows = [line.split() for pid in pids for line in read_text(pid, "smaps_rollup").splitlines()]
+    used, unshared = (sum(int(row[1]) << 10 for row in rows if row[0] == key) for key in ("Pss_Anon:", "Anonymous:"))
+    return ForkedMemory(used, unshared)

@@ -1,0 +1,109 @@
+"""The limits that a job's control groups put on it at home: MemoryMax=, MemorySwapMax=, CPUQuota= and TasksMax=.
+
+The tightest value on the path to the root counts.  Groups that openMosix itself lies in do not: their limits are the
+size of the machine or container.  Reads only.
+Sources: Documentation/admin-guide/cgroup-v2.rst and cgroup-v1/.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Collection, Iterator
+
+from migrated.linux.cgroup_limits import JobLimits, swap_bytes
+from migrated.linux.cgroups import Group, groups_of, read_words, subgroups, with_controller
+from migrated.probe.status import ProcessVanished, parent_of
+
+_UNLIMITED_BYTES = 1 << 62  # version 1 shows no limit as a number near 2**63
+
+
+def limits_of(pid: int) -> JobLimits:
+    """Raises ProcessVanished."""
+    return _limits(_groups(pid), groups_of())
+
+
+def limit_reasons(family: Collection[int], head: int) -> list[str]:
+    """Why the limits of this family would not hold on another node.  Raises ProcessVanished if `head` has ended."""
+    own, groups = groups_of(), _groups(head)
+    limits = _limits(groups, own).deliberate
+    for pid in family:
+        try:
+            if pid != head and (theirs := _groups(pid)) != groups and _limits(theirs, own).deliberate != limits:
+                return [f"its child process {pid} has other cgroup limits"]
+        except ProcessVanished:
+            continue
+    for controller, what, limit_in in (("memory", "memory limit", _memory), ("cpu", "CPU quota", _cpu)):
+        for path in _path(groups, own, controller):
+            if _is_one_job(path) and limit_in(path) is not None and (other := _other_process(path, family, head)):
+                return [f"it shares the {what} of {os.path.basename(path)} with process {other}"]
+    return []
+
+
+def _groups(pid: int) -> list[Group]:
+    try:
+        return groups_of(pid)
+    except (FileNotFoundError, ProcessLookupError) as gone:
+        raise ProcessVanished(pid) from gone
+
+
+def _limits(groups: list[Group], own: list[Group]) -> JobLimits:
+    paths = list(_path(groups, own, "memory"))
+    memory = _least(*map(_memory, paths))
+    swap = None if memory is None else _least(swap_bytes(), *(_swap(path, memory) for path in paths))
+    quotas = [quota for quota in map(_cpu, _path(groups, own, "cpu")) if quota is not None]
+    return JobLimits(
+        memory_bytes=memory,
+        swap_bytes=swap or 0,
+        cpu_us=min(quotas, key=lambda quota: quota[0] / quota[1], default=None),
+        tasks=_least(*(_number(path, "pids.max") for path in _path(groups, own, "pids"))),
+    )
+
+
+def _path(groups: list[Group], own: list[Group], controller: str) -> Iterator[str]:
+    """The job's group and its ancestors, up to the first that we lie in as well."""
+    theirs, ours = with_controller(groups, controller), with_controller(own, controller)
+    if theirs is not None and ours is not None:
+        path, common = theirs.path, os.path.commonpath([theirs.path, ours.path])
+        while len(path) > len(common):
+            yield path
+            path = os.path.dirname(path)
+
+
+def _is_one_job(path: str) -> bool:
+    """A slice or a user's manager holds unrelated jobs: its limit is a share of this machine, and caps each of them."""
+    name = os.path.basename(path)
+    return not name.endswith(".slice") and not name.startswith("user@")
+
+
+def _other_process(path: str, family: Collection[int], head: int) -> int | None:
+    """A process in this group that is neither of the family nor an ancestor, such as the shell that waits for it."""
+    related, ancestor = set(family), head
+    with contextlib.suppress(ProcessVanished):
+        while ancestor:
+            related.add(ancestor := parent_of(ancestor))
+    members = (int(word) for group in subgroups(path) for word in read_words(group, "cgroup.procs"))
+    return next((pid for pid in members if pid not in related), None)
+
+
+def _memory(path: str) -> int | None:
+    return _least(_number(path, "memory.max"), _number(path, "memory.limit_in_bytes"))
+
+
+def _swap(path: str, memory_bytes: int) -> int | None:
+    both = _number(path, "memory.memsw.limit_in_bytes")
+    return _number(path, "memory.swap.max") if both is None else max(0, both - memory_bytes)
+
+
+def _cpu(path: str) -> tuple[int, int] | None:
+    words = read_words(path, "cpu.max") or read_words(path, "cpu.cfs_quota_us") + read_words(path, "cpu.cfs_period_us")
+    return (int(words[0]), int(words[1])) if len(words) == 2 and words[0].isdigit() else None
+
+
+def _number(path: str, name: str) -> int | None:
+    words = read_words(path, name)
+    return int(words[0]) if words and words[0].isdigit() and int(words[0]) < _UNLIMITED_BYTES else None
+
+
+def _least(*limits: int | None) -> int | None:
+    return min((limit for limit in limits if limit is not None), default=None)

@@ -1,0 +1,59 @@
+"""Which file systems the files of a process are on."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from migrated.core.devices import KnownDevices, mount_point
+from migrated.probe.tree import Survey
+
+_ESCAPE = re.compile(rb"\\([0-7]{3})")
+_COMPARING_PROGRAMS = frozenset({"xz", "unxz", "lzma", "unlzma"})
+"""Before they remove their input, they check that it still has the device number that it had when they opened it."""
+
+
+def compares_devices(pids: Iterable[int]) -> bool:
+    """Whether one of these processes is known to remember device numbers although it has no directory open."""
+    for pid in pids:
+        with contextlib.suppress(OSError):  # it has ended
+            if Path(f"/proc/{pid}/comm").read_text(errors="replace").rstrip("\n") in _COMPARING_PROGRAMS:
+                return True
+    return False
+
+
+def kinds_of_mounts(pid: int) -> dict[str, str]:
+    """The name of the kind of file system by mount point; empty for a process that has ended."""
+    return {point: kind for point, (_, kind) in _mounts(pid).items()}
+
+
+def devices_of_mounts(pid: int) -> dict[str, int]:
+    """The device number that stat(2) shows by mount point, but for subvolumes; empty for a process that has ended."""
+    return {point: device for point, (device, _) in _mounts(pid).items()}
+
+
+def known_devices(found: Survey) -> KnownDevices | None:
+    """What a family sees at home; None when it neither walks through directories nor `compares_devices`."""
+    walked = [entry for one in found.everyone for entry in one.descriptors if entry.kind == "directory"]
+    if not walked and not compares_devices(one.facts.pid for one in found.everyone):
+        return None
+    mounts = devices_of_mounts(found.facts.pid)
+    return KnownDevices(mounts | {mount_point(entry.target, mounts): entry.device for entry in walked})
+
+
+def _mounts(pid: int) -> dict[str, tuple[int, str]]:
+    try:
+        lines = Path(f"/proc/{pid}/mountinfo").read_bytes().splitlines()
+    except OSError:
+        return {}
+    found = {}
+    for line in lines:
+        left, _, right = line.partition(b" - ")
+        words = left.split(b" ")
+        point = _ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), words[4])
+        major, minor = map(int, words[2].split(b":"))
+        found[os.fsdecode(point)] = os.makedev(major, minor), os.fsdecode(right.split(b" ")[0])
+    return found

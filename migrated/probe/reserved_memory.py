@@ -1,0 +1,46 @@
+"""Address space that is reserved but not used, as sanitizers and some runtimes reserve terabytes.  Reads only.
+
+CRIU's dump takes 4 MB and about 20 ms for each GiB of private mappings, whether they have pages or not
+(create_page_pipe in criu/page-pipe.c).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import Final
+
+from migrated.probe.status import ProcessVanished, read_facts, read_lines
+
+DUMP_LIMIT_BYTES: Final = 128 << 30
+"""With more, a dump would keep a process frozen for more than a few seconds."""
+PAGEMAP_LIMIT_BYTES: Final = 1 << 40
+"""The same for reading all of /proc/PID/pagemap."""
+
+
+def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) -> str:
+    """Why these processes, which move together, reserve too much; "" when they do not."""
+    everybody = []
+    for pid in pids:
+        with contextlib.suppress(ProcessVanished):
+            everybody.append(read_facts(pid))
+    used_bytes = sum(facts.rss_bytes for facts in everybody)
+    allowed_bytes = limit_bytes + 2 * used_bytes
+    if sum(facts.size_bytes for facts in everybody) <= allowed_bytes:
+        return ""
+    reserved_bytes = sum(_dumped_bytes(facts.pid) for facts in everybody)
+    if reserved_bytes <= allowed_bytes:
+        return ""
+    return f"it reserves {reserved_bytes >> 30} GiB of address space, far more than it uses"
+
+
+def _dumped_bytes(pid: int) -> int:
+    """The size of all mappings but the shared ones of files with a name, which stay in their files."""
+    total = 0
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        for line in read_lines(f"/proc/{pid}/maps"):
+            addresses, permissions, _ = line.split(None, 2)
+            if permissions[3] == "p" or line.endswith(" (deleted)"):
+                start, end = addresses.split("-")
+                total += int(end, 16) - int(start, 16)
+    return total

@@ -1,0 +1,169 @@
+"""Checks that a restored copy has the files that its original had, before it runs.
+
+CRIU opens every file again by its path, as root, and follows symbolic links.  The user controls many of those paths and
+may change them during a move.  So the node that dumps adds a list of the files to the images, and the node that
+restores compares the copy with it at the gate.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.refusals import NAME_CHANGED
+from migrated.linux.cached_stat import quiet_stat
+from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
+from migrated.probe.paths import read_own_links
+from migrated.probe.status import read_facts
+from omprotocol.errors import MosixError
+
+IMAGE: Final = "openmosix-files.img"
+_NOT_BY_PATH: Final = (b"/memfd:", b"/dev/zero", b"/SYSV", b"/[aio]")
+_OF_EACH_NODE: Final = (b"/proc/", b"/sys/", b"/dev/")
+_MAPPED: Final = "map_files/"
+_SENT: Final = "sent/"
+_GHOST: Final = b".ghost"
+_DELETED: Final = DELETED.encode()
+
+
+class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
+    """`is_served`: it comes from home's file server; `is_hosts`: it is in a jail and does not, as the host's /usr."""
+
+    path: bytes
+    inode: int
+    mode: int
+    uid: int
+    gid: int
+    is_served: bool = False
+    is_hosts: bool = False
+
+
+class _Listed(msgspec.Struct, frozen=True, array_like=True):
+    """The files of one process of user `uid`, by place: the name of the link below /proc/PID, such as "fd/3"."""
+
+    uid: int
+    files: dict[str, OpenedFile]
+
+
+def list_files(pids: Mapping[int, int], served_jail: int | None = None) -> dict[str, bytes]:
+    """The image for a frozen family.  Raises OSError, MosixError.
+
+    `pids`: as the processes know them -> on this machine; `served_jail`: the init process of their jail, if the root of
+    that is home's file server.
+    """
+    listed = {}
+    for inner, pid in pids.items():
+        if (facts := read_facts(pid)).state not in "ZX":
+            files = _with_paths(pid, _opened(pid, served_jail))
+            listed[inner] = _Listed(facts.uids[3], {place: one for place, one in files.items() if _has_path(one)})
+    return {IMAGE: msgspec.msgpack.encode(listed)}
+
+
+def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None) -> None:
+    """Raise MosixError unless the copies at the gate have the listed files.  Arguments as for `list_files`.
+
+    Images that an earlier release has dumped have no list.  Also raises OSError, KeyError, ValueError.
+    """
+    if not (images_dir / IMAGE).exists():
+        return
+    for inner, listed in msgspec.msgpack.decode((images_dir / IMAGE).read_bytes(), type=dict[int, _Listed]).items():
+        copies = _opened(pids[inner], served_jail)
+        doubtful = {}
+        for place, found in _find_places(listed.files, copies).items():
+            if found is None and place.startswith(_SENT):
+                continue  # it waits in a socket that stays at home
+            if found is None:
+                raise _another(listed.files[place])
+            if not _is_same_inode(listed.files[place], copies[found]):
+                doubtful[place] = found
+        copies = _with_paths(pids[inner], {found: copies[found] for found in doubtful.values()})
+        for place, found in doubtful.items():
+            if not is_same_file(listed.files[place], copies[found], listed.uid):
+                raise _another(listed.files[place])
+
+
+def is_same_file(original: OpenedFile, copy: OpenedFile, uid: int) -> bool:
+    """Whether `copy` is `original`, or what rightly takes its place in a process of user `uid` on another node."""
+    if stat.S_IFMT(original.mode) != stat.S_IFMT(copy.mode):
+        return False
+    if _is_same_inode(original, copy):
+        return True
+    is_alike = _is_alike(original, copy)
+    if stat.S_ISFIFO(copy.mode):  # relayed through a pipe or FIFO of ours, or opened by its name
+        return not copy.path.startswith(b"/") or copy.path.endswith(_DELETED) or copy.is_served or is_alike
+    if stat.S_ISCHR(copy.mode):  # a terminal is relayed through another
+        return original.path.startswith(b"/dev/") and copy.path.startswith(b"/dev/")
+    if copy.path.endswith((_DELETED, _GHOST)):  # made anew; CRIU removes such a directory only after the gate
+        return original.path.endswith(_DELETED) and (copy.is_served or copy.uid in (original.uid, uid))
+    if (original.path + b"/").startswith(_OF_EACH_NODE) and not original.path.startswith(b"/dev/shm/"):
+        return original.path == copy.path
+    return (original.is_hosts or copy.is_hosts) and original.path == copy.path and is_alike
+
+
+def _is_same_inode(original: OpenedFile, copy: OpenedFile) -> bool:
+    """A number means one file only within a file system; the file server opens with the user's rights anyway."""
+    return original.inode == copy.inode and (_is_alike(original, copy) or copy.is_served)
+
+
+def _is_alike(original: OpenedFile, copy: OpenedFile) -> bool:
+    return (original.mode, original.uid, original.gid) == (copy.mode, copy.uid, copy.gid)
+
+
+def _has_path(file: OpenedFile) -> bool:
+    return file.path.startswith(b"/") and not file.path.startswith(_NOT_BY_PATH)
+
+
+def _another(original: OpenedFile) -> MosixError:
+    path = os.fsdecode(original.path.removesuffix(_DELETED))
+    return MosixError("name-changed", f"its copy got another file for {path}, which {NAME_CHANGED}")
+
+
+def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
+    """The files of a process that does not run, by place, without their paths.  Never waits for a file server."""
+    served_device = None if served_jail is None else quiet_stat(f"/proc/{served_jail}/root").st_dev
+
+    def file(link: str, path: bytes = b"") -> OpenedFile:
+        status = quiet_stat(link)
+        is_served = status.st_dev == served_device
+        is_hosts = served_device is not None and not is_served
+        return OpenedFile(path, status.st_ino, status.st_mode, status.st_uid, status.st_gid, is_served, is_hosts)
+
+    places = ["exe", "cwd", "root"]
+    places += [f"{table}/{name}" for table in ("fd", "map_files") for name in os.listdir(f"/proc/{pid}/{table}")]
+    files = {place: file(f"/proc/{pid}/{place}") for place in places}
+    for fd in sockets_with_descriptors(pid):
+        with peeked(pid, fd) as links:
+            files |= {f"{_SENT}{fd}/{n}": file(link, os.fsencode(os.readlink(link))) for n, link in enumerate(links)}
+    return files
+
+
+def _with_paths(pid: int, files: dict[str, OpenedFile]) -> dict[str, OpenedFile]:
+    places = [place for place, one in files.items() if not one.path]
+    paths = zip(places, read_own_links(pid, places) if places else [], strict=True)
+    return files | {place: msgspec.structs.replace(files[place], path=os.fsencode(path)) for place, path in paths}
+
+
+def _find_places(wanted: Iterable[str], present: Collection[str]) -> dict[str, str | None]:
+    """The copy's place for each of the original's.  The kernel may have joined neighbouring mappings."""
+    mappings = {_addresses(place): place for place in present if place.startswith(_MAPPED)}
+
+    def find(place: str) -> str | None:
+        if place in present:
+            return place
+        if not place.startswith(_MAPPED):
+            return None
+        start = _addresses(place).start
+        return next((found for addresses, found in mappings.items() if start in addresses), None)
+
+    return {place: find(place) for place in wanted}
+
+
+def _addresses(place: str) -> range:
+    start, end = place.removeprefix(_MAPPED).split("-")
+    return range(int(start, 16), int(end, 16))

@@ -1,0 +1,124 @@
+"""How the kernel runs a thread, which no image holds: processors, policy, I/O priority, timer slack, personality.
+With the first thread: how the process fares when memory is short or it dumps core, and whether it is stopped.
+
+Plain values by thread id, only where they are not what every process begins with.  Nothing here fails: a node that
+cannot grant one of them gives what it has.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import msgspec
+
+from migrated.linux import syscalls
+from migrated.probe.status import ProcessVanished, is_stop_told, personality_of, stat_fields
+
+_USUAL_SLACK_NS = 50_000
+_USUAL_CORE = 0x33
+READ_IMPLIES_EXEC = 0x0400000
+"""A personality that ends with execve(2), also that of who restores a process."""
+
+
+class Attributes(msgspec.Struct, omit_defaults=True):
+    """Of one thread; 0 and nothing stand for the usual.  `oom_score_adj`, `coredump_filter`: see proc(5)."""
+
+    processors: list[int] = []
+    policy: int = 0
+    io_priority: int = 0
+    timer_slack_ns: int = 0
+    personality: int = 0  # nobody can give it to another thread: see shim/guest_frozen.py
+    oom_score_adj: int = 0
+    coredump_filter: int = _USUAL_CORE
+    is_stopped: bool = False  # of a main thread, as the next
+    is_stop_told: bool = False
+
+
+class Settings(msgspec.Struct, omit_defaults=True):
+    """What others can set for a process: `processors` by thread id, `limits` (soft, hard) by RLIMIT_ number."""
+
+    nice: int | None = None
+    processors: dict[int, list[int]] = {}
+    limits: dict[int, tuple[int, int]] = {}
+
+
+def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
+    """What is unusual about the threads of these processes, by the thread's id as it sees it itself."""
+    everywhere = set(range(os.cpu_count() or 1))
+    found = {}
+    for pid in pids:
+        with contextlib.suppress(ProcessVanished, OSError, ValueError, StopIteration):
+            stat = stat_fields(pid)
+            for tid in map(int, os.listdir(f"/proc/{pid}/task")):
+                allowed = os.sched_getaffinity(tid)
+                slack_ns = int(Path(f"/proc/{tid}/timerslack_ns").read_text())
+                one = Attributes(
+                    processors=[] if allowed >= everywhere else sorted(allowed),
+                    policy=os.sched_getscheduler(tid),
+                    io_priority=syscalls.io_priority(tid),
+                    timer_slack_ns=0 if slack_ns == _USUAL_SLACK_NS else slack_ns,
+                    personality=personality_of(tid),
+                    is_stopped=tid == pid and stat[0] == "T",
+                    is_stop_told=tid == pid and is_stop_told(stat),
+                )
+                if tid == pid:
+                    one.oom_score_adj = int(Path(f"/proc/{pid}/oom_score_adj").read_text())
+                    one.coredump_filter = int(Path(f"/proc/{pid}/coredump_filter").read_text(), 16)
+                if one != Attributes():
+                    found[_own_id(tid)] = one
+    return found
+
+
+def differ_from(personality: int, threads: Mapping[int, Attributes]) -> bool:
+    """Whether one of them has a personality that it does not inherit with this one from who restores it."""
+    return any(one.personality not in (0, personality & ~READ_IMPLIES_EXEC) for one in threads.values())
+
+
+def write_attributes(wanted: Mapping[int, Attributes]) -> None:
+    """Give these new threads what they had, as far as this node can.  The caller is root."""
+    for tid, one in wanted.items():
+        _change(tid, Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj), one)  # these are in the images
+
+
+def follow_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
+    """Give the threads of these processes what their bodies have now.  The caller is root.
+
+    `processors`: how many the bodies' node has.  Whoever runs on those that it had to itself there of its own, has not
+    been given others.
+    """
+    present = read_attributes(pids)
+    for tid in present.keys() | bodies.keys():
+        own, body = present.get(tid, Attributes()), bodies.get(tid, Attributes())
+        there = set(range(processors))
+        if (set(own.processors) & there or there) == (set(body.processors) or there):
+            body = msgspec.structs.replace(body, processors=own.processors)
+        _change(tid, own, body)
+
+
+def _change(tid: int, present: Attributes, wanted: Attributes) -> None:
+    if wanted.processors != present.processors:
+        with contextlib.suppress(OSError):
+            os.sched_setaffinity(tid, wanted.processors or range(os.cpu_count() or 1))
+    if wanted.policy != present.policy:
+        with contextlib.suppress(OSError):
+            os.sched_setscheduler(tid, wanted.policy, os.sched_param(0))
+    if wanted.io_priority != present.io_priority:
+        with contextlib.suppress(OSError):
+            syscalls.set_io_priority(tid, wanted.io_priority)
+    if wanted.timer_slack_ns != present.timer_slack_ns:
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{tid}/timerslack_ns").write_text(str(wanted.timer_slack_ns or _USUAL_SLACK_NS))
+    if wanted.oom_score_adj != present.oom_score_adj:
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{tid}/oom_score_adj").write_text(str(wanted.oom_score_adj))
+    if wanted.coredump_filter != present.coredump_filter:
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{tid}/coredump_filter").write_text(str(wanted.coredump_filter))
+
+
+def _own_id(tid: int) -> int:
+    lines = Path(f"/proc/{tid}/status").read_text(errors="replace").splitlines()
+    return int(next(line.split()[-1] for line in lines if line.startswith("NSpid:")))

@@ -1,0 +1,49 @@
+"""A look at all that waits in a unix socket, which keeps it.
+
+The kernel shows an empty packet only to the first who looks in this way (__skb_try_recv_from_queue).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import select
+import socket
+import sys
+import termios
+from typing import NamedTuple
+
+from migrated.probe.socket_state import polled
+
+PEEK_OFFSET = 42
+"""SO_PEEK_OFF of asm-generic/socket.h."""
+PACKET_BYTES = 4 << 20
+"""More than any packet has; the kernel tells the length of the first one only."""
+
+
+class SocketQueue(NamedTuple):
+    """`parts`: packets, or pieces of a stream; `has_descriptors`: some are passed with them."""
+
+    parts: list[bytes]
+    has_descriptors: bool
+
+
+def look_into(sock: socket.socket) -> SocketQueue:
+    """Its holders must stand still.  Never blocks.  Raises OSError."""
+    parts, told = [], 0
+    has_ended = sock.type != socket.SOCK_DGRAM and polled(sock, select.POLLRDHUP) & select.POLLRDHUP
+    left_bytes = int.from_bytes(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)), sys.byteorder)
+    before = sock.getsockopt(socket.SOL_SOCKET, PEEK_OFFSET)
+    sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, 0)
+    try:
+        with contextlib.suppress(BlockingIOError, ConnectionError):
+            while True:
+                data, _, flags, _ = sock.recvmsg(PACKET_BYTES, 0, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+                if not data and has_ended and (left_bytes <= 0 or sock.type == socket.SOCK_STREAM):
+                    break
+                parts.append(data)
+                told |= flags
+                left_bytes -= len(data)
+    finally:
+        sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, before)
+    return SocketQueue(parts, bool(told & socket.MSG_CTRUNC))

@@ -1,0 +1,183 @@
+"""What a TCP or UDP socket of a process is, asked of the socket itself through a copy of its descriptor.
+
+Reads its names and state only; the copy is closed again at once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import select
+import socket
+import termios
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from migrated.core.ip_packets import TCP, UDP
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fds import socket_links
+
+CONNECTING, CLOSED, LISTENING = 2, 7, 10
+"""States of a TCP socket (include/net/tcp_states.h)."""
+REFUSED = 64
+"""Stands for the state of a TCP socket that is closed since a connection was refused, when nobody has asked yet."""
+CALLS = "is making a connection"
+BEGINS = "is about to listen at a unix socket"
+"""Reasons against a move that may soon be gone."""
+_NOWHERE = ("", 0)
+_ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT = 120, 152
+"""tcpi_bytes_acked, tcpi_data_segs_in and _out in struct tcp_info (include/uapi/linux/tcp.h)."""
+
+
+UNIX = 256
+"""More than any protocol's number; with the type of the socket added it stands for one."""
+
+
+NETLINK = 512
+"""Stands for a netlink socket about interfaces and addresses (rtnetlink(7)); getaddrinfo(3) has one for a moment."""
+
+
+class OpenSocket(msgspec.Struct, frozen=True, array_like=True):
+    """A TCP (protocol 6), UDP (17), unix (see UNIX) or netlink socket.
+
+    `remote` is ("", 0) without a peer, `local` has port 0 without a name.
+    """
+
+    protocol: int
+    family: int
+    state: int
+    local: tuple[str, int]
+    remote: tuple[str, int]
+
+
+def copy_socket(pid: int, fd: int) -> socket.socket:
+    """Our own descriptor for a socket of `pid`.  Raises OSError."""
+    return socket.socket(fileno=copy_descriptor(pid, fd))
+
+
+def find_socket(inode: int) -> socket.socket | None:
+    """Our own descriptor for a socket that some process here has; None when nobody has it.  Looks at all of them."""
+    link = f"socket:[{inode}]"
+    for pid in (os.getpid(), *(int(name) for name in os.listdir("/proc") if name.isdigit())):
+        with contextlib.suppress(OSError):  # gone meanwhile
+            if (number := socket_links(pid).get(link)) is not None:
+                return copy_socket(pid, number)
+    return None
+
+
+def sockets_of(family: Iterable[int], protocol: int) -> Iterator[socket.socket]:
+    """Each TCP or UDP socket of these processes, as our own until the next one."""
+    holders = {link: (pid, number) for pid in family for link, number in socket_links(pid).items()}
+    for pid, number in holders.values():
+        with copy_socket(pid, number) as sock:
+            if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == protocol:
+                yield sock
+
+
+def describe(sock: socket.socket) -> OpenSocket | None:
+    """What it is; None for anything but TCP and UDP, and what travels: unix sockets as they were made, which nobody
+    knows, and netlink sockets.  Raises OSError.
+    """
+    if sock.family == socket.AF_UNIX and not sock.getsockname() and not _has_peer(sock):
+        return OpenSocket(UNIX + sock.type, sock.family, 0, _NOWHERE, _NOWHERE)
+    if sock.family == socket.AF_NETLINK and sock.proto == socket.NETLINK_ROUTE:
+        return OpenSocket(NETLINK, sock.family, 0, _NOWHERE, _NOWHERE)
+    if sock.family not in (socket.AF_INET, socket.AF_INET6) or sock.proto not in (TCP, UDP):
+        return None
+    state = 0
+    if sock.proto == TCP:
+        state = tcp_state(sock)
+        if state == CLOSED and polled(sock, 0) & select.POLLERR and not was_connected(sock):
+            state = REFUSED
+    try:
+        remote = sock.getpeername()[:2]
+    except OSError:
+        remote = _NOWHERE
+    return OpenSocket(sock.proto, sock.family, state, sock.getsockname()[:2], remote)
+
+
+def tcp_state(sock: socket.socket) -> int:
+    """One of the states above, or another of include/net/tcp_states.h.  Raises OSError when it is no TCP socket."""
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
+
+
+def polled(sock: socket.socket, wanted: int) -> int:
+    """Which of these events of poll(2) there are now; errors and a hang-up are told unasked."""
+    poll = select.poll()
+    poll.register(sock, wanted)
+    return next((event for _, event in poll.poll(0)), 0)
+
+
+def was_connected(sock: socket.socket) -> bool:
+    """Whether a closed TCP socket was ever connected: something was acknowledged or said.  Raises OSError."""
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _DATA_SEGMENTS_AT + 8)
+    return any(info[at : at + 8] != bytes(8) for at in (_ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT))
+
+
+def _has_peer(sock: socket.socket) -> bool:
+    try:
+        sock.getpeername()
+    except OSError:
+        return False
+    return True
+
+
+def quiet_sockets(pid: int, links: dict[str, int]) -> dict[str, OpenSocket]:
+    """Those of the sockets of `pid` (link -> descriptor) that are TCP or UDP and have nothing unread or unsent."""
+    quiet = {}
+    for link, fd in links.items():
+        with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:
+            found = describe(sock)
+            if found is None:
+                continue
+            # The kernel counts a call that was refused as unsent.
+            if found.state == REFUSED or not (_holds(sock, termios.FIONREAD) or _holds(sock, termios.TIOCOUTQ)):
+                quiet[link] = found
+    return quiet
+
+
+def _holds(sock: socket.socket, queue: int) -> bool:
+    try:
+        return fcntl.ioctl(sock, queue, b"\0" * 4) != b"\0" * 4
+    except OSError:
+        return False  # a listening socket has no such queue
+
+
+def unix_reasons(pid: int, fd: int) -> list[str]:
+    """Why a process with this connected unix socket cannot move."""
+    try:
+        with copy_socket(pid, fd) as sock:
+            tells_senders = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED)
+    except PermissionError:
+        return ["socket"]
+    except OSError:
+        return []  # closed meanwhile
+    return [f"descriptor {fd} is a socket that tells who has sent something"] if tells_senders else []
+
+
+def socket_reasons(pid: int, fd: int) -> list[str]:
+    """Why a process with this socket cannot move."""
+    try:
+        with copy_socket(pid, fd) as sock:
+            found = describe(sock)
+            if found is None and sock.family == socket.AF_UNIX and sock.type != socket.SOCK_DGRAM:
+                return [BEGINS]
+            if found is None:
+                return [f"descriptor {fd} is a {_kind(sock)}"]
+    except PermissionError:
+        return ["socket"]
+    except OSError:
+        return []  # closed meanwhile
+    return [CALLS] if found.state == CONNECTING else []
+
+
+def _kind(sock: socket.socket) -> str:
+    """What a person calls a socket that `describe` does not know."""
+    if sock.family == socket.AF_UNIX:
+        return "datagram socket with a name"
+    if sock.family in (socket.AF_INET, socket.AF_INET6):
+        return "raw socket" if sock.type == socket.SOCK_RAW else f"socket of protocol {sock.proto}"
+    name = sock.family.name if isinstance(sock.family, socket.AddressFamily) else f"family_{sock.family}"
+    return f"{name.removeprefix('AF_').lower()} socket"

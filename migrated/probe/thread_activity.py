@@ -1,0 +1,38 @@
+"""Which processes have done something since they were looked at last: a thread that has not run waits where it waited.
+
+Reads /proc/PID/task/TID/schedstat, which asks nobody and so never blocks.
+Source of the format: Documentation/scheduler/sched-stats.rst.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable
+
+from migrated.probe.status import is_computing
+
+_BYTES = 128
+
+
+class Activity:
+    """Remembers how long each thread had run."""
+
+    def __init__(self) -> None:
+        self._ran: dict[str, bytes] = {}
+
+    def has_come_to_rest(self, pids: Iterable[int]) -> bool:
+        """Whether a thread of these processes may have begun to wait for something since this was asked last."""
+        before, self._ran = self._ran, {}
+        for pid in pids:
+            if not is_computing(pid):
+                with contextlib.suppress(OSError):  # it has ended
+                    self._ran |= {thread: _time_run(pid, thread) for thread in os.listdir(f"/proc/{pid}/task")}
+        return any(not time_run or before.get(thread) != time_run for thread, time_run in self._ran.items())
+
+
+def _time_run(pid: int, thread: str) -> bytes:
+    """Empty where the kernel does not tell."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{thread}/schedstat", "rb", buffering=0) as file:
+        return file.read(_BYTES).removeprefix(b"0 0 0\n")
+    return b""

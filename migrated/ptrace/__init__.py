@@ -1,0 +1,1 @@
+"""Stopping a process, reading and setting its state, and injecting system calls."""

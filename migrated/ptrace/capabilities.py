@@ -1,0 +1,108 @@
+"""What a thread may do: read from a body, and given to its original, which has the rights it left home with.
+
+A body can only have given rights up, or have taken back what it still might; so the original can go the same way by
+itself, by injected calls.  Where it cannot, that is an error: it must never run at home with other rights.
+Source: credentials(7), capabilities(7).
+"""
+
+from __future__ import annotations
+
+import errno
+import struct
+
+import msgspec
+
+from migrated.core.x86 import WORD, Call
+from migrated.probe.maps import read_status
+from migrated.ptrace.tracee import Tracee
+
+_PR_SET_KEEPCAPS, _PR_CAPBSET_DROP = 8, 24
+_PR_GET_SECUREBITS, _PR_SET_SECUREBITS = 27, 28
+_PR_SET_NO_NEW_PRIVS, _PR_CAP_AMBIENT = 38, 47
+_AMBIENT_RAISE, _AMBIENT_CLEAR_ALL = 2, 4
+_KEEP_CAPS = 1 << 4
+_CAP_SETPCAP = 1 << 8
+_VERSION = 0x20080522
+_LOW = 0xFFFF_FFFF
+_SAME = WORD  # leaves an id as it is
+
+
+class Rights(msgspec.Struct, array_like=True, frozen=True):
+    """Ids: real, effective, saved, of the file system.  Capabilities are sets of bits."""
+
+    uids: tuple[int, ...]
+    gids: tuple[int, ...]
+    groups: tuple[int, ...]
+    inheritable: int
+    permitted: int
+    effective: int
+    bounding: int
+    ambient: int
+    securebits: int
+    no_new_privs: int
+
+
+def read_rights(tracee: Tracee) -> Rights:
+    """Those of a thread that is ready for injected calls.  Raises ProcessGone."""
+    status = read_status(tracee.tid)
+    return Rights(
+        uids=tuple(map(int, status["Uid"].split())),
+        gids=tuple(map(int, status["Gid"].split())),
+        groups=tuple(map(int, status.get("Groups", "").split())),
+        inheritable=int(status["CapInh"], 16),
+        permitted=int(status["CapPrm"], 16),
+        effective=int(status["CapEff"], 16),
+        bounding=int(status["CapBnd"], 16),
+        ambient=int(status.get("CapAmb", "0"), 16),
+        securebits=tracee.call(Call.PRCTL, _PR_GET_SECUREBITS),
+        no_new_privs=int(status.get("NoNewPrivs", "0")),
+    )
+
+
+def assume_rights(tracee: Tracee, wanted: Rights, scratch: int) -> None:
+    """Give the thread exactly these rights.  `scratch`: memory of its own for a page's half.
+
+    Raises OSError when it does not get them.
+    """
+    present = read_rights(tracee)
+    if not present.permitted & _CAP_SETPCAP:
+        # Nobody else can have changed it: where it differs, it is the other node's.
+        wanted = msgspec.structs.replace(wanted, bounding=present.bounding)
+    if present == wanted:
+        return
+    held = present.permitted
+    if 0 in present.uids[:3]:
+        tracee.call(Call.SETRESUID, _SAME, 0, _SAME)
+    _set_capabilities(tracee, scratch, held, held, present.inheritable)
+    for number in range(64):
+        if (present.bounding & ~wanted.bounding) >> number & 1:
+            tracee.call(Call.PRCTL, _PR_CAPBSET_DROP, number)
+    if wanted.groups != present.groups:
+        tracee.write(scratch, struct.pack(f"{len(wanted.groups)}I", *wanted.groups))
+        tracee.call(Call.SETGROUPS, len(wanted.groups), scratch)
+    tracee.call(Call.SETRESGID, *wanted.gids[:3])
+    tracee.call(Call.SETFSGID, wanted.gids[3])
+    if held:  # else they would go with the ids
+        tracee.call(Call.PRCTL, _PR_SET_KEEPCAPS, 1)
+    tracee.call(Call.SETRESUID, *wanted.uids[:3])
+    tracee.call(Call.SETFSUID, wanted.uids[3])
+    _set_capabilities(tracee, scratch, held, held, present.inheritable)
+    if held & _CAP_SETPCAP:
+        tracee.call(Call.PRCTL, _PR_SET_SECUREBITS, wanted.securebits)
+    elif held:
+        tracee.call(Call.PRCTL, _PR_SET_KEEPCAPS, int(bool(wanted.securebits & _KEEP_CAPS)))
+    _set_capabilities(tracee, scratch, wanted.effective, wanted.permitted, wanted.inheritable)
+    tracee.call(Call.PRCTL, _PR_CAP_AMBIENT, _AMBIENT_CLEAR_ALL)
+    for number in range(64):
+        if wanted.ambient >> number & 1:
+            tracee.call(Call.PRCTL, _PR_CAP_AMBIENT, _AMBIENT_RAISE, number)
+    if wanted.no_new_privs:
+        tracee.call(Call.PRCTL, _PR_SET_NO_NEW_PRIVS, 1)
+    if (reached := read_rights(tracee)) != wanted:
+        raise OSError(errno.EPERM, f"thread {tracee.tid} would have other rights: {reached} instead of {wanted}")
+
+
+def _set_capabilities(tracee: Tracee, scratch: int, effective: int, permitted: int, inheritable: int) -> None:
+    halves = [value >> shift & _LOW for shift in (0, 32) for value in (effective, permitted, inheritable)]
+    tracee.write(scratch, struct.pack("Ii6I", _VERSION, 0, *halves))
+    tracee.call(Call.CAPSET, scratch, scratch + 8)

@@ -1,0 +1,151 @@
+"""Reading the descriptors, limits and other facts of a process from /proc.
+
+Leaves the process as it is. Numbers of RLIMIT_ and their lines from proc(5) and asm-generic/resource.h.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Mapping
+
+from migrated.core.errors import ProcessGone
+from migrated.images.eventfd import counts_as_semaphore
+from migrated.images.timerfd import SAME_CLOCKS
+from migrated.probe.fds import COUNTER, PTY_MAJORS
+from migrated.probe.maps import read_text
+from migrated.probe.paths import read_own_links
+from migrated.ptrace.process_state import BodyState, OpenFile
+from migrated.ptrace.timerfd_state import read_timer_descriptor
+from migrated.ptrace.tracee import own_call
+
+_SYS_KCMP = 312
+_KCMP_FILE, _LESS = 0, 1
+_TTY_MAJORS = frozenset({4, 5, 204, *PTY_MAJORS})
+_LIMITS = (
+    "Max cpu time",
+    "Max file size",
+    "Max data size",
+    "Max stack size",
+    "Max core file size",
+    "Max resident set",
+    "Max processes",
+    "Max open files",
+    "Max locked memory",
+    "Max address space",
+    "Max file locks",
+    "Max pending signals",
+    "Max msgqueue size",
+    "Max nice priority",
+    "Max realtime priority",
+    "Max realtime timeout",
+)
+_INFINITY = (1 << 64) - 1
+_DETAILS = ("tfd:", "eventfd-count:", "sigmask:", "inotify ", "clockid:", "NSpid:")
+_INOTIFY_EVENTS = 0xFFF
+CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
+FLAGS_OF_A_NAME = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
+"""Those of open(2) with which a file cannot be opened again through /proc."""
+
+
+def read_open_files(pid: int) -> list[OpenFile]:
+    """All descriptors of a process that stands still, in ascending order. Raises ProcessGone, OSError."""
+    try:
+        numbers = sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
+    except (FileNotFoundError, ProcessLookupError) as error:
+        raise ProcessGone(pid) from error
+    links = read_own_links(pid, [f"fd/{fd}" for fd in numbers])
+    found: list[OpenFile] = []
+    firsts: dict[str, list[tuple[int, int]]] = {}
+    for fd, link in zip(numbers, links, strict=True):
+        try:
+            mode = os.stat(f"/proc/{pid}/fd/{fd}")
+        except FileNotFoundError as error:
+            raise ProcessGone(pid) from error
+        info = read_text(pid, f"fdinfo/{fd}")
+        fields = dict(line.split(":", 1) for line in info.splitlines() if ":" in line)
+        _, twin = first_of((pid, fd), firsts.setdefault(link, []))
+        details = sorted(detail_of(line) for line in info.splitlines() if line.startswith(_DETAILS))
+        if link == COUNTER:
+            details.append(f"eventfd-semaphore: {counts_as_semaphore(pid, fd):d}")
+        flags, offset = int(fields["flags"], 8), int(fields["pos"])
+        timer = read_timer_descriptor(fields)
+        found.append(OpenFile(fd, link, _kind(mode, link), flags, offset, twin, details, mode.st_ino, timer))
+    return found
+
+
+def find_shared(states: Mapping[int, BodyState]) -> None:
+    """Set `shared` in the files of a stopped family, whose states are told by PID on this machine."""
+    firsts: dict[str, list[tuple[int, int]]] = {}
+    for pid, state in states.items() if len(states) > 1 else ():
+        for file in state.files:
+            holder, fd = first_of((pid, file.fd), firsts.setdefault(file.link, []))
+            file.shared = states[holder].pid, fd
+
+
+def detail_of(line: str) -> str:
+    """The part of a line of fdinfo that is the same on every node."""
+    words = line.split()
+    if words[0] == "clockid:":
+        return f"clockid: {SAME_CLOCKS.get(int(words[1]), words[1])}"
+    if words[0] == "NSpid:":
+        return f"process {words[-1]}"
+    if words[0] != "inotify":
+        return " ".join(words[:6])
+    fields = dict(word.split(":", 1) for word in words[1:])
+    return f"inotify {fields['wd']} {int(fields['mask'], 16) & _INOTIFY_EVENTS:x}"
+
+
+def first_of(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tuple[int, int]:
+    """The first descriptor, with its PID, for the open file of this one.  `firsts`: those with its link, in the order
+    that the kernel has for open files; it is added if it is a new one.
+    """
+    low, high = 0, len(firsts)
+    while low < high:
+        middle = (low + high) // 2
+        order = _compare(descriptor, firsts[middle])
+        if order == 0:
+            return firsts[middle]
+        low, high = (low, middle) if order == _LESS else (middle + 1, high)
+    firsts.insert(low, descriptor)
+    return descriptor
+
+
+def is_same_open_file(first: tuple[int, int], second: tuple[int, int]) -> bool:
+    """Whether two descriptors, each with the PID of its process, lead to one open file description."""
+    return _compare(first, second) == 0
+
+
+def _compare(first: tuple[int, int], second: tuple[int, int]) -> int:
+    """0: the same, _LESS, or another number; see kcmp(2)."""
+    try:
+        return own_call(_SYS_KCMP, first[0], second[0], _KCMP_FILE, first[1], second[1])
+    except OSError:
+        return _LESS
+
+
+def _kind(mode: os.stat_result, link: str) -> str:
+    if stat.S_ISFIFO(mode.st_mode):
+        return "pipe"
+    if stat.S_ISSOCK(mode.st_mode):
+        return "socket"
+    if stat.S_ISCHR(mode.st_mode):
+        return "tty" if os.major(mode.st_rdev) in _TTY_MAJORS else "device"
+    if stat.S_ISDIR(mode.st_mode):
+        return "directory"
+    return "anonymous" if link.startswith("anon_inode:") else "file"
+
+
+def read_limits(pid: int) -> dict[int, tuple[int, int]]:
+    """RLIMIT_ number -> (soft, hard)."""
+    found: dict[int, tuple[int, int]] = {}
+    for line in read_text(pid, "limits").splitlines():
+        for number, name in enumerate(_LIMITS):
+            if line.startswith(name + " "):
+                soft, hard = line[len(name) :].split()[:2]
+                found[number] = (_limit(soft), _limit(hard))
+    return found
+
+
+def _limit(text: str) -> int:
+    return _INFINITY if text == "unlimited" else int(text)

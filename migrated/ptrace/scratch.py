@@ -1,0 +1,23 @@
+"""Memory in a held process for what its injected calls ask and are told."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+from migrated.core.x86 import PAGE_BYTES, WORD, Call
+from migrated.ptrace.tracee import Tracee
+
+_READ_WRITE = 3
+_SHARED_ANONYMOUS = 0x21
+"""Private memory would count against RLIMIT_DATA, which may be used up."""
+
+
+@contextlib.contextmanager
+def scratch_in(tracee: Tracee, size_bytes: int = PAGE_BYTES) -> Iterator[int]:
+    """The address of so much, for the while; `tracee` is prepared.  Raises OSError, ProcessGone."""
+    address = tracee.call(Call.MMAP, 0, size_bytes, _READ_WRITE, _SHARED_ANONYMOUS, WORD, 0)
+    try:
+        yield address
+    finally:
+        tracee.call(Call.MUNMAP, address, size_bytes)

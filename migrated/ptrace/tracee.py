@@ -1,0 +1,480 @@
+"""One traced thread: stop it, read and set its state, make it perform system calls, let it go.
+
+All calls on a Tracee must come from the thread that created it. The thread may vanish at any moment: every
+method then raises ProcessGone. Injected calls run on a `syscall` instruction of the tracee's own vdso, so no
+byte of its memory is changed. Never waits without a deadline.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import os
+import signal
+import struct
+import time
+from collections.abc import Iterator
+
+from migrated.core import xsave
+from migrated.core.errors import ProcessGone
+from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
+from migrated.images.codec import signal_number
+from migrated.images.syscall_restart import ENDED_BY_STOPS
+from migrated.probe.maps import read_layout, read_status, vdso_of
+from migrated.ptrace.rseq import address_to_resume
+from omprotocol.timeouts import scaled
+
+_CONT, _SINGLESTEP, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 9, 12, 13, 17, 24
+_SETOPTIONS, _GETEVENTMSG, _GETREGSET, _SETREGSET = 0x4200, 0x4201, 0x4204, 0x4205
+_SEIZE, _INTERRUPT, _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4206, 0x4207, 0x4209, 0x420A, 0x420B
+_GET_RSEQ_CONFIGURATION = 0x420F
+_O_TRACESYSGOOD, _O_TRACECLONE, _O_EXITKILL = 1, 8, 0x100000
+_EVENT_CLONE, _EVENT_STOP = 3, 128
+_SYSEMU = 31
+_NT_PRFPREG, _NT_X86_XSTATE = 2, 0x202
+_XSTATE_BYTES_MAX = 65536
+WAIT_ALL = 0x40000000
+_SIGINFO_BYTES = 128
+_PEEK_SHARED = 1
+_USER_CS = 0x33
+_RSEQ_UNREGISTER = 1
+_TRAP = 1 << signal.SIGTRAP - 1
+_FAULTS = _TRAP | sum(1 << signo - 1 for signo in (signal.SIGILL, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV))
+_BRIEFLY_S = 0.0001
+SYSCALL_INSTRUCTION = b"\x0f\x05"
+# A stopped thread performs an injected call at once; what takes longer is a hung file system.
+CALL_TIMEOUT_S = scaled(20.0)
+_REAP_TIMEOUT_S = scaled(2.0)
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_libc.ptrace.restype = ctypes.c_long
+_libc.ptrace.argtypes = [ctypes.c_long, ctypes.c_long, ctypes.c_void_p, ctypes.c_void_p]
+_libc.syscall.restype = ctypes.c_long
+
+
+def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
+    ctypes.set_errno(0)
+    result: int = _libc.ptrace(request, tid, address, data)
+    number = ctypes.get_errno()
+    if result < 0 and number:
+        if number == errno.ESRCH:
+            raise ProcessGone(tid)
+        raise OSError(number, f"ptrace {request:#x} of {tid}: {os.strerror(number)}")
+    return result
+
+
+def own_call(number: int, *arguments: int) -> int:
+    """Perform a raw system call in this process and return its result. Raises OSError."""
+    result: int = _libc.syscall(ctypes.c_long(number), *(ctypes.c_long(value) for value in arguments))
+    if result < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, f"system call {number}: {os.strerror(code)}")
+    return result
+
+
+def _stop_signal(event_stop: int) -> int:
+    return 0 if os.WSTOPSIG(event_stop) == signal.SIGTRAP else os.WSTOPSIG(event_stop)
+
+
+class InjectedCallFailed(OSError):
+    """A system call made by the tracee for us returned an error."""
+
+
+class Rseq:
+    """A thread's restartable-sequence registration; `address` 0 means none."""
+
+    def __init__(self, address: int, size: int, signature: int) -> None:
+        self.address, self.size, self.signature = address, size, signature
+
+
+class Tracee:
+    """One seized thread `tid`; call `stop` next, `detach` last."""
+
+    def __init__(self, tid: int, *, die_with_us: bool = False) -> None:
+        """Seize the thread; it runs on, but see `die_with_us`. Raises ProcessGone, PermissionError."""
+        _ptrace(_SEIZE, tid, 0, _O_TRACESYSGOOD | _O_TRACECLONE | (_O_EXITKILL if die_with_us else 0))
+        self._begin(tid)
+
+    def _begin(self, tid: int) -> None:
+        self.tid = tid
+        self.stopped = False
+        self.stop_signal = 0
+        """By which its process is stopped, apart from us; 0 for none.  As of its last stop or call."""
+        self.swallowed: list[int] = []
+        self.saved: Registers | None = None
+        self.saved_mask = 0
+        self._site = 0
+        self._memory = -1
+        self._newborn = 0
+
+    @classmethod
+    def adopt(cls, tid: int) -> Tracee:
+        """Take over a thread that was born traced (PTRACE_O_TRACECLONE); it is stopped at its first instruction."""
+        tracee = cls.__new__(cls)
+        tracee._begin(tid)
+        tracee._wait_event_stop(time.monotonic() + CALL_TIMEOUT_S)
+        return tracee
+
+    def die_with_us(self) -> None:
+        """Have the kernel kill the process if we die before the detach (it must not run half made)."""
+        _ptrace(_SETOPTIONS, self.tid, 0, _O_TRACESYSGOOD | _O_TRACECLONE | _O_EXITKILL)
+
+    def interrupt(self) -> None:
+        """Ask the thread to stop (a frozen thread stops when it is thawed)."""
+        _ptrace(_INTERRUPT, self.tid)
+
+    def wait_stopped(self, timeout_s: float = CALL_TIMEOUT_S) -> None:
+        """Wait for the stop asked for by `interrupt`. Raises TimeoutError, ProcessGone."""
+        self._wait_event_stop(time.monotonic() + timeout_s)
+
+    def stop(self, timeout_s: float = CALL_TIMEOUT_S) -> None:
+        """Stop the thread without a signal. Raises TimeoutError, ProcessGone."""
+        self.interrupt()
+        self.wait_stopped(timeout_s)
+
+    def _wait(self, deadline: float) -> int:
+        pause_s = 0.0
+        while True:
+            try:
+                tid, status = os.waitpid(self.tid, WAIT_ALL | os.WNOHANG)
+            except ChildProcessError as error:
+                raise ProcessGone(self.tid) from error
+            if tid:
+                if not os.WIFSTOPPED(status):
+                    raise ProcessGone(self.tid)
+                return status
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"thread {self.tid} did not stop")
+            # The first looks are free of sleep: an injected call takes microseconds.
+            time.sleep(pause_s)
+            pause_s = min(pause_s + 0.00005, 0.005)
+
+    def _wait_event_stop(self, deadline: float) -> None:
+        while True:
+            status = self._wait(deadline)
+            if status >> 16 == _EVENT_STOP:
+                self.stopped, self.stop_signal = True, _stop_signal(status)
+                return
+            received = 0 if status >> 16 else os.WSTOPSIG(status)
+            _ptrace(_CONT, self.tid, 0, received)
+
+    def registers(self) -> Registers:
+        """The general registers."""
+        registers = Registers()
+        _ptrace(_GETREGS, self.tid, 0, ctypes.addressof(registers))
+        return registers
+
+    @property
+    def is_64_bit(self) -> bool:
+        """Whether the stopped thread runs x86-64 code, as all that is injected is."""
+        return self.registers().cs == _USER_CS
+
+    def set_registers(self, registers: Registers) -> None:
+        """Set the general registers."""
+        _ptrace(_SETREGS, self.tid, 0, ctypes.addressof(registers))
+
+    def xstate(self) -> bytes:
+        """FPU, SSE, AVX and so on, as XSAVE lays them out on this processor, or FXSAVE on one without that."""
+        buffer = ctypes.create_string_buffer(_XSTATE_BYTES_MAX)
+        vector = (ctypes.c_ulong * 2)(ctypes.addressof(buffer), _XSTATE_BYTES_MAX)
+        try:
+            _ptrace(_GETREGSET, self.tid, _NT_X86_XSTATE, ctypes.addressof(vector))
+        except OSError as error:
+            if error.errno != errno.ENODEV:
+                raise
+            _ptrace(_GETREGSET, self.tid, _NT_PRFPREG, ctypes.addressof(vector))
+        return buffer.raw[: vector[1]]
+
+    def set_xstate(self, state: bytes) -> None:
+        """Set what `xstate` returned on this or another processor (see xsave). Raises OSError."""
+        state = xsave.converted(state, self.xstate())
+        buffer = ctypes.create_string_buffer(state, len(state))
+        vector = (ctypes.c_ulong * 2)(ctypes.addressof(buffer), len(state))
+        kind = _NT_PRFPREG if len(state) == xsave.FXSAVE_BYTES else _NT_X86_XSTATE
+        _ptrace(_SETREGSET, self.tid, kind, ctypes.addressof(vector))
+
+    def mask(self) -> int:
+        """The blocked signals; bit 0 is signal 1."""
+        value = ctypes.c_ulong()
+        _ptrace(_GETSIGMASK, self.tid, 8, ctypes.addressof(value))
+        return value.value
+
+    def set_mask(self, mask: int) -> None:
+        """Set the blocked signals."""
+        value = ctypes.c_ulong(mask)
+        _ptrace(_SETSIGMASK, self.tid, 8, ctypes.addressof(value))
+
+    def rseq(self) -> Rseq:
+        """The thread's rseq registration."""
+        buffer = ctypes.create_string_buffer(24)
+        try:
+            _ptrace(_GET_RSEQ_CONFIGURATION, self.tid, 24, ctypes.addressof(buffer))
+        except OSError:  # a kernel built without CONFIG_RSEQ
+            return Rseq(0, 0, 0)
+        return Rseq(*struct.unpack("QII", buffer.raw[:16]))
+
+    def pending(self, shared: bool) -> list[bytes]:
+        """siginfo (128 bytes each) of the signals queued for the process (`shared`) or this thread, in order."""
+        found: list[bytes] = []
+        while True:
+            question = ctypes.create_string_buffer(
+                struct.pack("QIi", len(found), _PEEK_SHARED if shared else 0, 32), 16
+            )
+            buffer = ctypes.create_string_buffer(_SIGINFO_BYTES * 32)
+            count = _ptrace(_PEEKSIGINFO, self.tid, ctypes.addressof(question), ctypes.addressof(buffer))
+            raw = buffer.raw
+            found += [raw[i * _SIGINFO_BYTES : (i + 1) * _SIGINFO_BYTES] for i in range(count)]
+            if count < 32:
+                return found
+
+    def read(self, address: int, size: int) -> bytes:
+        """Read memory, whatever its protection. Raises OSError where nothing is mapped."""
+        with self._located(address, size):
+            return os.pread(self._open_memory(), size, address)
+
+    def write(self, address: int, data: bytes) -> None:
+        """Write memory, whatever its protection. Raises OSError, ProcessGone."""
+        done = 0
+        while done < len(data):
+            with self._located(address + done, len(data) - done):
+                count = os.pwrite(self._open_memory(), data[done:], address + done)
+            if count == 0:
+                raise ProcessGone(self.tid)  # what has died has no memory and takes nothing, without an error
+            done += count
+
+    @contextlib.contextmanager
+    def _located(self, address: int, size: int) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise OSError(error.errno, f"{error.strerror} at {address:#x}, {size} bytes of {self.tid}") from error
+
+    def _open_memory(self) -> int:
+        if self._memory < 0:
+            try:
+                self._memory = os.open(f"/proc/{self.tid}/mem", os.O_RDWR | os.O_CLOEXEC)
+            except FileNotFoundError as error:
+                raise ProcessGone(self.tid) from error
+        return self._memory
+
+    @property
+    def site(self) -> int:
+        """Address of the `syscall` instruction that `call` uses."""
+        return self._site
+
+    def move_site(self) -> None:
+        """Use the vdso's `syscall` instruction from now on."""
+        self._site = self._find_site()
+
+    def prepare(self, site: int = 0) -> None:
+        """Make the stopped thread ready for `call`: remember registers and mask, block every signal.
+
+        `site`: address of a `syscall` instruction; 0: one is looked for in the vdso. Raises OSError without one.
+        """
+        self.saved, self.saved_mask = self._registers_to_resume(), self.mask()
+        self.set_mask(ALL_SIGNALS)
+        self._site = site or self._find_site()
+
+    def _registers_to_resume(self) -> Registers:
+        """The first `call` clears the thread's pointer to its restartable sequence: it must be aborted before."""
+        registers = self.registers()
+        leave_critical_section(self, registers, self.rseq())
+        return registers
+
+    def _find_site(self) -> int:
+        kernels = vdso_of(read_layout(self.tid))
+        if kernels is not None:
+            offset = self.read(kernels.start, kernels.end - kernels.start).find(SYSCALL_INSTRUCTION)
+            if offset >= 0:
+                return kernels.start + offset
+        raise OSError(errno.ENOEXEC, f"no vdso with a system call instruction in {self.tid}")
+
+    def call(self, number: Call, *arguments: int) -> int:
+        """Have the thread perform a system call; return its result. Raises InjectedCallFailed, ProcessGone."""
+        self._enter(number, arguments)
+        self._step()
+        result = self.registers().rax
+        if result > WORD - 4095:
+            code = WORD + 1 - result
+            raise InjectedCallFailed(code, f"{number.name} by {self.tid}: {os.strerror(code)}")
+        return result
+
+    def obey(self, signo: int) -> None:
+        """Send the prepared main thread a signal that stops its process, and have it take that; it stays held."""
+        os.kill(self.tid, signo)
+        self.set_mask(ALL_SIGNALS & ~(1 << (signo - 1)))
+        self._enter(Call.GETPID, (), signo)
+        self._step()
+        self.set_mask(ALL_SIGNALS)
+
+    def step_out_of(self, start: int, end: int) -> None:
+        """Have the prepared thread go on until it is not between these addresses.  It may get further than that, but
+        makes no system call out there.  Raises ProcessGone, TimeoutError.
+
+        Single steps alone do not get through the vdso, which reads the clock again whenever a tick has come between two
+        of its instructions.  So a thread that goes round in a loop runs at full speed for a moment.
+        """
+        deadline = time.monotonic() + CALL_TIMEOUT_S
+        # The kernel resets the action of a fault or trap that is blocked or ignored, and merges it with a pending one.
+        status = read_status(self.tid)
+        may_step = not any(int(status[name], 16) & _TRAP for name in ("SigIgn", "SigPnd", "ShdPnd"))
+        visited: set[int] = set()
+        try:
+            while start <= (address := self.registers().rip) < end:
+                if time.monotonic() > deadline:
+                    raise TimeoutError(f"thread {self.tid} does not leave the vdso")
+                if self.read(address, len(SYSCALL_INSTRUCTION)) == SYSCALL_INSTRUCTION:
+                    self.set_mask(ALL_SIGNALS)
+                    self._step()  # into the call
+                    self._step()  # and out of it
+                    visited.clear()
+                elif may_step and address not in visited:
+                    visited.add(address)
+                    self._single_step(deadline)
+                else:
+                    visited.clear()
+                    self._run_briefly(deadline)
+        finally:
+            self.saved = self._registers_to_resume()
+            self.set_mask(ALL_SIGNALS)
+
+    def _single_step(self, deadline: float) -> None:
+        self.set_mask((self.saved_mask | ~_FAULTS) & ~_TRAP & ALL_SIGNALS)
+        while True:
+            _ptrace(_SINGLESTEP, self.tid)
+            if (status := self._wait(deadline)) >> 16 != _EVENT_STOP:
+                break
+            self.stop_signal = _stop_signal(status)  # the trap of the step may still be pending
+        if os.WSTOPSIG(status) != signal.SIGTRAP:
+            self._settle(status, deadline)
+
+    def _run_briefly(self, deadline: float) -> None:
+        """Until it is interrupted, or up to its next system call."""
+        self.set_mask((self.saved_mask | ~_FAULTS) & ALL_SIGNALS)
+        _ptrace(_SYSEMU, self.tid)
+        time.sleep(_BRIEFLY_S)
+        self.interrupt()
+        self._settle(self._wait(deadline), deadline)
+
+    def _settle(self, status: int, deadline: float) -> None:
+        """Go from the stop with this wait status to one by `interrupt`, without running an instruction."""
+        self.set_mask(ALL_SIGNALS)
+        while status >> 16 != _EVENT_STOP:
+            received = os.WSTOPSIG(status)
+            if received == signal.SIGTRAP | 0x80:  # PTRACE_SYSEMU skips the call: it is to be made later
+                registers = self.registers()
+                registers.rip -= len(SYSCALL_INSTRUCTION)
+                registers.rax, registers.orig_rax = registers.orig_rax, WORD
+                self.set_registers(registers)
+                received = 0
+            elif received == signal.SIGSTOP:
+                self.swallowed.append(received)
+                received = 0
+            self.interrupt()
+            _ptrace(_CONT, self.tid, 0, received)  # a signal that is blocked by now is queued again
+            status = self._wait(deadline)
+        self.stop_signal = _stop_signal(status)
+
+    def leave(self, number: Call, *arguments: int) -> None:
+        """Have the thread enter a call that does not return and detach from it there."""
+        self._enter(number, arguments)
+        self.detach()
+
+    def clone(self, flags: int) -> Tracee:
+        """Have the thread clone a thread; return it, stopped before its first instruction, with the same registers."""
+        self._newborn = 0
+        tid = self.call(Call.CLONE, flags, 0, 0, 0, 0)
+        # The number the tracee sees may differ from ours; the kernel told ours in the clone event.
+        return Tracee.adopt(self._newborn or tid)
+
+    def _enter(self, number: Call, arguments: tuple[int, ...], delivered: int = 0) -> None:
+        assert self.saved is not None
+        registers = self.saved.copy()
+        registers.rip, registers.rax, registers.orig_rax = self._site, int(number), WORD
+        values = [value & WORD for value in (*arguments, *([0] * (6 - len(arguments))))]
+        registers.rdi, registers.rsi, registers.rdx, registers.r10, registers.r8, registers.r9 = values
+        self.set_registers(registers)
+        self._step(delivered)
+
+    def _step(self, delivered: int = 0) -> None:
+        _ptrace(_SYSCALL, self.tid)
+        deadline = time.monotonic() + CALL_TIMEOUT_S
+        while True:
+            status = self._wait(deadline)
+            received, event = os.WSTOPSIG(status), status >> 16
+            if received == signal.SIGTRAP | 0x80:
+                return
+            if event == _EVENT_CLONE:
+                message = ctypes.c_ulong()
+                _ptrace(_GETEVENTMSG, self.tid, 0, ctypes.addressof(message))
+                self._newborn = message.value
+            elif event == _EVENT_STOP:
+                self.stop_signal = _stop_signal(status)
+            elif event == 0 and received == signal.SIGSTOP != delivered and not self.stop_signal:
+                # SIGSTOP cannot be blocked: keep it for the caller, who sends it again after the detach.
+                self.swallowed.append(received)
+            _ptrace(_SYSCALL, self.tid, 0, delivered if event == 0 and received == delivered else 0)
+
+    def unregister_rseq(self, rseq: Rseq) -> None:
+        """Tell the kernel to forget the registration; without it the kernel would write to dropped memory."""
+        if rseq.address:
+            self.call(Call.RSEQ, rseq.address, rseq.size, _RSEQ_UNREGISTER, rseq.signature)
+
+    def register_rseq(self, rseq: Rseq) -> None:
+        """Register again what `unregister_rseq` took away."""
+        if rseq.address:
+            self.call(Call.RSEQ, rseq.address, rseq.size, 0, rseq.signature)
+
+    def put_back(self) -> None:
+        """Undo `prepare`: registers and mask as they were. A system call it was in is restarted by the kernel, also one
+        that the stop itself has ended.
+        """
+        if self.saved is not None:
+            registers = self.saved.copy()
+            if registers.rax == WORD + 1 - errno.EINTR and registers.orig_rax in ENDED_BY_STOPS:
+                registers.rax = WORD + 1 - ERESTARTNOHAND
+            self.set_registers(registers)
+            self.set_mask(self.saved_mask)
+
+    def detach(self, stop: bool = False) -> None:
+        """Let the thread go; `stop`: with a SIGSTOP that was met on the way, unless a SIGCONT has come since.  Closes
+        what we hold of it. Never raises for a dead thread.
+        """
+        self.close()
+        signo = int(signal.SIGSTOP) if stop else 0
+        try:
+            if stop and signal.SIGCONT in map(signal_number, self.pending(shared=True)):
+                signo = 0
+            _ptrace(_DETACH, self.tid, 0, signo)
+        except ProcessGone:
+            self._detach_late(signo)
+
+    def _detach_late(self, signo: int) -> None:
+        """Wait a moment for a thread that has not stopped yet, or has died: its end must be collected, so that its
+        parent is told.
+        """
+        deadline = time.monotonic() + _REAP_TIMEOUT_S
+        while time.monotonic() < deadline:
+            try:
+                tid, status = os.waitpid(self.tid, WAIT_ALL | os.WNOHANG)
+            except ChildProcessError:
+                return
+            if tid and not os.WIFSTOPPED(status):
+                return
+            if tid:
+                with contextlib.suppress(ProcessGone):
+                    _ptrace(_DETACH, self.tid, 0, signo)
+                    return
+            time.sleep(0.001)
+
+    def close(self) -> None:
+        """Close the descriptor of its memory."""
+        if self._memory >= 0:
+            os.close(self._memory)
+            self._memory = -1
+
+
+def leave_critical_section(tracee: Tracee, registers: Registers, rseq: Rseq) -> None:
+    """Set `registers.rip` to the abort address if the thread is inside a restartable sequence."""
+    registers.rip = address_to_resume(tracee.read, rseq.address, registers.rip)

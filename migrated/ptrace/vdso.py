@@ -1,0 +1,90 @@
+"""The vdso of a live process: the one that its program calls, which may be a proxy (see vdso_image), and its threads
+inside it.
+
+Every function raises OSError or ProcessGone.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from migrated.core.errors import ProcessGone
+from migrated.core.vdso_image import CLOCK_GETRES, CLOCK_GETRES_BY_SYSCALL, MARK_BYTES, entry_points, proxy_behind
+from migrated.probe.maps import VDSO, VVAR, Mapping, read_layout, vdso_of, without
+from migrated.ptrace.tracee import Tracee
+
+_AT_SYSINFO_EHDR: Final = 33
+
+Range = tuple[int, int]
+
+
+def read_vdso(pid: int, mappings: list[Mapping]) -> bytes:
+    """The content of the mapping called [vdso]; empty without one."""
+    vdso = vdso_of(mappings)
+    return b"" if vdso is None else _read(pid, vdso.start, vdso.end - vdso.start)
+
+
+def linked_vdso(pid: int, mappings: list[Mapping]) -> tuple[int, bytes]:
+    """Address and content of the vdso that the program was given at execve(2); 0 and nothing if that is gone."""
+    address = dict(struct.iter_unpack("=QQ", Path(f"/proc/{pid}/auxv").read_bytes())).get(_AT_SYSINFO_EHDR, 0)
+    end = next((one.end for one in mappings if one.start <= address < one.end), 0)
+    return (address, _read(pid, address, end - address)) if end else (0, b"")
+
+
+def without_proxy(pid: int, mappings: list[Mapping]) -> list[Mapping]:
+    """The mappings as they were before CRIU made a proxy: that is [vvar] and [vdso], and the real ones are left out."""
+    proxy = _proxy(pid, mappings)
+    if not proxy:
+        return mappings
+    others = without([one for one in mappings if not one.is_special], (proxy[0].start, proxy[-1].end))
+    return sorted([*others, *proxy], key=lambda one: one.start)
+
+
+def complete_proxy(pid: int) -> None:
+    """Mend clock_getres(2) in a process that CRIU has just restored: a proxy of CRIU's would answer 0."""
+    proxy = _proxy(pid, read_layout(pid))
+    if proxy and (offset := entry_points(read_vdso(pid, proxy)).get(CLOCK_GETRES)) is not None:
+        with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
+            os.pwrite(memory.fileno(), CLOCK_GETRES_BY_SYSCALL, proxy[-1].start + offset)
+
+
+def vdso_ranges(pid: int) -> list[Range]:
+    """The code that a move may replace: the real vdso, and CRIU's proxy."""
+    mappings = read_layout(pid)
+    return [(one.start, one.end) for one in (*mappings, *_proxy(pid, mappings)) if one.name == VDSO]
+
+
+def leave_vdso(tracees: Sequence[Tracee]) -> None:
+    """Let those of the prepared threads of a process that are inside the vdso run until they have left it.
+
+    Elsewhere they would go on in other code, or with clock data of another machine.  Raises TimeoutError, too.
+    """
+    ranges = vdso_ranges(tracees[0].tid)
+    for tracee in tracees:
+        while inside := [(start, end) for start, end in ranges if start <= tracee.registers().rip < end]:
+            tracee.step_out_of(*inside[0])
+
+
+def _proxy(pid: int, mappings: list[Mapping]) -> list[Mapping]:
+    """[vvar] and [vdso] of CRIU's proxy, which /proc shows as anonymous memory; empty without one."""
+    real = vdso_of(mappings)
+    addresses = None if real is None else proxy_behind(_read(pid, real.start, MARK_BYTES))
+    if addresses is None:
+        return []
+    vvar, vdso = addresses
+    end = next((one.end for one in mappings if one.start <= vdso < one.end and not one.name), 0)
+    if not vvar < vdso < end:
+        return []  # the program has unmapped it
+    return [Mapping(vvar, vdso, "r--p", 0, 0, VVAR), Mapping(vdso, end, "r-xp", 0, 0, VDSO)]
+
+
+def _read(pid: int, address: int, size: int) -> bytes:
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        data = os.pread(memory.fileno(), size, address)
+    if not data:
+        raise ProcessGone(pid)
+    return data

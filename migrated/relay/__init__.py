@@ -1,0 +1,1 @@
+"""Flow-controlled forwarding of one descriptor between home and the host."""

@@ -1,0 +1,65 @@
+"""Calls of the guest that this shim carries out for it, since home's answer is not this kernel's.
+
+That is done in a thread, as home may have to be asked.  Whatever is out of the ordinary the kernel does as it is told,
+which also says what is wrong.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from abc import ABC, abstractmethod
+from typing import Final
+
+from migrated.linux.seccomp_notify import HeardCall, answer, still_waits
+from migrated.relay.pending_syscalls import OpenAnswers
+
+_PAGE_BYTES: Final = 4096
+_PATH_MAX: Final = 4096
+
+
+class ToldCalls(OpenAnswers, ABC):
+    """Those of one kind, for one guest."""
+
+    def take(self, listener: int, call: HeardCall) -> None:
+        """See that it is answered."""
+        self._begin(listener, lambda own: self._answer(own, call), f"call {call.number}")
+
+    async def _answer(self, listener: int, call: HeardCall) -> None:
+        told = False
+        try:
+            result = await asyncio.to_thread(self._result, call)
+            told = result is not None and still_waits(listener, call) and _written(call, *result)
+        finally:
+            answer(listener, call, 0 if told else None)
+
+    @abstractmethod
+    def _result(self, call: HeardCall) -> tuple[int, bytes] | None:
+        """What the call writes, and where; None: let the kernel do it."""
+
+
+def read_path(call: HeardCall, address: int) -> bytes:
+    """The path there in the caller's memory.  Raises OSError, ValueError when there is none."""
+    memory = os.open(f"/proc/{call.tid}/mem", os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        found = b""
+        while len(found) < _PATH_MAX:
+            at = address + len(found)
+            part = os.pread(memory, _PAGE_BYTES - at % _PAGE_BYTES, at)
+            if b"\0" in part:
+                return found + part[: part.index(b"\0")]
+            found += part
+    finally:
+        os.close(memory)
+    raise ValueError("no path")
+
+
+def _written(call: HeardCall, address: int, data: bytes) -> bool:
+    try:
+        memory = os.open(f"/proc/{call.tid}/mem", os.O_WRONLY | os.O_CLOEXEC)
+        try:
+            return os.pwrite(memory, data, address) == len(data)
+        finally:
+            os.close(memory)
+    except OSError:
+        return False

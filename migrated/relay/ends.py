@@ -1,0 +1,310 @@
+"""The two ends of a relay: a Source reads a description and sends Data, a Sink writes Data to a description.
+
+Both shims use both: what flows inward has its Source at home and its Sink at the guest, what flows outward the
+other way round.  At most WINDOW_BYTES of a relay are on their way; a Source reads on only when the Sink has written
+(`Taken`).  Never sets O_NONBLOCK on a description of the process itself: callers hand in descriptions of their own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import os
+import select
+from collections import deque
+from collections.abc import Callable
+
+from migrated.relay.reopen import own_description, read_at_once
+from migrated.wire.messages import AnyMessage, Broken, Data, EndOfInput, Taken
+
+WINDOW_BYTES = 128 << 10
+_READ_BYTES = 64 << 10
+Post = Callable[[AnyMessage], None]
+
+
+class Source:
+    """Reads `fd` while the window is open and it is not paused.  Owns `fd`."""
+
+    def __init__(self, relay: int, fd: int, post: Post, *, terminal: bool = False, paused: bool = False) -> None:
+        self.relay = relay
+        self.fd = fd
+        self._post = post
+        self._terminal = terminal
+        self._in_flight = 0
+        self._paused = paused
+        self._watched = False
+        self.ended = False
+        self._loop = asyncio.get_running_loop()
+        self._update()
+
+    def taken(self, count: int) -> None:
+        """The Sink wrote `count` bytes."""
+        self._in_flight = max(0, self._in_flight - count)
+        self._update()
+
+    def pause(self) -> None:
+        """Read no more until `resume`."""
+        self._paused = True
+        self._update()
+
+    def resume(self) -> None:
+        """Read again."""
+        self._paused = False
+        self._update()
+
+    def put_in_front(self, data: bytes) -> None:
+        """Send `data` before anything that is read."""
+        self._deliver(data)
+        self._update()
+
+    def drain(self) -> None:
+        """Read and post everything that is there now, whatever the window says (the writer is stopped)."""
+        while not self.ended and self._read_once():
+            pass
+
+    def hang_up(self) -> None:
+        """Nobody wants any more what is read here."""
+        self.close()
+
+    def close(self) -> None:
+        """Stop and close the description."""
+        if self.fd < 0:
+            return
+        self.ended = True
+        self._update()
+        os.close(self.fd)
+        self.fd = -1
+
+    def _update(self) -> None:
+        wanted = self._may_read()
+        if wanted and not self._watched:
+            self._loop.add_reader(self.fd, self._readable)
+        elif self._watched and not wanted:
+            self._loop.remove_reader(self.fd)
+        self._watched = wanted
+
+    def _may_read(self) -> bool:
+        return not (self._paused or self.ended) and self._in_flight < WINDOW_BYTES
+
+    def _readable(self) -> None:
+        self._read_once()
+
+    def _read_once(self) -> bool:
+        try:
+            data = self._read()
+        except (BlockingIOError, InterruptedError):
+            return False
+        if data:
+            self._deliver(data)
+        else:
+            self._at_end()
+        self._update()
+        return bool(data)
+
+    def _read(self) -> bytes:
+        """What is there now, nothing at the end.  Raises BlockingIOError."""
+        try:
+            return (os.read if self._terminal else read_at_once)(self.fd, _READ_BYTES)
+        except OSError as error:
+            if error.errno == errno.EIO and self._terminal:
+                return b""  # a hung-up terminal reads as its end
+            raise
+
+    def _deliver(self, data: bytes) -> None:
+        self._in_flight += len(data)
+        self._post(Data(relay=self.relay, data=data))
+
+    def _at_end(self) -> None:
+        self.ended = True
+        self._post(EndOfInput(relay=self.relay))
+
+
+class Sink:
+    """Writes what arrives to `fd`, acknowledging each byte written.  Owns `fd`."""
+
+    def __init__(self, relay: int, fd: int, post: Post) -> None:
+        self.relay = relay
+        self.fd = fd
+        self._post = post
+        self._buffer: deque[bytes] = deque()
+        self._end_wanted = False
+        self._watched = self._heeds = False
+        self._unacknowledged = 0
+        self.broken = False
+        self._loop = asyncio.get_running_loop()
+        self._empty = asyncio.Event()
+        self._empty.set()
+
+    def data(self, data: bytes) -> None:
+        """Queue bytes for the description; they are dropped when it is broken."""
+        if self.broken or self.fd < 0:
+            self._post(Taken(relay=self.relay, count=len(data)))
+            return
+        self._buffer.append(data)
+        self._empty.clear()
+        self._writable()
+
+    def heed_readers(self) -> None:
+        """For a pipe: break off when its last reader has gone, not only at the next write.  Idempotent."""
+        if self.fd >= 0 and not self.broken:
+            self._heeds = True
+            self._loop.add_reader(self.fd, self.break_off)  # POLLERR is all that makes a writing end readable
+
+    def end(self) -> None:
+        """The source is at its end: close the description when everything is written."""
+        self._end_wanted = True
+        self._finish_if_done()
+
+    def leave(self) -> None:
+        """The source was closed: as `end`, but that it has said all is not to be said."""
+        self.end()
+
+    def post(self, message: AnyMessage) -> None:
+        """Say something to the side of the source."""
+        self._post(message)
+
+    @property
+    def is_written(self) -> bool:
+        """Whether nothing is queued."""
+        return self._empty.is_set()
+
+    async def written(self) -> None:
+        """Wait until everything queued is written, or cannot be."""
+        await self._empty.wait()
+
+    def unwritten(self) -> bytes:
+        """What is queued and not yet written; the queue is emptied and counts as taken."""
+        rest = b"".join(self._buffer)
+        self._buffer.clear()
+        if len(rest) > self._unacknowledged:
+            self._post(Taken(relay=self.relay, count=len(rest) - self._unacknowledged))
+        self._unacknowledged = 0
+        self._watch(False)
+        self._empty.set()
+        return rest
+
+    def widen(self) -> bool:
+        """Write everything queued at once, into a pipe made as large as that takes.
+
+        False when it may not grow so much (/proc/sys/fs/pipe-max-size), and for a terminal.
+        """
+        self._writable()
+        while self._buffer:
+            try:
+                fcntl.fcntl(self.fd, fcntl.F_SETPIPE_SZ, 2 * fcntl.fcntl(self.fd, fcntl.F_GETPIPE_SZ))
+            except OSError:
+                return False
+            self._writable()
+        return True
+
+    def give(self, data: bytes) -> None:
+        """Queue bytes that were taken back before: they were acknowledged then and are not again."""
+        self._unacknowledged += len(data)
+        self.data(data)
+
+    def count_given(self) -> None:
+        """Have the source count what was given and is not yet written as its own: it must not fill the window anew."""
+        if self._unacknowledged:
+            self._post(Taken(relay=self.relay, count=-self._unacknowledged))
+            self._unacknowledged = 0
+
+    def reopen(self, fd: int) -> None:
+        """Have another description of the pipe whose end was said; the end is said again after what `give` brings."""
+        self.fd = fd
+
+    def end_again(self) -> None:
+        """Close the description if the end was said."""
+        self._finish_if_done()
+
+    def close(self) -> None:
+        """Forget what is queued and close the description."""
+        if self.fd < 0:
+            return
+        self._give_up()
+        os.close(self.fd)
+        self.fd = -1
+
+    def break_off(self) -> None:
+        """The description has no reader any more: say so once, and drop the rest."""
+        if self.broken:
+            return
+        self.broken = True
+        self._give_up()
+        self._tell_broken()
+
+    def _give_up(self) -> None:
+        if self._heeds:
+            self._heeds = False
+            self._loop.remove_reader(self.fd)
+        self._watch(False)
+        self._buffer.clear()
+        self._empty.set()
+
+    def _writable(self) -> None:
+        while self._buffer:
+            try:
+                count = self._write(self._buffer[0])
+            except (BlockingIOError, InterruptedError):
+                self._watch(True)
+                return
+            except OSError:
+                self.break_off()
+                return
+            silent = min(count, self._unacknowledged)
+            self._unacknowledged -= silent
+            if count > silent:
+                self._post(Taken(relay=self.relay, count=count - silent))
+            if count < len(self._buffer[0]):
+                self._buffer[0] = self._buffer[0][count:]
+            else:
+                self._buffer.popleft()
+        self._watch(False)
+        self._empty.set()
+        self._finish_if_done()
+
+    def _tell_broken(self) -> None:
+        self._post(Broken(relay=self.relay))
+
+    def _write(self, data: bytes) -> int:
+        """How much of `data` was written.  Raises OSError."""
+        return os.write(self.fd, data)
+
+    def _finish_if_done(self) -> None:
+        if self._end_wanted and not self._buffer:
+            self.close()
+
+    def _watch(self, wanted: bool) -> None:
+        if wanted and not self._watched:
+            self._loop.add_writer(self.fd, self._writable)
+        elif self._watched and not wanted:
+            self._loop.remove_writer(self.fd)
+        self._watched = wanted
+
+
+def hung_up(fd: int) -> bool:
+    """Whether nobody is left at the other end of a pipe that is read, or of a terminal."""
+    return _tells(fd, select.POLLHUP)
+
+
+def has_no_reader(fd: int) -> bool:
+    """The same for a pipe that is written to."""
+    return _tells(fd, select.POLLERR)
+
+
+def _tells(fd: int, wanted: int) -> bool:
+    poll = select.poll()
+    poll.register(fd, select.POLLIN)
+    return any(event & wanted for _, event in poll.poll(0))
+
+
+def reading_end(fd: int) -> int:
+    """A description of our own for the Source of the pipe or FIFO `fd`.  Raises OSError.
+
+    Who opens a FIFO after its last writer has gone is never told so by poll(2).  Then it is a copy of `fd`, which
+    may block when a new writer comes between the poll and the read: it is for `read_at_once`.
+    """
+    own = own_description(fd, os.O_RDONLY)
+    if hung_up(fd) and not hung_up(own):
+        os.dup2(fd, own, inheritable=False)
+    return own

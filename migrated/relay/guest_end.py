@@ -1,0 +1,155 @@
+"""One relay at the guest: what this shim has of it, and what the body has not read yet."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import termios
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+
+from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.queues import unread_bytes, unsent_bytes
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fds import Descriptor, external_file
+from migrated.probe.tree import PIPES
+from migrated.relay.ends import Post, Sink, Source
+from migrated.relay.fifo_messages import PipeResized
+from migrated.relay.input_messages import InputWanted, KeysLeft
+from migrated.relay.peek_ahead import ShownCopy
+from migrated.relay.read_on_demand import Awaited, file_of_socket
+from migrated.relay.reopen import own_description, read_back, resize, size_of
+from migrated.relay.socket_ends import SocketSink, SocketSource, refuse_descriptors, unread_in
+from migrated.relay.socket_pairs import JailSockets, body_end
+from migrated.relay.spec import RelaySpec
+from migrated.relay.termios import take_input
+from migrated.wire.messages import Data
+
+
+@dataclass
+class GuestRelay:
+    """One relay at the guest; `body_fd` is the body's end until it is handed over, `withheld` what was taken away from
+    the body; `is_filled`: whether the body has still to read datagrams that came to its name.
+
+    `identity`: CRIU's name of what the body has; for a FIFO, which has none, `inode` tells it.
+    `size_bytes`: of a pipe or FIFO, when that was last as at home.
+    """
+
+    spec: RelaySpec
+    body_fd: int
+    identity: str
+    inode: int = 0
+    source: Source | None = None
+    sink: Sink | None = None
+    withheld: bytes = b""
+    is_filled: Callable[[], bool] | None = None
+    shown: ShownCopy | None = None
+    size_bytes: int = 0
+
+    @classmethod
+    def of_file(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
+        """Take an open file from the home shim.  Raises OSError; ValueError when that is another node's."""
+        if not is_at_home:
+            raise ValueError("open files are not handed to other nodes")
+        _, pid, _, number = spec.key.split("/")
+        fd = copy_descriptor(int(pid), int(number))
+        return cls(spec, fd, external_file(fd))
+
+    def connect(self, ours: socket.socket, sockets: JailSockets, post: Post) -> None:
+        """Carry what goes through `ours`, the other end of the body's socket.  Nothing is read before `resume`."""
+        refuse_descriptors(ours)
+        is_gone = partial(sockets.is_gone, os.fstat(ours.fileno()).st_ino)
+        self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True)
+        self.sink = SocketSink(self.spec.relay, ours, post, is_gone, sender=(os.getpid(), *self.spec.peer))
+
+    def begin(self) -> None:
+        """Have a pipe or FIFO be as the body has left it, before that runs."""
+        if self.spec.size_bytes and (end := self.sink or self.source) is not None:
+            resize(end.fd, self.spec.size_bytes)
+            self.size_bytes = size_of(end.fd)
+        if self.sink is not None:
+            if self.spec.ahead:
+                self.sink.give(self.spec.ahead)
+            if self.spec.is_over:
+                self.sink.end()
+        elif self.source is not None and self.spec.is_over:
+            self.source.hang_up()
+
+    def tell_size(self, post: Post) -> None:
+        """Post the size that the body has given its pipe or FIFO, if any."""
+        end = self.sink or self.source
+        if self.spec.kind in PIPES and end is not None and end.fd >= 0 and size_of(end.fd) != self.size_bytes:
+            self.size_bytes = size_of(end.fd)
+            post(PipeResized(self.spec.relay, self.size_bytes))
+
+    def awaited(self, sink: Sink | None) -> Awaited:
+        """How to see that the body waits for input from `sink`, which is this relay's, or for a call (None)."""
+
+        def answer(count: int) -> InputWanted:
+            return InputWanted(relay=self.spec.relay, count=count)
+
+        if self.spec.kind == "unix":
+            file = file_of_socket(int(self.identity.removeprefix("socket:[").removesuffix("]")))
+            if sink is None:
+                return Awaited(file, lambda: False, lambda: False, answer)
+            is_filled = self.is_filled or (lambda: unsent_bytes(sink.fd) > 0)
+            return Awaited(file, is_filled, lambda: sink.fd < 0, answer)
+        assert sink is not None
+        if self.spec.kind == "tty":
+            slave = os.fstat(self.body_fd)
+            return Awaited((slave.st_dev, slave.st_ino), lambda: False, lambda: sink.fd < 0, answer, is_terminal=True)
+        status = quiet_stat(f"/proc/self/fd/{sink.fd}")  # a FIFO is a file of home, which may not answer
+        return Awaited((status.st_dev, status.st_ino), lambda: unread_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer)
+
+    def show(self, data: bytes) -> None:
+        """Let the body see this copy of what lies at home, or none, instead of the last.  Raises OSError."""
+        if self.shown is not None:
+            self.shown.withdraw()
+        self.shown = ShownCopy(self.sink, data) if data and self.sink is not None else None
+
+    def return_lent(self, post: Post) -> None:
+        """The family has ended: post what it has left of input that others at home read, too."""
+        if self.spec.kind == "tty":
+            with contextlib.suppress(OSError, termios.error):  # it was hung up with the end of its session
+                post(KeysLeft(self.spec.relay, len(self.take_unread((), self.body_fd))))
+        elif self.spec.is_lent and (left := read_back(self.body_fd)):
+            post(Data(relay=self.spec.relay, data=left))
+
+    def take_unread(self, family: Iterable[int], slave: int) -> bytes:
+        """What the body, whose processes are stopped, has not read; `slave`: its terminal."""
+        if self.sink is None:
+            return b""
+        self.show(b"")
+        waiting = self.sink.unwritten()
+        if self.spec.kind == "unix":
+            in_kernel = self._look_into_socket(family)
+            self.withheld = in_kernel + waiting if self.spec.socket_type == socket.SOCK_DGRAM else waiting
+            return in_kernel + waiting
+        if self.spec.kind != "tty" and self.sink.fd < 0:
+            self._reopen_pipe(self.sink, family)
+        if self.sink.fd >= 0:
+            self.withheld = (take_input(slave) if self.spec.kind == "tty" else read_back(self.sink.fd)) + waiting
+            if not self.withheld:
+                self.sink.end_again()
+        return self.withheld
+
+    def _is_at(self, entry: Descriptor) -> bool:
+        if self.spec.kind == "fifo":
+            return entry.kind == "fifo" and entry.inode == self.inode
+        return entry.target == self.identity
+
+    def _look_into_socket(self, family: Iterable[int]) -> bytes:
+        end = body_end(self._is_at, family)
+        if end is None:
+            return b""
+        with socket.socket(fileno=end) as sock:
+            return unread_in(sock, with_sender=self.spec.is_addressed)
+
+    def _reopen_pipe(self, sink: Sink, family: Iterable[int]) -> None:
+        """The body may still have to read what was written before the end."""
+        end = body_end(self._is_at, family)
+        if end is not None:
+            sink.reopen(own_description(end, os.O_WRONLY))
+            os.close(end)

@@ -1,0 +1,148 @@
+"""Pipes in packet mode (O_DIRECT), which CRIU knows nothing of: it refuses them, and joins what lies in them.
+
+So for the time of a dump they are plain ones, and the packets travel beside the images.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import os
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from migrated.linux.syscalls import pidfd_getfd
+from migrated.probe.fds import Descriptor, read_descriptors
+from migrated.probe.status import ProcessVanished
+from migrated.probe.tree import PIPES, Survey
+
+_SPLICE_F_NONBLOCK = 2
+_READ_BYTES = 64 << 10
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class PacketPipe(msgspec.Struct):
+    """A description in packet mode: who has it, at which descriptor, and the packets in the pipe if they travel."""
+
+    pid: int
+    number: int
+    packets: list[bytes]
+
+
+def packet_pipes_at_home(found: Survey) -> list[PacketPipe]:
+    """Every description in packet mode that a frozen family has, with the packets of pipes that travel with it.
+    Raises OSError.
+    """
+    told = {entry.key for _, entry in found.relayed}
+    return [pipe for one in found.everyone for pipe in _among(one.facts.pid, one.facts.pid, one.descriptors, told)]
+
+
+def packet_pipes_of(pids: Mapping[int, int]) -> list[PacketPipe]:
+    """The same for a frozen family at its guest's node, whose relays are empty.  `pids`: as it counts -> as this
+    machine does.  Raises OSError.
+    """
+    told: set[str] = set()
+    found = []
+    for pid, host_pid in pids.items():
+        with contextlib.suppress(ProcessVanished):  # none of the family, which is frozen
+            found += _among(pid, host_pid, read_descriptors(host_pid), told)
+    return found
+
+
+def _among(pid: int, host_pid: int, descriptors: list[Descriptor], told: set[str]) -> list[PacketPipe]:
+    """`told`: keys of the pipes whose packets are not wanted any more; grows."""
+    found = []
+    for entry in descriptors:
+        if entry.kind in PIPES and entry.flags & os.O_DIRECT:
+            packets = [] if entry.key in told else packets_in(f"/proc/{host_pid}/fd/{entry.fd}")[1]
+            told.add(entry.key)
+            found.append(PacketPipe(pid=pid, number=entry.fd, packets=packets))
+    return found
+
+
+@contextlib.contextmanager
+def plain(pipes: list[PacketPipe], pids: Mapping[int, int]) -> Iterator[None]:
+    """Within, the descriptions are those of plain pipes.  Raises OSError, KeyError."""
+    with _copies(pipes, pids) as copies:
+        try:
+            for fd in copies:
+                _set_packet_mode(fd, False)
+            yield
+        finally:
+            for fd in copies:
+                _set_packet_mode(fd, True)
+
+
+def restore_packets(pipes: list[PacketPipe], pids: Mapping[int, int]) -> None:
+    """Give a restored family, which has not run, its packets and their mode.  Raises OSError, KeyError."""
+    with _copies(pipes, pids) as copies:
+        for pipe, fd in zip(pipes, copies, strict=True):
+            _set_packet_mode(fd, True)
+            if pipe.packets:
+                _refill(f"/proc/self/fd/{fd}", pipe.packets)
+
+
+@contextlib.contextmanager
+def _copies(pipes: list[PacketPipe], pids: Mapping[int, int]) -> Iterator[list[int]]:
+    with contextlib.ExitStack() as held:
+        copies = []
+        for pipe in pipes:
+            pidfd = os.pidfd_open(pids[pipe.pid])
+            held.callback(os.close, pidfd)
+            copies.append(pidfd_getfd(pidfd, pipe.number))
+            held.callback(os.close, copies[-1])
+        yield copies
+
+
+def _set_packet_mode(fd: int, wanted: bool) -> None:
+    flags = fcntl.fcntl(fd, fcntl.F_GETFL)
+    fcntl.fcntl(fd, fcntl.F_SETFL, flags | os.O_DIRECT if wanted else flags & ~os.O_DIRECT)
+
+
+def packets_in(path: str) -> tuple[int, list[bytes]]:
+    """How much a pipe holds, and what lies in it, which it keeps: packets, or pieces.  Raises OSError."""
+    with contextlib.ExitStack() as held:
+        source = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        held.callback(os.close, source)
+        reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        held.callback(os.close, reader)
+        held.callback(os.close, writer)
+        size = fcntl.fcntl(source, fcntl.F_GETPIPE_SZ)
+        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, size)
+        _libc.tee(source, writer, ctypes.c_size_t(size), _SPLICE_F_NONBLOCK)  # fails when there is nothing
+        return size, _read_all(reader)
+
+
+def is_written_to(reader: int) -> bool:
+    """Whether the pipe of this reading end holds bytes or has a writer; poll(2) does not tell before the first one."""
+    ends = os.pipe2(os.O_CLOEXEC)
+    try:
+        return bool(_libc.tee(reader, ends[1], ctypes.c_size_t(1), _SPLICE_F_NONBLOCK))  # fails where it would wait
+    finally:
+        for end in ends:
+            os.close(end)
+
+
+def _read_all(reader: int) -> list[bytes]:
+    packets = []
+    with contextlib.suppress(BlockingIOError):
+        while packet := os.read(reader, _READ_BYTES):
+            packets.append(packet)
+    return packets
+
+
+def _refill(path: str, packets: list[bytes]) -> None:
+    reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        _read_all(reader)
+        writer = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        try:
+            _set_packet_mode(writer, True)
+            for packet in packets:
+                os.write(writer, packet)
+        finally:
+            os.close(writer)
+    finally:
+        os.close(reader)

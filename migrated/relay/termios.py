@@ -1,0 +1,164 @@
+"""Terminal modes and sizes as values, and the relay terminal at the guest.
+
+The relay terminal runs with EXTPROC, so that echo, line editing and signals from keys happen at the home terminal,
+once.  A lone end-of-file character still reads as the end (n_tty under EXTPROC).  Its output processing is the one the
+body has set and sees, and is undone: `without_returns`.  The body may change the modes; what it means for the home
+terminal is `home_state`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import struct
+import termios
+from typing import Any
+
+from migrated.relay.reopen import own_description
+from migrated.wire.messages import TerminalState
+from omprotocol.errors import MosixError
+
+EXTPROC = 0o200000
+_TIOCPKT, _TIOCGPTPEER = 0x5420, 0x5441
+_UNDONE = termios.OPOST | termios.ONLCR
+_IFLAG, _OFLAG, _CFLAG, _LFLAG, _ISPEED, _OSPEED, _CC = range(7)
+_CHARACTERS = 32
+_INPUT_BYTES = 4096
+"""What a terminal holds (N_TTY_BUF_SIZE)."""
+
+
+def read_state(fd: int) -> TerminalState:
+    """Modes and size of the terminal behind `fd`."""
+    attributes = termios.tcgetattr(fd)
+    characters = [c if isinstance(c, bytes) else bytes([c]) for c in attributes[_CC]]
+    return TerminalState(
+        modes=list(attributes[:4]), speeds=list(attributes[4:6]), characters=characters, size=read_size(fd)
+    )
+
+
+def write_modes(fd: int, state: TerminalState) -> None:
+    """Set the modes of the terminal behind `fd`.  Raises MosixError when `state` is not one of a terminal."""
+    if len(state.modes) != 4 or len(state.speeds) != 2 or len(state.characters) != _CHARACTERS:
+        raise MosixError("bad-message", "The other shim sent terminal modes of an unknown shape.")
+    characters: list[bytes | int] = list(state.characters)
+    if not state.modes[_LFLAG] & termios.ICANON:
+        for index in (termios.VMIN, termios.VTIME):
+            characters[index] = state.characters[index][0]
+    attributes: list[Any] = [*state.modes, *state.speeds, characters]
+    termios.tcsetattr(fd, termios.TCSANOW, attributes)
+
+
+def read_size(fd: int) -> list[int]:
+    """Rows, columns, width and height in pixels."""
+    return list(struct.unpack("4H", fcntl.ioctl(fd, termios.TIOCGWINSZ, b"\0" * 8)))
+
+
+def write_size(fd: int, size: list[int]) -> None:
+    """Set the size; the kernel tells the foreground group when it changed."""
+    fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("4H", *(value & 0xFFFF for value in size[:4])))
+
+
+def open_relay() -> tuple[int, int]:
+    """A new pseudo terminal for a guest: (master, non-blocking, in packet mode; slave)."""
+    master, slave = os.openpty()
+    packet_mode(master)
+    return master, slave
+
+
+def peer_of(master: int) -> int:
+    """The slave of a pseudo terminal that was made in another mount namespace."""
+    return fcntl.ioctl(master, _TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+
+
+def packet_mode(master: int) -> None:
+    """Make a master report changes of the modes, without blocking."""
+    os.set_blocking(master, False)
+    fcntl.ioctl(master, _TIOCPKT, struct.pack("i", 1))
+
+
+def pseudo_terminal_index(path: str) -> int | None:
+    """The number of /dev/pts/<number>; None for another terminal."""
+    number = path.removeprefix("/dev/pts/")
+    return int(number) if path != number and number.isdigit() else None
+
+
+def as_relay(state: TerminalState) -> TerminalState:
+    """The modes the relay terminal gets when the home terminal (or the body) has `state`."""
+    modes = list(state.modes)
+    if modes[_OFLAG] & termios.OPOST:
+        modes[_OFLAG] &= _UNDONE
+    modes[_LFLAG] |= EXTPROC
+    return TerminalState(modes=modes, speeds=state.speeds, characters=state.characters, size=state.size)
+
+
+def home_state(state: TerminalState, known: list[int]) -> TerminalState:
+    """The modes the home terminal gets when the relay terminal has `state`; `known` are those it had before.
+
+    What of output processing `as_relay` has hidden from the body stays as it was, unless it has set anything of that.
+    """
+    modes = list(state.modes)
+    if modes[_OFLAG] & known[_OFLAG] & termios.OPOST and not modes[_OFLAG] & ~_UNDONE:
+        modes[_OFLAG] |= known[_OFLAG] & ~_UNDONE
+    modes[_LFLAG] &= ~EXTPROC
+    return TerminalState(modes=modes, speeds=state.speeds, characters=state.characters, size=state.size)
+
+
+def are_alike(one: TerminalState, other: TerminalState) -> bool:
+    """Whether they differ in nothing but their size."""
+    return (one.modes, one.speeds, one.characters) == (other.modes, other.speeds, other.characters)
+
+
+def adds_returns(modes: list[int]) -> bool:
+    """Whether a terminal with these modes puts a carriage return before each newline that is written."""
+    return modes[_OFLAG] & _UNDONE == _UNDONE
+
+
+def without_returns(data: bytes) -> tuple[bytes, bytes]:
+    """(What a program wrote, of which a terminal that adds returns has made `data`; a last return that a newline may
+    follow).
+    """
+    written = data.removesuffix(b"\r")
+    return written.replace(b"\r\n", b"\n"), data[len(written) :]
+
+
+def take_input(slave: int) -> bytes:
+    """Everything typed and not yet read (the body is frozen or gone)."""
+    before, attributes = termios.tcgetattr(slave), termios.tcgetattr(slave)
+    attributes[_LFLAG] &= ~(termios.ICANON | EXTPROC)
+    attributes[_CC][termios.VMIN] = 0
+    attributes[_CC][termios.VTIME] = 0
+    termios.tcsetattr(slave, termios.TCSANOW, attributes)
+    parts = []
+    with contextlib.suppress(BlockingIOError):  # another is reading
+        while part := os.read(slave, _INPUT_BYTES):
+            parts.append(part)
+    termios.tcsetattr(slave, termios.TCSANOW, before)
+    return b"".join(parts)
+
+
+def push_input(fd: int, data: bytes) -> None:
+    """Type `data`, without echo (TIOCSTI; needs CAP_SYS_ADMIN)."""
+    if not data:
+        return
+    before = termios.tcgetattr(fd)
+    quiet = [*before[:_LFLAG], before[_LFLAG] & ~(termios.ECHO | termios.ISIG), *before[_ISPEED:]]
+    termios.tcsetattr(fd, termios.TCSANOW, quiet)
+    try:
+        for byte in data:
+            fcntl.ioctl(fd, termios.TIOCSTI, bytes([byte]))
+    finally:
+        termios.tcsetattr(fd, termios.TCSANOW, before)
+
+
+def type_in_front(fd: int, data: bytes) -> None:
+    """As `push_input`, but before what has been typed since."""
+    modes, own = termios.tcgetattr(fd), own_description(fd, os.O_RDONLY)
+    try:
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(_INPUT_BYTES if modes[_LFLAG] & termios.ICANON else 0):
+                line = os.read(own, _INPUT_BYTES)
+                data += line if line.endswith(b"\n") else line + modes[_CC][termios.VEOF]
+        push_input(fd, data + take_input(own))
+    finally:
+        os.close(own)

@@ -1,0 +1,1 @@
+"""eventfd, epoll, signalfd, timerfd and pidfd."""

@@ -1,0 +1,86 @@
+"""What this kernel has counted for a family that stands still, and what follows from that when it leaves or arrives.
+
+Only reads.  From outside the CPU clock can be had to the nanosecond, its parts in ticks only: they are rounded up where
+a process leaves and down where it arrives, so that it never sees one of them go back.
+Sources: proc_pid_stat(5), clock_getcpuclockid(3), Documentation/scheduler/sched-stats.rst.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from migrated.core.cpu_time import NO_TIME, Account, Times, Used
+from migrated.core.errors import ProcessGone
+from migrated.probe.maps import read_stat, read_text, read_threads
+from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.timed_waits import own_number
+from migrated.resources.cputime.account import read_account
+
+_TICK_NS: Final = 10**9 // os.sysconf("SC_CLK_TCK")
+_STATE, _PARENT, _FAULTS_OF_CHILDREN, _OWN, _CHILDREN = 0, 1, 8, slice(11, 13), slice(13, 15)
+_RUN_TIME_CLOCK: Final = 2
+_GONE: Final = (ProcessGone, ProcessVanished, OSError)
+"""Who is killed meanwhile is left out; that is noticed by those who move him."""
+
+
+def used_by(head: int, given: Mapping[int, Account]) -> dict[int, Used]:
+    """What `head` and each of its descendants have used in all, by their own numbers.
+
+    `given`: their accounts when they came here, for those who have none in them, as after an execve(2).
+    """
+    used: dict[int, Used] = {}
+    owed: dict[int, Times] = {}
+    for pid, (number, children) in _family(head).items():
+        with contextlib.suppress(*_GONE):
+            if read_stat(pid)[_STATE] == "Z":
+                account = Account(own=owed.get(number, NO_TIME))
+            else:
+                account = (read_account(pid, number) or given.get(number) or Account()).settled(children)
+            owed |= account.owed
+            used[number] = account.added_to(_counted(pid, rounded_up=True))
+    return used
+
+
+def accounts_for(head: int, used: Mapping[int, Used]) -> dict[int, Account]:
+    """The accounts here of those of `head` and its descendants who have `used` something, by their own numbers."""
+    accounts: dict[int, Account] = {}
+    for pid, (number, children) in reversed(_family(head).items()):
+        if number in used:
+            owed = {child: accounts[child].total for child in children if child in accounts}
+            with contextlib.suppress(*_GONE):
+                accounts[number] = Account.between(used[number], _counted(pid, rounded_up=False), owed)
+    return accounts
+
+
+def _family(head: int) -> dict[int, tuple[int, set[int]]]:
+    """By PID here, parents before their children: the own number of each, and those of its children."""
+    family: dict[int, tuple[int, set[int]]] = {}
+    with contextlib.suppress(*_GONE):
+        for pid in (head, *descendants(head)):
+            with contextlib.suppress(*_GONE):
+                family[pid] = (number := own_number(f"/proc/{pid}")), set()
+                if (parent := family.get(int(read_stat(pid)[_PARENT]))) is not None:
+                    parent[1].add(number)
+    return family
+
+
+def _counted(pid: int, *, rounded_up: bool) -> Used:
+    def times(ticks: list[str], clock_ns: int) -> Times:
+        user_ns, system_ns = (int(count) * _TICK_NS for count in ticks)
+        unknown_ns = min(max(clock_ns - user_ns - system_ns, 0), _TICK_NS) if rounded_up else 0
+        return Times(user_ns + unknown_ns, system_ns + unknown_ns, clock_ns)
+
+    threads = {}
+    for tid in read_threads(pid):
+        with contextlib.suppress(*_GONE):
+            clock_ns = int(read_text(tid, "schedstat").split()[0])
+            threads[own_number(f"/proc/{tid}")] = times(read_stat(pid, tid)[_OWN], clock_ns)
+    fields = read_stat(pid)
+    own = times(fields[_OWN], time.clock_gettime_ns(~pid << 3 | _RUN_TIME_CLOCK))
+    # Children have no clock.  Every one that has run has had a page fault.
+    most_ns = (sum(map(int, fields[_CHILDREN])) + bool(int(fields[_FAULTS_OF_CHILDREN]))) * _TICK_NS
+    return Used(own, times(fields[_CHILDREN], most_ns), threads)

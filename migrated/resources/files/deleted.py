@@ -1,0 +1,58 @@
+"""Which of a family's deleted files stay at home, as those do that others have, too (see migrated.mfs.server.shared_descriptions).
+
+A copy has another inode number, no other name and no lock.  But the guest finds a file that stays only by what /proc
+calls it, in the directory that it was in: of the rest CRIU makes copies.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Container, Iterable, Mapping
+
+from migrated.images.hard_links import name_in
+from migrated.linux.credentials import Credentials, acting_as
+from migrated.mfs.protocol.inode import Key
+from migrated.mfs.server.shared_descriptions import has_lost_name, is_tmpfile, owner_may_use
+
+_NAME_BYTES_MAX = 255
+
+
+def staying(
+    links: Mapping[Key, str], locked: Container[Key], taken: Iterable[str], user: Credentials, local: Iterable[str]
+) -> list[Key]:
+    """Those of the files that these `links` in /proc lead to.
+
+    `taken`: paths of those that stay anyway; `local`: directories that a guest may have from its host.
+    """
+    needed: dict[Key, str] = {}
+    wanted: dict[str, Key] = {}
+    elsewhere = tuple(f"{directory}/" for directory in ("/dev", *local))
+    for key, link in links.items():
+        with contextlib.suppress(OSError):  # closed meanwhile
+            path, status = os.readlink(link), os.stat(link)
+            is_own = status.st_uid == user.uid
+            if (is_own and is_tmpfile(link)) or _is_more_than_contents(link, is_locked=key in locked):
+                needed[key] = path
+            elif (
+                is_own and not status.st_nlink and not path.startswith(elsewhere) and _can_be_found(path, status, user)
+            ):
+                wanted.setdefault(os.path.basename(path), key)
+    names = set(map(os.path.basename, (*taken, *needed.values())))
+    return [*needed, *(key for name, key in wanted.items() if name not in names)]
+
+
+def _is_more_than_contents(link: str, *, is_locked: bool) -> bool:
+    """One that has another name beside the lost one is opened by that: see migrated.images.hard_links."""
+    if not os.stat(link).st_nlink:
+        return is_locked
+    return has_lost_name(link) and name_in(os.path.dirname(os.readlink(link)), link) is None
+
+
+def _can_be_found(path: str, status: os.stat_result, user: Credentials) -> bool:
+    """Raises OSError where its directory is gone, or closed to the user."""
+    directory, name = os.path.split(os.fsencode(path))
+    if len(name) > _NAME_BYTES_MAX or not owner_may_use(status):
+        return False
+    with acting_as(user):
+        return os.stat(directory + b"/.").st_dev == status.st_dev

@@ -1,0 +1,104 @@
+"""Deleted files and memory without a name that a family has open, or mapped, on their way home.
+
+The copies that were made for the move, and what the family has deleted while away, lie at home already, in the hands of
+its file server.  From there the originals get them, as files of their own mounts: CRIU must find those.  Memory has
+come with what was captured.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+from collections.abc import Hashable, Iterable
+
+import msgspec
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.mfs.server.open_fd_access import served_files
+from migrated.mfs.server.shared_descriptions import open_in_mount_of
+from migrated.probe.maps import Mapping
+from migrated.ptrace.fd_state import FLAGS_OF_A_NAME
+from migrated.ptrace.process_state import BodyState, OpenFile
+from migrated.resources.files.memfd import PREFIX, made_memory
+from migrated.wire.channel_state import OwnMemory
+
+
+class NamelessFiles:
+    """Those of the family of `pid` whose file server is `server`; close them when it has them."""
+
+    def __init__(
+        self, pid: int, server: int | None, states: Iterable[BodyState], memories: Iterable[OwnMemory]
+    ) -> None:
+        self._root = f"/proc/{pid}/root"
+        self._held = contextlib.ExitStack()
+        self._opened: dict[tuple[int, int, int, Hashable], int] = {}
+        names = [one.name for state in states for one in state.mappings]
+        names += [one.link for state in states for one in state.files]
+        are_there_any = any(name.endswith(DELETED) for name in names)
+        self._served = served_files(server) if server is not None and are_there_any else {}
+        self._memories = {one.inode: made_memory(one) for one in memories}
+        self._handed_out: set[int] = set()
+        for memory in self._memories.values():
+            self._held.callback(os.close, memory)
+
+    def end_of(self, file: OpenFile) -> int | None:
+        """Our descriptor for what the body has as `file`, at its offset; None when it is no such file."""
+        if file.kind != "file" or not file.link.endswith(DELETED):
+            return None
+        ours = self._open(file.link, file.inode, file.flags & ~FLAGS_OF_A_NAME, file.shared or file.twin)
+        if ours is not None:
+            os.lseek(ours, file.offset, os.SEEK_SET)
+        return ours
+
+    def rename(self, state: BodyState) -> tuple[list[Mapping], dict[str, int]]:
+        """Its mappings, but those of such files by names that tell them apart; and our descriptor for each."""
+        renamed, files = [], {}
+        for one in state.mappings:
+            if one.name.endswith(DELETED) and not one.is_shared_anonymous:
+                writes = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
+                ours = self._open(one.name, one.inode, os.O_RDWR if writes else os.O_RDONLY)
+                if ours is not None:
+                    one = msgspec.structs.replace(one, name=f"{one.inode} {one.flags} {one.name}, ours")
+                    files[one.name] = ours
+            renamed.append(one)
+        return renamed, files
+
+    def close(self) -> None:
+        """Drop our own descriptors."""
+        self._held.close()
+
+    def _open(self, name: str, inode: int, flags: int, description: Hashable = None) -> int | None:
+        """What is called `name`, opened once for each `description`.  Numbers of inodes are those of a file system
+        only, which its directory tells.
+        """
+        directory = "" if name.startswith(PREFIX) else self._root + os.path.dirname(name)
+        with contextlib.suppress(OSError):
+            device = os.stat(directory).st_dev if directory else 0
+            key = device, inode, flags, description
+            if key not in self._opened:
+                ours = self._open_served(directory, *key[:3]) if directory else self._open_memory(*key[1:])
+                if ours is None:
+                    return None
+                self._opened[key] = ours
+                self._held.callback(os.close, ours)
+            return self._opened[key]
+        return None
+
+    def _open_memory(self, inode: int, flags: int, description: Hashable) -> int | None:
+        """The open file that memfd_create(2) returns does not count as a writer for execve(2), unlike one opened
+        through /proc.  So it serves for mappings, and for the first description that is open for reading and writing.
+        """
+        if inode not in self._memories:
+            return None
+        if flags & os.O_ACCMODE == os.O_RDWR and (description is None or inode not in self._handed_out):
+            if description is not None:
+                self._handed_out.add(inode)
+                fcntl.fcntl(self._memories[inode], fcntl.F_SETFL, flags)
+            return os.dup(self._memories[inode])
+        return os.open(f"/proc/self/fd/{self._memories[inode]}", flags | os.O_CLOEXEC)
+
+    def _open_served(self, directory: str, device: int, inode: int, flags: int) -> int | None:
+        modes = flags & os.O_ACCMODE, os.O_RDWR
+        link = next((use.link for use in self._served.get((device, inode), ()) if use.access in modes), None)
+        return None if link is None else open_in_mount_of(directory, link, flags)

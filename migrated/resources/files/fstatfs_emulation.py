@@ -1,0 +1,59 @@
+"""fstatfs(2) of home's files tells the kind of file system that they are on at home, not that they come over FUSE.
+
+Programs act on it: `tail -F` gives up a file that it takes for a remote one.  The names of kinds come from home, the
+numbers from linux/magic.h.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+from collections.abc import Mapping
+from typing import Final
+
+from migrated.core.devices import mount_point
+from migrated.linux.seccomp_notify import HeardCall
+from migrated.relay.emulated_syscalls import ToldCalls
+
+_FUSE: Final = 0x65735546
+_STATFS_BYTES: Final = 120
+MAGIC: Final = {
+    "bcachefs": 0xCA451A4E,
+    "btrfs": 0x9123683E,
+    "ext2": 0xEF53,
+    "ext3": 0xEF53,
+    "ext4": 0xEF53,
+    "f2fs": 0xF2F52010,
+    "overlay": 0x794C7630,
+    "ramfs": 0x858458F6,
+    "tmpfs": 0x01021994,
+    "xfs": 0x58465342,
+    "zfs": 0x2FC12FC1,
+}
+"""The kinds on which a file is as near to the programs at home as files get; others are told as they are."""
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class ToldFileSystems(ToldCalls):
+    """For one guest.  `kinds`: the name of the kind by mount point, as home says."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.kinds: Mapping[str, str] = {}
+
+    def _result(self, call: HeardCall) -> tuple[int, bytes] | None:
+        try:
+            fd = os.open(f"/proc/{call.tid}/fd/{call.integer(0)}", os.O_PATH | os.O_CLOEXEC)
+        except OSError:
+            return None
+        try:
+            buffer = ctypes.create_string_buffer(_STATFS_BYTES)
+            path = os.readlink(f"/proc/self/fd/{fd}")
+            magic = MAGIC.get(self.kinds.get(mount_point(path, self.kinds), ""))
+            if magic is None or _libc.fstatfs(fd, buffer) or struct.unpack_from("=q", buffer)[0] != _FUSE:
+                return None
+        finally:
+            os.close(fd)
+        struct.pack_into("=q", buffer, 0, magic)
+        return call.words[1], buffer.raw

@@ -1,0 +1,64 @@
+"""Memory behind descriptors (memfd_create(2)) that a family has, on its way home: made anew there, with all in it."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import stat
+from collections.abc import Mapping
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.linux.sparse_file import data_in
+from migrated.probe.maps import SHARED_ANONYMOUS
+from migrated.ptrace.process_state import BodyState
+from migrated.wire.channel_state import OwnMemory
+
+PREFIX = "/memfd:"
+
+
+def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnMemory]:
+    """Those of a stopped family, whose states are told by PID, up to the first that does not fit into
+    `most_bytes`.
+    """
+    links: dict[int, tuple[str, str]] = {}
+    for pid, state in states.items():
+        for file in state.files:
+            if file.link.startswith(PREFIX):
+                links[file.inode] = file.link, f"/proc/{pid}/fd/{file.fd}"
+        for one in state.mappings:
+            if one.name.startswith(PREFIX) and one.name != SHARED_ANONYMOUS:
+                links.setdefault(one.inode, (one.name, f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}"))
+    found: list[OwnMemory] = []
+    for inode, (name, link) in links.items():
+        with contextlib.suppress(OSError):
+            memory = os.open(link, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                status, parts = os.fstat(memory), []
+                for part in data_in(memory, 0, status.st_size):
+                    parts.append(part)
+                    most_bytes -= len(part[1])
+                    if most_bytes < 0:
+                        return found
+                plain = name.removeprefix(PREFIX).removesuffix(DELETED)
+                seals, mode = fcntl.fcntl(memory, fcntl.F_GET_SEALS), stat.S_IMODE(status.st_mode)
+                found.append(OwnMemory(inode, plain, status.st_size, seals, parts, mode, status.st_uid, status.st_gid))
+            finally:
+                os.close(memory)
+    return found
+
+
+def made_memory(own: OwnMemory) -> int:
+    """A descriptor for the same at this place.  Raises OSError."""
+    memory = os.memfd_create(own.name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    try:
+        os.ftruncate(memory, own.size_bytes)
+        for offset, data in own.parts:
+            os.pwrite(memory, data, offset)
+        os.fchown(memory, own.uid, own.gid)
+        os.fchmod(memory, own.mode)  # before the seals, of which F_SEAL_EXEC forbids it
+        fcntl.fcntl(memory, fcntl.F_ADD_SEALS, own.seals)
+    except BaseException:
+        os.close(memory)
+        raise
+    return memory

@@ -1,0 +1,116 @@
+"""The ports that the body gets by bind(2) are free at home: for port 0 home chooses, and of any other it is asked.
+
+Its own kernel would give it one at which another program listens at home, too, and that would get its callers.  Nothing
+is kept at home for the port: who only wants to know a free one must be able to pass it on.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import socket
+import struct
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from typing import Final
+
+from migrated.core.ip_packets import TCP, UDP, Address
+from migrated.linux.seccomp_notify import HeardCall, answer
+from migrated.probe.maps import read_status
+from migrated.probe.socket_state import copy_socket
+from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.resources.inet.guest import GuestNetwork
+from migrated.resources.inet.user_sockets import BIND_ADDRESS_NO_PORT, SHARING
+from omprotocol.errors import MosixError
+
+_START: Final = struct.Struct("=HH")  # family, port in the order of the network
+_LAYOUTS: Final[dict[int, struct.Struct]] = {
+    socket.AF_INET: struct.Struct("=4x4s8x"),
+    socket.AF_INET6: struct.Struct("=8x16sI"),  # with the scope
+}
+_REUSE: Final = (socket.SO_REUSEADDR, socket.SO_REUSEPORT)
+_TRIES: Final = 20
+
+
+class ToldPorts(OpenAnswers):
+    """Those of one guest."""
+
+    def __init__(self, network: GuestNetwork) -> None:
+        super().__init__()
+        self._network = network
+
+    def take(self, listener: int, call: HeardCall, family: Collection[int]) -> bool:
+        """See that a heard bind(2) is answered if it is such a one; whether it is.  Raises ProcessGone."""
+        pid = int(read_status(call.tid)["Tgid"])
+        if pid not in family:
+            return False  # CRIU, which restores it
+        try:
+            wanted = _address(call)
+            if wanted is None:
+                return False
+            sock = copy_socket(pid, call.integer(0))
+        except (OSError, OverflowError):
+            return False  # the kernel says what is wrong
+        kind, host, port, scope = wanted
+        is_such = sock.family == kind and sock.proto in (TCP, UDP) and sock.type != socket.SOCK_RAW
+        if not is_such or (not port and sock.getsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT)):
+            sock.close()
+            return False
+        outcome = partial(self._try, sock, (host, port)) if port else partial(self._choose, sock, host, scope)
+        self._begin(listener, lambda own: _answer_with(own, call, sock, outcome), "port")
+        return True
+
+    async def _try(self, sock: socket.socket, address: Address) -> int | None:
+        known = [option for option in SHARING if option[0] == socket.SOL_SOCKET or sock.family == socket.AF_INET6]
+        options = [option for option in known if sock.getsockopt(*option)]
+        return errno.EADDRINUSE if await self._network.is_taken(sock.proto, address, options) else None
+
+    async def _choose(self, sock: socket.socket, host: str, scope: int) -> int | None:
+        is_6 = sock.family == socket.AF_INET6
+        for _ in range(_TRIES):
+            port = await self._network.free_port(sock.proto, is_6=is_6)
+            if _bind_alone(sock, (host, port, 0, scope) if is_6 else (host, port)):
+                return 0
+        return None
+
+
+async def _answer_with(
+    listener: int, call: HeardCall, sock: socket.socket, outcome: Callable[[], Awaitable[int | None]]
+) -> None:
+    """`outcome` gives the errno, or None when the kernel is to do it.  Closes `sock`."""
+    error = None
+    try:
+        with sock, contextlib.suppress(OSError, MosixError):  # the kernel says what is wrong; without home it ends
+            error = await outcome()
+    finally:
+        answer(listener, call, error)
+
+
+def _address(call: HeardCall) -> tuple[int, str, int, int] | None:
+    """Family, host, port and scope in the caller's memory; None for other families.  Raises OSError, OverflowError."""
+    with open(f"/proc/{call.tid}/mem", "rb", buffering=0) as memory:
+        memory.seek(call.words[1])
+        raw = memory.read(min(max(call.integer(2), 0), _LAYOUTS[socket.AF_INET6].size))
+    family, port = _START.unpack_from(raw.ljust(_START.size, b"\0"))
+    layout = _LAYOUTS.get(family)
+    if layout is None or len(raw) < layout.size:
+        return None
+    host, *scope = layout.unpack_from(raw)
+    return family, socket.inet_ntop(family, host), socket.ntohs(port), scope[0] if scope else 0
+
+
+def _bind_alone(sock: socket.socket, address: tuple[str, int] | tuple[str, int, int, int]) -> bool:
+    """False when the body has the port already, which home need not know; it is not shared.  Raises OSError."""
+    shares = [option for option in _REUSE if sock.getsockopt(socket.SOL_SOCKET, option)]
+    for option in shares:
+        sock.setsockopt(socket.SOL_SOCKET, option, 0)
+    try:
+        sock.bind(address)
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE:
+            raise
+        return False
+    finally:
+        for option in shares:
+            sock.setsockopt(socket.SOL_SOCKET, option, 1)
+    return True

@@ -1,0 +1,61 @@
+"""Sockets a process had open when it left: they stay with its deputy at home, and here are our copies of them."""
+
+from __future__ import annotations
+
+import os
+import socket
+from dataclasses import dataclass, field
+
+from migrated.core.ip_packets import UDP
+from migrated.linux.socket_options import Option, read_options, set_options
+from migrated.probe.other_holders import held_elsewhere
+from migrated.probe.socket_state import OpenSocket, copy_socket, describe
+from migrated.probe.tree import Survey
+from migrated.resources.inet.user_sockets import what_is_told
+
+
+@dataclass
+class KeptSocket:
+    """One description.  `numbers`: the descriptors for it of each process of the family at home, by PID; `is_shared`:
+    processes that stayed at home have it too, so that what comes in may be for them; `options`: at the departure.
+    """
+
+    found: OpenSocket
+    sock: socket.socket
+    numbers: dict[int, list[int]] = field(default_factory=dict)
+    is_shared: bool = False
+    was_used: bool = False
+    told_arrivals: bool = False
+    told_errors: bool = False
+    options: list[Option] = field(default_factory=list)
+
+    def set_like(self, options: list[Option]) -> None:
+        """Give it those of the body's options that were changed away.  Raises OSError."""
+        set_options(self.sock, options, before=self.options)
+        if self.found.protocol == UDP:
+            self.told_arrivals, self.told_errors = what_is_told(self.sock.family, options)
+
+
+def take_sockets(found: Survey) -> list[KeptSocket]:
+    """Copy the TCP and UDP sockets of a (frozen) family.  Raises OSError when a process is gone."""
+    taken: dict[int, KeptSocket] = {}
+    others: set[int] = set()
+    for one in found.everyone:
+        for entry in one.descriptors:
+            if entry.kind != "socket" or entry.inode in others:
+                continue
+            if entry.inode not in taken:
+                sock = copy_socket(one.facts.pid, entry.fd)
+                what = describe(sock)
+                if what is None:
+                    sock.close()
+                    others.add(entry.inode)
+                    continue
+                taken[entry.inode] = KeptSocket(what, sock, options=read_options(sock))
+            taken[entry.inode].numbers.setdefault(one.facts.pid, []).append(entry.fd)
+    if taken:
+        family = {one.facts.pid for one in found.everyone} | {os.getpid()}
+        shared = held_elsewhere(family, {f"socket:[{inode}]" for inode in taken})
+        for inode, kept in taken.items():
+            kept.is_shared = f"socket:[{inode}]" in shared
+    return list(taken.values())

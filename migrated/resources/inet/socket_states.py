@@ -1,0 +1,58 @@
+"""What CRIU does not copy of a family's sockets, or only of some: read at the dump, given before its copy runs."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from migrated.linux.socket_options import Option, read_options, set_options
+from migrated.probe.fds import socket_links
+from migrated.probe.socket_state import copy_socket
+from migrated.resources.inet.refused_connects import call_in_vain, is_refused
+
+
+class SocketState(msgspec.Struct, array_like=True):
+    """Of descriptor `fd` of process `pid`.  `is_refused`: see refused_calls; `signals`: with O_ASYNC, which process of
+    the family is sent which signal (0: SIGIO).
+    """
+
+    pid: int
+    fd: int
+    is_refused: bool
+    options: list[Option]
+    signals: tuple[int, int] | None
+
+
+def socket_states(pids: Mapping[int, int]) -> list[SocketState]:
+    """Of the sockets that have any.  `pids`: as the family counts -> as this machine does.  Raises OSError."""
+    holders = {link: (pid, fd) for pid, host_pid in pids.items() for link, fd in socket_links(host_pid).items()}
+    states = []
+    for pid, fd in holders.values():
+        with copy_socket(pids[pid], fd) as sock:
+            states.append(SocketState(pid, fd, is_refused(sock), read_options(sock), _signals_of(sock, pids)))
+    return [one for one in states if one.is_refused or one.options or one.signals]
+
+
+def give_states(states: Iterable[SocketState], pids: Mapping[int, int]) -> None:
+    """To a restored family, which has not run.  Raises OSError, KeyError."""
+    for state in states:
+        with copy_socket(pids[state.pid], state.fd) as sock:
+            set_options(sock, state.options, before=())
+            if state.is_refused:
+                call_in_vain(sock)
+            flags = fcntl.fcntl(sock, fcntl.F_GETFL)
+            if state.signals is not None and not flags & os.O_ASYNC:
+                fcntl.fcntl(sock, fcntl.F_SETOWN, pids[state.signals[0]])
+                fcntl.fcntl(sock, fcntl.F_SETSIG, state.signals[1])
+                fcntl.fcntl(sock, fcntl.F_SETFL, flags | os.O_ASYNC)
+
+
+def _signals_of(sock: socket.socket, pids: Mapping[int, int]) -> tuple[int, int] | None:
+    if not fcntl.fcntl(sock, fcntl.F_GETFL) & os.O_ASYNC:
+        return None
+    owner, signo = fcntl.fcntl(sock, fcntl.F_GETOWN), fcntl.fcntl(sock, fcntl.F_GETSIG)
+    return next(((pid, signo) for pid, host_pid in pids.items() if host_pid == owner), None)

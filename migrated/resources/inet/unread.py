@@ -1,0 +1,93 @@
+"""What the sockets of a stopped body hold that CRIU leaves behind: datagrams, calls that nobody has accepted, and the
+last words of connections that have ended.
+
+Asks copies of the body's descriptors, whose flags are never changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import socket
+from collections.abc import Iterable, Iterator
+
+from migrated.core.addresses import UnacceptedCall
+from migrated.core.ip_packets import TCP, UDP, datagram
+from migrated.linux.poll import readable
+from migrated.linux.queues import unread_bytes
+from migrated.probe.socket_state import CLOSED, polled, sockets_of, tcp_state, was_connected
+from migrated.resources.inet.proxy_namespace import TCP_REPAIR, plain
+from migrated.resources.inet.user_sockets import arrived_at, tell_arrivals
+
+_DATAGRAM_BYTES = 65535
+_ANCILLARY_BYTES = 256
+_CHUNK_BYTES = 1 << 20
+
+
+def take_datagrams(family: Iterable[int]) -> list[bytes]:
+    """Frames that bring the datagrams once more which these processes have not read."""
+    frames: list[bytes] = []
+    for sock in sockets_of(family, UDP):
+        told_before = tell_arrivals(sock, wanted=True)
+        frames += _datagrams_in(sock)
+        tell_arrivals(sock, wanted=told_before)
+    return frames
+
+
+def take_calls(family: Iterable[int]) -> list[UnacceptedCall]:
+    """The calls that wait at listening sockets of these processes are forgotten here, without a word to anybody."""
+    taken = []
+    for listener in sockets_of(family, TCP):
+        while listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and readable([listener], 0):
+            end, remote = listener.accept()
+            with end:
+                taken.append(UnacceptedCall(plain(end.getsockname()), plain(remote), *_said_in(end)))
+                end.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+    return taken
+
+
+def last_words(family: Iterable[int]) -> dict[int, bytes]:
+    """What waits in the TCP sockets whose connections have ended in order, by inode.  It stays there."""
+    found = {}
+    for sock in sockets_of(family, TCP):
+        if _has_ended_in_order(sock):
+            with contextlib.suppress(OSError):
+                words = sock.recv(unread_bytes(sock) + 1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+                found[os.fstat(sock.fileno()).st_ino] = words
+    return found
+
+
+def forget_last_words(sock: socket.socket) -> None:
+    """The body has read its copy of them, if this TCP socket of the original has any.  Raises OSError."""
+    if _has_ended_in_order(sock):
+        _said_in(sock)
+
+
+def _has_ended_in_order(sock: socket.socket) -> bool:
+    return tcp_state(sock) == CLOSED and was_connected(sock) and not polled(sock, 0) & select.POLLERR
+
+
+def _datagrams_in(sock: socket.socket) -> Iterator[bytes]:
+    host, port = sock.getsockname()[:2]
+    while readable([sock], 0):
+        try:
+            data, ancillary, _, source = sock.recvmsg(_DATAGRAM_BYTES, _ANCILLARY_BYTES, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return
+        except OSError:
+            continue  # what has become of one that it had sent
+        with contextlib.suppress(ValueError):
+            yield datagram(plain(source), plain((arrived_at(ancillary) or host, port)), data)
+
+
+def _said_in(end: socket.socket) -> tuple[bytes, bool]:
+    parts = []
+    try:
+        while part := end.recv(_CHUNK_BYTES, socket.MSG_DONTWAIT):
+            parts.append(part)
+    except BlockingIOError:
+        return b"".join(parts), False
+    except OSError:
+        pass  # the caller has broken it off
+    return b"".join(parts), True

@@ -1,0 +1,290 @@
+"""FIFOs whose other end has still to come: the guest's side.
+
+The body waits in open(2), or has one open for reading to which nobody at home writes just now.  Home is asked, and when
+somebody is there, we take the other end of what the body has.  A relay that is read lasts over all its writers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import random
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from migrated.jail.jail import Jail
+from migrated.linux.seccomp_notify import HeardCall, answer
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.thread_activity import Activity
+from migrated.relay.ends import Post, Sink, hung_up
+from migrated.relay.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
+from migrated.relay.guest_end import GuestRelay
+from migrated.relay.packet_ends import PacketSource
+from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.relay.reopen import size_of
+from migrated.relay.spec import FIRST_NEW, LAST_NEW, RelaySpec
+from migrated.resources.pipes.fifo_open_waiters import (
+    FifoOpening,
+    HeldFifo,
+    fifo_openings,
+    held_fifos,
+    opening_in,
+    opening_of,
+)
+from omprotocol.rhythm import next_beat_s
+from omprotocol.timeouts import scaled
+
+_WHOLE_LOOK_BEATS = 10
+"""Who has not run since the last look is looked at now and then all the same: that look may have failed."""
+_DESCRIPTORS_MAX = 256
+"""So many of each process are looked at, several times a second."""
+_ANSWER_S = scaled(3.0)
+"""After that, a home that is silent counts as one without a reader."""
+_Wait = tuple[int, str]
+"""A thread and its call of open(2); or the inode of a FIFO that is open, and nothing."""
+
+
+@dataclass
+class _Waiting:
+    relay: int
+    opening: FifoOpening
+
+    @property
+    def is_read(self) -> bool:
+        return self.opening.flags & os.O_ACCMODE != os.O_WRONLY
+
+    @property
+    def link(self) -> str:
+        return f"/proc/self/fd/{self.opening.fd}"
+
+
+class FifoSink(Sink):
+    """Notices at once that the body has closed its end, and lets go: who opens the FIFO anew must wait for a writer."""
+
+    def __init__(self, relay: int, fd: int, post: Post) -> None:
+        super().__init__(relay, fd, post)
+        self.heed_readers()
+
+    def break_off(self) -> None:
+        """Nobody reads any more."""
+        super().break_off()
+        self.close()
+
+
+class FifoSource(PacketSource):
+    """Lets go when the body has closed its end: who opens the FIFO anew must not take us for a reader."""
+
+    def _at_end(self) -> None:
+        super()._at_end()
+        self.close()
+
+
+class GuestFifos(OpenAnswers):
+    """Those of one guest; `relays`: all of its relays by number."""
+
+    def __init__(self, relays: dict[int, GuestRelay]) -> None:
+        super().__init__()
+        self._relays = relays
+        self._asked: dict[int, asyncio.Future[bool]] = {}
+        self._waiting: dict[_Wait, _Waiting] = {}
+        self._ready: set[int] = set()
+        self._is_ready = asyncio.Event()
+        self._found: list[int] | None = None
+        """The relays that were made up for a move; None while there is none."""
+        self._post: Post | None = None
+        self._is_at_home = False
+
+    async def run(self, jail: Jail, post: Post) -> None:
+        """Look who waits, and ask, until cancelled."""
+        self._post, self._is_at_home = post, jail.spec.root == "local"
+        activity, loop = Activity(), asyncio.get_running_loop()
+        try:
+            for beat in itertools.count():
+                pids, is_whole_look = jail.family(), beat % _WHOLE_LOOK_BEATS == 0
+                is_urgent = self._is_ready.is_set() or any(call for _, call in self._waiting)
+                self._is_ready.clear()
+                if self._found is None and (activity.has_come_to_rest(pids) or is_urgent or is_whole_look):
+                    await self._look(pids, post, asks_again=is_whole_look)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout_at(next_beat_s(loop.time())):
+                        await self._is_ready.wait()
+        finally:
+            for waiting in self._waiting.values():
+                os.close(waiting.opening.fd)
+            self._waiting.clear()
+
+    def take(self, listener: int, call: HeardCall, family: list[int]) -> None:
+        """See that an open(2) for writing without waiting is answered: when we are the reader, if home has one."""
+        self._begin(listener, lambda own: self._answer(own, call, family), "open")
+
+    async def _answer(self, listener: int, call: HeardCall, family: list[int]) -> None:
+        try:
+            if self._post is not None and not self._is_at_home:
+                opening = await asyncio.to_thread(_unread_fifo, call, family)
+                if opening is not None:
+                    await self._ask_for_reader(_Waiting(random.randrange(FIRST_NEW, LAST_NEW), opening), self._post)
+        finally:
+            answer(listener, call, None)
+
+    async def _ask_for_reader(self, waiting: _Waiting, post: Post) -> None:
+        number, opening = waiting.relay, waiting.opening
+        self._asked[number] = asked = asyncio.get_running_loop().create_future()
+        try:
+            post(FifoWanted(number, opening.path, opening.inode, opening.flags))
+            await asyncio.wait({asked}, timeout=_ANSWER_S)
+            if not (asked.done() and asked.result() and self._join(waiting, post)):
+                post(FifoLeft(number))
+        finally:
+            del self._asked[number]
+            os.close(opening.fd)
+
+    def ready(self, relay: int, *, is_there: bool) -> None:
+        """Whether somebody is there at home."""
+        if relay in self._asked and not self._asked[relay].done():
+            self._asked[relay].set_result(is_there)
+        elif is_there and any(waiting.relay == relay for waiting in self._waiting.values()):
+            self._ready.add(relay)
+            self._is_ready.set()
+
+    def stop(self, family: Iterable[int]) -> None:
+        """The body is stopped for a move: change nothing before `go_on`, and have a relay, without ends here, for each
+        FIFO whose other end is home's or may be.  Home hears of new sizes.  Raises OSError.
+        """
+        self._found, held = [], held_fifos(family)
+        self._drop_finished(held, set())
+        if self._post is None:
+            return
+        for relay in self._relays.values():
+            relay.tell_size(self._post)
+        for inode, fifo in held.items():
+            is_homes = (fifo.is_below_root or self._is_at_home) and self._relay_of(inode) is None
+            if not is_homes or (fifo.is_read and (fifo.is_written or _is_at_end(fifo))):
+                continue
+            if (inode, "") in self._waiting:
+                self._forget((inode, ""), self._post)
+            number = random.randrange(FIRST_NEW, LAST_NEW)
+            self._add(number, inode, is_read=fifo.is_read)
+            self._found.append(number)
+            self._post(FifoFound(FifoWanted(number, os.readlink(fifo.link), inode, fifo.wanted_flags)))
+
+    def go_on(self) -> None:
+        """The body goes on here.  Idempotent."""
+        for number in self._found or ():
+            del self._relays[number]
+        self._found = None
+
+    async def _look(self, pids: list[int], post: Post, *, asks_again: bool) -> None:
+        carried = {one.inode for one in self._relays.values() if _is_carried(one)}
+        relayed = {one.inode for one in self._relays.values()}
+        held, found = await asyncio.to_thread(self._waits, pids, carried, relayed, set(self._waiting))
+        for wait in set(self._waiting) - set(found):
+            self._forget(wait, post)
+        for wait, opening in found.items():
+            if opening is not None:
+                ended = self._relay_of(opening.inode)
+                self._waiting[wait] = waiting = _Waiting(random.randrange(FIRST_NEW, LAST_NEW), opening)
+                if ended is not None and ended.sink is not None and not ended.sink.broken and waiting.is_read:
+                    waiting.relay = ended.spec.relay
+        if self._found is None:
+            self._drop_finished(held, {one.relay for one in self._waiting.values()})
+        for wait, waiting in list(self._waiting.items()):
+            if waiting.relay in self._ready:
+                await self._take(wait, waiting, post)
+            elif wait in self._waiting and (asks_again or found.get(wait) or wait[1]):
+                post(FifoWanted(waiting.relay, waiting.opening.path, waiting.opening.inode, waiting.opening.flags))
+
+    def _waits(
+        self, pids: list[int], carried: set[int], relayed: set[int], known: set[_Wait]
+    ) -> tuple[dict[int, HeldFifo], dict[_Wait, FifoOpening | None]]:
+        """What is open, and what waits; None for what is `known`.  Blocks.  Behind its deputy it opens home's own."""
+        held = held_fifos(pids, _DESCRIPTORS_MAX)
+        found = {} if self._is_at_home else fifo_openings(pids, known)
+        for inode, fifo in held.items():
+            is_homes = inode in relayed or fifo.is_below_root or self._is_at_home
+            if is_homes and fifo.is_read and inode not in carried and not fifo.flags & os.O_DIRECT:
+                with contextlib.suppress(OSError):  # closed just now
+                    found[inode, ""] = None if (inode, "") in known else opening_of(fifo, inode)
+        return held, found
+
+    def _relay_of(self, inode: int) -> GuestRelay | None:
+        return next((one for one in self._relays.values() if one.spec.kind == "fifo" and one.inode == inode), None)
+
+    def _drop_finished(self, held: dict[int, HeldFifo], awaited: set[int]) -> None:
+        """A program may open and close one very often.  `awaited`: relays for whose next writer somebody waits."""
+        for number, relay in list(self._relays.items()):
+            if relay.spec.kind != "fifo":
+                continue
+            is_read = relay.inode in held and held[relay.inode].is_read
+            if relay.sink is not None and relay.sink.fd < 0 and not is_read and number not in awaited:
+                relay.sink.break_off()
+            end = relay.sink or relay.source
+            if end is not None and (end.broken if isinstance(end, Sink) else end.ended):
+                end.close()
+                del self._relays[number]
+
+    def _forget(self, wait: _Wait, post: Post) -> None:
+        post(FifoLeft(self._end_wait(wait)))
+
+    def _end_wait(self, wait: _Wait) -> int:
+        waiting = self._waiting.pop(wait)
+        self._ready.discard(waiting.relay)
+        os.close(waiting.opening.fd)
+        return waiting.relay
+
+    def _add(self, number: int, inode: int, *, is_read: bool) -> GuestRelay:
+        spec = RelaySpec(number, "", "fifo", inward=is_read, outward=not is_read)
+        return self._relays.setdefault(number, GuestRelay(spec, -1, "", inode))
+
+    async def _take(self, wait: _Wait, waiting: _Waiting, post: Post) -> None:
+        with contextlib.suppress(OSError):  # home has removed it, which is nothing to who has it open
+            await asyncio.to_thread(os.stat, waiting.link)  # or the kernel would ask home below, and hold us up
+        if self._found is None and wait in self._waiting:
+            if not self._join(waiting, post):
+                post(FifoLeft(waiting.relay))
+            self._end_wait(wait)
+
+    def _join(self, waiting: _Waiting, post: Post) -> bool:
+        """Take the other end; false when we have it for another who has waited there, or he has just given up."""
+        number, inode = waiting.relay, waiting.opening.inode
+        if any(one.inode == inode and _is_carried(one) for one in self._relays.values()):
+            return False
+        try:
+            ours = os.open(waiting.link, (os.O_WRONLY if waiting.is_read else os.O_RDONLY) | os.O_NONBLOCK)
+        except OSError:
+            return False
+        relay = self._add(number, inode, is_read=waiting.is_read)
+        relay.size_bytes = relay.size_bytes or size_of(ours)
+        post(FifoTaken(number))
+        if waiting.is_read:
+            relay.sink = FifoSink(number, ours, post)
+        else:
+            relay.source = FifoSource(number, ours, post)
+        return True
+
+
+def _unread_fifo(call: HeardCall, family: list[int]) -> FifoOpening | None:
+    """The FIFO of home's that the call is about, unless the family reads it.  Blocks."""
+    try:
+        opening = opening_in(call.tid, call.number, call.words, is_waiting=False)
+    except (OSError, ValueError, OverflowError):
+        return None  # the kernel will tell what is wrong
+    if opening is not None and (held := held_fifos(family).get(opening.inode)) is not None and held.is_read:
+        os.close(opening.fd)
+        return None
+    return opening
+
+
+def _is_carried(relay: GuestRelay) -> bool:
+    """Whether we are at the other end of the body's FIFO."""
+    return (relay.sink is not None and relay.sink.fd >= 0) or (relay.source is not None and not relay.source.ended)
+
+
+def _is_at_end(fifo: HeldFifo) -> bool:
+    """Whether it has had a writer, and has none now: so it is when CRIU has opened it again."""
+    fd = copy_descriptor(fifo.pid, fifo.number)
+    try:
+        return hung_up(fd)
+    finally:
+        os.close(fd)

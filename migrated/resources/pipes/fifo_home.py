@@ -1,0 +1,268 @@
+"""FIFOs whose other end has still to come: the home side.
+
+Each is opened here, with the rights of the process's user, while the body waits; when somebody has come to the other
+end, the guest is told, and a relay begins, or goes on.  That the body has closed a FIFO is known here a moment later:
+whoever has written to it in that moment has written for the next reader, so our end stays for a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import stat
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from migrated.deputy.create import Hollow
+from migrated.deputy.remote_calls import close_descriptors
+from migrated.home.relays import HomeRelays
+from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.queues import unread_bytes
+from migrated.probe.fds import Descriptor, read_descriptors
+from migrated.probe.other_holders import identity, is_read_elsewhere
+from migrated.probe.status import ProcessVanished
+from migrated.probe.tree import PIPES
+from migrated.relay.ends import Post
+from migrated.relay.fifo_messages import FifoFound, FifoLeft, FifoMessage, FifoReady, FifoTaken, FifoWanted, PipeResized
+from migrated.relay.home_end import HomeRelay
+from migrated.relay.packet_pipes import is_written_to
+from migrated.relay.reopen import own_description, resize
+from migrated.resources.pipes.fifo_open_waiters import held_fifos
+from migrated.resources.pipes.fifo_substitutes import PrivateFifos
+from migrated.wire.messages import Broken
+
+WAITING_MAX = 1000
+_LOOK_S = 0.1
+_LINGER_S = 5.0
+"""For the body to open the FIFO again; a writer that nobody reads any more hears of it so much later."""
+
+
+@dataclass
+class _End:
+    """Our own descriptor of a FIFO, for what the body has or had with these `flags` (see FifoWanted); `relay`:
+    the one that has carried it, and is over.
+    """
+
+    fd: int
+    inode: int
+    flags: int
+    relay: HomeRelay | None = None
+
+    @property
+    def is_still_relayed(self) -> bool:
+        """A relay that is over is closed only between moves, and lets writers in until then."""
+        return self.relay is not None and self.relay.fd >= 0
+
+    @property
+    def is_read(self) -> bool:
+        return self.flags & os.O_ACCMODE != os.O_WRONLY
+
+
+class HomeFifos:
+    """Those of one process, from its departure on.  `twins`: what it has instead behind its deputy."""
+
+    def __init__(
+        self, relays: HomeRelays, user: Credentials, twins: PrivateFifos, deputies: Callable[[], Mapping[int, Hollow]]
+    ) -> None:
+        self._relays = relays
+        self._user = user
+        self._twins = twins
+        self._deputies = deputies
+        self._post: Post | None = None
+        self._is_at_home = False
+        self._family: list[int] = []
+        self._waiting: dict[int, _End] = {}
+        self._lingering: list[tuple[_End, float]] = []
+        self._timer: asyncio.TimerHandle | None = None
+        self._loop = asyncio.get_running_loop()
+
+    def attach(self, post: Post, *, is_at_home: bool) -> None:
+        """The body lives at another place now, whose node will ask anew."""
+        self._post = post
+        self._give_up_waits(is_at_home=is_at_home)
+
+    def _give_up_waits(self, *, is_at_home: bool) -> None:
+        self._is_at_home = is_at_home
+        for number in list(self._waiting):
+            self._give_up(number)
+
+    def _give_up(self, number: int) -> None:
+        """Where there is a relay, it is its description that knows which writers have gone."""
+        if number in self._waiting:
+            end = self._end_wait(number)
+            if self._read_relay(number) is None:
+                self._linger(end)
+            else:
+                os.close(end.fd)
+
+    def handle(self, message: FifoMessage | Broken) -> None:
+        """Take a word of the guest; Broken before the relays do."""
+        match message:
+            case FifoWanted(relay=number) if number in self._waiting or len(self._waiting) < WAITING_MAX:
+                self._wait(message)
+            case FifoFound(end=wanted):
+                if (end := self._open(wanted, wanted.path)) is not None:
+                    self._relays.relays.append(_relay(wanted.relay, end))
+            case FifoTaken(relay=number) if number in self._waiting:
+                self._begin(number, self._end_wait(number))
+            case FifoLeft(relay=number):
+                self._give_up(number)
+            case PipeResized(relay=number, size_bytes=size_bytes):
+                relay = self._relays.find(number)
+                if relay is not None and relay.descriptor.kind in PIPES and relay.fd >= 0:
+                    resize(relay.fd, size_bytes)
+            case Broken(relay=number) if (relay := self._read_relay(number)) is not None:
+                self._give_up(number)
+                self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY, relay))
+
+    def came_home(self, family: list[int]) -> None:
+        """The originals run, and the relays are about to be closed: keep what was written until they open it."""
+        self._family = family
+        for relay in filter(_is_read_fifo, self._relays.relays):
+            self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY))
+        self._give_up_waits(is_at_home=True)
+        self._relays = HomeRelays()
+        self._look()
+
+    async def lingered(self) -> None:
+        """Wait until we have no FIFO open any more, which takes some seconds at most."""
+        while self._lingering:
+            await asyncio.sleep(_LOOK_S)
+
+    def close(self) -> None:
+        """Wait for nobody any more."""
+        for end in [*map(self._end_wait, list(self._waiting)), *(end for end, _ in self._lingering)]:
+            os.close(end.fd)
+        self._lingering.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _read_relay(self, number: int) -> HomeRelay | None:
+        relay = self._relays.find(number)
+        return relay if relay is not None and _is_read_fifo(relay) else None
+
+    def _readers(self, *, lingering: bool) -> set[int]:
+        """Inodes of the FIFOs that we have open for reading."""
+        ends = [*self._waiting.values(), *(end for end, _ in self._lingering if lingering)]
+        relays = [one for one in self._relays.relays if _is_read_fifo(one) and (lingering or not one.is_finished)]
+        return {end.inode for end in ends if end.is_read} | {one.descriptor.inode for one in relays}
+
+    def _wait(self, wanted: FifoWanted) -> None:
+        """Said again, it is tried again: so a writer finds its reader."""
+        assert self._post is not None
+        end = self._waiting.get(wanted.relay) or self._end_for(wanted)
+        if end is None:
+            if wanted.flags == os.O_WRONLY | os.O_NONBLOCK:
+                self._post(FifoReady(relay=wanted.relay, is_there=False))
+            return
+        self._waiting[wanted.relay] = end
+        if end.is_read and not self._has_writer(end):
+            self._loop.add_reader(end.fd, self._somebody_writes, wanted.relay, end)
+        else:
+            self._post(FifoReady(relay=wanted.relay))
+
+    def _has_writer(self, end: _End) -> bool:
+        """He may say nothing before he is asked, and so wake nobody.  We and the deputies do not count."""
+        if end.flags & os.O_ACCMODE == os.O_RDWR or not is_written_to(end.fd):
+            return False
+        is_ours = any(one.outward and one.fd >= 0 and one.descriptor.inode == end.inode for one in self._relays.relays)
+        held = held_fifos(self._deputies()).get(end.inode)
+        return not (is_ours or (held is not None and held.is_written))
+
+    def _end_for(self, wanted: FifoWanted) -> _End | None:
+        if (relay := self._read_relay(wanted.relay)) is not None:
+            # A new description is not told of the writers that have gone before.
+            return _End(own_description(relay.fd, os.O_RDONLY), relay.descriptor.inode, wanted.flags)
+        if not self._is_at_home:
+            return self._open(wanted, wanted.path)
+        path = self._twins.real_name(wanted.path)
+        return self._open(wanted, path) if path is not None else None
+
+    def _open(self, wanted: FifoWanted, path: str) -> _End | None:
+        """None when it is not there, not the user's, or has no reader but ourselves."""
+        is_read = wanted.flags & os.O_ACCMODE != os.O_WRONLY
+        if not is_read and wanted.inode in self._readers(lingering=True):
+            return None
+        try:
+            with acting_as(self._user):
+                fd = os.open(path, (os.O_RDONLY if is_read else os.O_WRONLY) | os.O_NONBLOCK | os.O_NOCTTY)
+        except OSError:
+            return None
+        status = os.fstat(fd)
+        if not stat.S_ISFIFO(status.st_mode) or (path == wanted.path and status.st_ino != wanted.inode):
+            os.close(fd)
+            return None
+        earlier = next((end for end, _ in self._lingering if end.inode == status.st_ino), None)
+        if is_read and earlier is not None and unread_bytes(fd):  # only that one is told that its writer is gone
+            os.dup2(earlier.fd, fd, inheritable=False)
+        return _End(fd, status.st_ino, wanted.flags)
+
+    def _somebody_writes(self, number: int, end: _End) -> None:
+        """What a family writes to itself stays with it: so it must not take from others, a jobserver's tokens say."""
+        assert self._post is not None
+        self._loop.remove_reader(end.fd)
+        ours, link = {os.getpid(), *self._deputies()}, f"/proc/self/fd/{end.fd}"
+        is_own = end.flags & os.O_ACCMODE == os.O_RDWR
+        if not (is_own and is_read_elsewhere(ours, {os.readlink(link)}, {identity(link)})):
+            self._post(FifoReady(relay=number))
+
+    def _begin(self, number: int, end: _End) -> None:
+        if (relay := self._read_relay(number)) is not None:
+            os.close(end.fd)
+        else:
+            self._relays.relays.append(relay := _relay(number, end))
+            if end.is_read:
+                self._close_in_deputies(os.fstat(end.fd))
+        self._relays.carry_fifo(relay)
+
+    def _close_in_deputies(self, fifo: os.stat_result) -> None:
+        """They still have both ends of a FIFO that went along, and it would never be at its end."""
+        for pid, hollow in self._deputies().items():
+            with contextlib.suppress(ProcessVanished):
+                held = [
+                    one.fd for one in read_descriptors(pid) if (one.device, one.inode) == (fifo.st_dev, fifo.st_ino)
+                ]
+                if held:
+                    close_descriptors(pid, hollow, held)
+
+    def _end_wait(self, number: int) -> _End:
+        end = self._waiting.pop(number)
+        self._loop.remove_reader(end.fd)
+        return end
+
+    def _linger(self, end: _End) -> None:
+        if end.is_read and (end.is_still_relayed or is_written_to(end.fd)):
+            self._lingering.append((end, self._loop.time() + _LINGER_S))
+            self._timer = self._timer or self._loop.call_later(_LOOK_S, self._look)
+        else:
+            os.close(end.fd)
+
+    def _look(self) -> None:
+        """Close readers that nobody needs any more."""
+        if self._timer is not None:
+            self._timer.cancel()
+        read_again = self._readers(lingering=False) | held_fifos(self._family).keys()
+        before, self._lingering, now_s = self._lingering, [], self._loop.time()
+        for end, until_s in before:
+            is_needed = end.inode not in read_again and now_s < until_s and is_written_to(end.fd)
+            if not (is_needed or end.is_still_relayed):
+                os.close(end.fd)
+                continue
+            self._lingering.append((end, now_s + _LINGER_S if end.is_still_relayed else until_s))
+            if self._is_at_home and unread_bytes(end.fd):
+                # Its writer has not waited, since we were there, and may be gone: end the wait of who opens it now.
+                os.close(own_description(end.fd, os.O_WRONLY))
+        self._timer = self._loop.call_later(_LOOK_S, self._look) if self._lingering else None
+
+
+def _is_read_fifo(relay: HomeRelay) -> bool:
+    return relay.descriptor.kind == "fifo" and relay.inward and relay.fd >= 0
+
+
+def _relay(number: int, end: _End) -> HomeRelay:
+    """It owns the descriptor.  Who does not wait for its input cannot be seen wanting it."""
+    access = os.O_RDONLY if end.is_read else os.O_WRONLY
+    descriptor = Descriptor(-1, "fifo", "", end.inode, 0, 0, access, 0, 0)
+    return HomeRelay(number, descriptor, end.fd, is_shared=end.flags == os.O_RDONLY)

@@ -1,0 +1,157 @@
+"""Who waits for the other end of a FIFO: in open(2), as /proc/PID/task/TID/syscall tells, or having it open.
+
+Reads only, but asks the guest's file system, and so may block.  Numbers and arguments are those of x86-64.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import os
+import stat
+import struct
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.seccomp_notify import OPEN, OPENAT
+from migrated.probe.fds import open_flags
+
+AT_FDCWD = -100
+_PATH_BYTES = 4096
+_CALL_BYTES = 256
+_SYS_OPENAT2 = 437
+_RESOLVE_IN_ROOT = 0x10
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class FifoOpening(NamedTuple):
+    """`path`: at home; `fd`: names the FIFO, and is the caller's to close; `flags`: as in FifoWanted."""
+
+    path: str
+    inode: int
+    flags: int
+    fd: int
+
+
+class HeldFifo(NamedTuple):
+    """A FIFO that a family has open: one of its descriptors, for reading if there is one, with the flags of that;
+    whether there is one for writing; and whether the FIFO lies in the file system of the family's root.
+    """
+
+    pid: int
+    number: int
+    flags: int
+    is_written: bool
+    is_below_root: bool
+
+    @property
+    def is_read(self) -> bool:
+        """Whether there is a descriptor for reading."""
+        return self.flags & os.O_ACCMODE != os.O_WRONLY
+
+    @property
+    def link(self) -> str:
+        """The descriptor in /proc."""
+        return f"/proc/{self.pid}/fd/{self.number}"
+
+    @property
+    def wanted_flags(self) -> int:
+        """As in FifoWanted."""
+        access = os.O_RDWR if self.is_read and self.is_written else self.flags & os.O_ACCMODE
+        return access | self.flags & os.O_NONBLOCK
+
+
+def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tuple[int, str], FifoOpening | None]:
+    """By thread and call; None for a call that is `known` and still waits."""
+    found: dict[tuple[int, str], FifoOpening | None] = {}
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            for name in os.listdir(f"/proc/{pid}/task"):
+                with contextlib.suppress(OSError, ValueError):
+                    with open(f"/proc/{pid}/task/{name}/syscall", "rb", buffering=0) as file:
+                        call = file.read(_CALL_BYTES).decode()
+                    if not call.startswith((f"{OPEN} ", f"{OPENAT} ")):
+                        continue
+                    key = int(name), call
+                    if key in known:
+                        found[key] = None
+                        continue
+                    number, *words = (int(word, 0) for word in call.split()[:4])
+                    if (opening := opening_in(pid, number, words, is_waiting=True)) is not None:
+                        found[key] = opening
+    return found
+
+
+def held_fifos(pids: Iterable[int], most: int | None = None) -> dict[int, HeldFifo]:
+    """By inode, among the `most` first descriptors of each process.  Never blocks.
+
+    `read_descriptors` would tell that, too, but takes five times as long.
+    """
+    held: dict[int, HeldFifo] = {}
+    for pid in pids:
+        with contextlib.suppress(OSError):  # it has ended
+            device = quiet_stat(f"/proc/{pid}/root").st_dev
+            for fd in map(int, os.listdir(f"/proc/{pid}/fd")[:most]):
+                with contextlib.suppress(OSError):  # closed just now
+                    status = quiet_stat(link := f"/proc/{pid}/fd/{fd}")
+                    if not stat.S_ISFIFO(status.st_mode) or os.readlink(link).startswith("pipe:"):
+                        continue
+                    if (flags := open_flags(pid, fd)) & os.O_PATH:
+                        continue
+                    one = HeldFifo(pid, fd, flags, flags & os.O_ACCMODE != os.O_RDONLY, status.st_dev == device)
+                    before = held.get(status.st_ino, one)
+                    chosen = before if before.is_read else one
+                    held[status.st_ino] = chosen._replace(is_written=one.is_written or before.is_written)
+    return held
+
+
+def opening_of(fifo: HeldFifo, inode: int) -> FifoOpening:
+    """Raises OSError."""
+    fd = os.open(fifo.link, os.O_PATH | os.O_CLOEXEC)
+    if quiet_stat(f"/proc/self/fd/{fd}").st_ino != inode:
+        os.close(fd)
+        raise OSError(errno.ESTALE, "the number is another file's by now")
+    return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), inode, fifo.wanted_flags, fd)
+
+
+def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -> FifoOpening | None:
+    """The FIFO of home's that OPEN or OPENAT with these arguments is about, if one end is opened, and `is_waiting`
+    or not as it blocks or not.  Raises OSError, ValueError.
+    """
+    directory, address, flags = words[:3] if call == OPENAT else (AT_FDCWD, *words[:2])
+    access = flags & (os.O_ACCMODE | os.O_NONBLOCK)
+    if bool(flags & os.O_NONBLOCK) == is_waiting or flags & os.O_ACCMODE not in (os.O_RDONLY, os.O_WRONLY):
+        return None
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        memory.seek(address)
+        path = os.fsdecode(memory.read(_PATH_BYTES).partition(b"\0")[0])
+    device = quiet_stat(f"/proc/{pid}/root").st_dev
+    fd = open_as_seen_by(pid, ctypes.c_int(directory & 0xFFFFFFFF).value, path)
+    status = os.fstat(fd)
+    if stat.S_ISFIFO(status.st_mode) and status.st_dev == device:
+        return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), status.st_ino, access, fd)
+    os.close(fd)
+    return None
+
+
+def open_as_seen_by(pid: int, directory: int, path: str) -> int:
+    """An O_PATH descriptor for what these arguments of the process's openat(2) lead to.  Raises OSError."""
+    if not path.startswith("/"):
+        start = "cwd" if directory == AT_FDCWD else f"fd/{directory}"
+        path = f"{os.readlink(f'/proc/{pid}/{start}')}/{path}"
+    root = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        return _open_below(root, path)
+    finally:
+        os.close(root)
+
+
+def _open_below(root: int, path: str) -> int:
+    """Names what the path leads to for somebody whose root is `root`.  Raises OSError."""
+    how = struct.pack("=QQQ", os.O_PATH | os.O_CLOEXEC, 0, _RESOLVE_IN_ROOT)
+    fd = _libc.syscall(_SYS_OPENAT2, root, os.fsencode(path), how, len(how))
+    if fd < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
+    return int(fd)

@@ -1,0 +1,97 @@
+"""Empty pipes and FIFOs both of whose ends a family holds itself: coming home, they are the originals' own again.
+
+The original still has the pipe it left with.  When the body's copy is empty it is the same pipe again once what
+the original's still holds, which the body has read long since, is thrown away.  Others are made anew, by
+`own_channels`, but for a FIFO that holds bytes: with that one it comes home behind its deputy.
+
+Others may open a FIFO at any time and write there.  So what has gone along is taken out of it at the departure.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
+
+from migrated.images.fifo import copied_bytes
+from migrated.linux.queues import unread_bytes
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.tree import Survey
+from migrated.ptrace.process_state import OpenFile
+from migrated.relay.reopen import resize
+
+End = tuple[str, int]
+"""Key of a pipe, and the access mode of a descriptor for it."""
+_CHUNK_BYTES = 65536
+
+
+def filled_pipes(pid: int, files: Iterable[OpenFile]) -> set[str]:
+    """The links ("pipe:[7]", the path of a FIFO) of those pipes among the `files` of `pid` that hold bytes."""
+    filled: set[str] = set()
+    for file in files:
+        if file.kind == "pipe" and file.link not in filled:
+            with contextlib.suppress(OSError):
+                if _waiting_bytes(f"/proc/{pid}/fd/{file.fd}"):
+                    filled.add(file.link)
+    return filled
+
+
+def kept_pipes(
+    homes: Mapping[int, Mapping[int, End]], bodies: Mapping[int, Iterable[OpenFile]], others: Container[str]
+) -> set[str]:
+    """The body's links of pipes that the originals have still, each end of them at the same descriptor.
+
+    `homes`: the ends of inner pipes at home, by PID and descriptor; `others`: links of relays, and of pipes that hold
+    bytes.
+    """
+    keys: dict[str, set[str]] = {}
+    for pid, files in bodies.items():
+        for file in files:
+            if file.kind == "pipe" and file.link not in others:
+                key, access = homes.get(pid, {}).get(file.fd, ("", -1))
+                keys.setdefault(file.link, set()).add(key if access == file.flags & os.O_ACCMODE else "")
+    known = {link: found.pop() for link, found in keys.items() if len(found) == 1 and all(found)}
+    uses = Counter(known.values())
+    return {link for link, key in known.items() if uses[key] == 1}
+
+
+def copied_fifos(found: Survey, images: Mapping[str, bytes]) -> list[tuple[int, int, int]]:
+    """A PID and descriptor for each FIFO that goes along with bytes in it, and how many the images have."""
+    inner = found.inner_pipes
+    fifos = {
+        entry.inode: (one.facts.pid, entry.fd)
+        for one in found.everyone
+        for entry in one.descriptors
+        if entry.kind == "fifo" and entry.key in inner
+    }
+    return [(*place, count) for inode, place in fifos.items() if (count := copied_bytes(images, inode))]
+
+
+def throw_away(pid: int, number: int, count: int = sys.maxsize) -> None:
+    """Empty the pipe behind a descriptor of `pid`, or take `count` bytes out of it.  Raises OSError."""
+    descriptor = os.open(f"/proc/{pid}/fd/{number}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        with contextlib.suppress(BlockingIOError):
+            while count and (part := os.read(descriptor, min(count, _CHUNK_BYTES))):
+                count -= len(part)
+    finally:
+        os.close(descriptor)
+
+
+def resize_at(pid: int, number: int, size_bytes: int) -> None:
+    """As `resize`, for the pipe behind a descriptor of `pid`.  Raises OSError."""
+    descriptor = copy_descriptor(pid, number)
+    try:
+        resize(descriptor, size_bytes)
+    finally:
+        os.close(descriptor)
+
+
+def _waiting_bytes(path: str) -> int:
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        return unread_bytes(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,1 @@
+"""System V semaphores and message queues."""

@@ -1,0 +1,96 @@
+"""What a process would undo on System V semaphores at its end (SEM_UNDO): read from it, and given to its copy.
+
+The kernel tells nobody.  But a process that gives up its list has it carried out at once, which shows in the values;
+the same changes the other way round, made by the process itself, put list and values back as they were.
+Source: semop(2), unshare(2) on CLONE_SYSVSEM.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Sequence
+
+from migrated.core.x86 import PAGE_BYTES, Call
+from migrated.ptrace.scratch import scratch_in
+from migrated.ptrace.seize import Freezing, release_all, seize_family
+from migrated.ptrace.tracee import Tracee
+
+Undo = dict[int, dict[int, int]]
+"""Set of semaphores -> number of a semaphore -> what is added to it at the end of the process."""
+
+_CLONE_SYSVSEM = 0x40000
+_GETALL, _IPC_STAT = 13, 2
+_SEM_UNDO, _IPC_NOWAIT = 0x1000, 0o4000
+_STAT_BYTES = 104
+_NSEMS_OFFSET = 80
+_OPERATIONS_MAX = 250
+_VALUES_BYTES = 32000 * 2  # of the largest set
+_SCRATCH_BYTES = -(-_VALUES_BYTES // PAGE_BYTES) * PAGE_BYTES
+
+
+def family_undo(pids: Sequence[int], freezer: Freezing, sets: Collection[int]) -> dict[int, Undo]:
+    """What each process of a frozen family would undo on these sets, which nobody else may use meanwhile.
+
+    Afterwards they are as before, but that each thread has a list of its own.  They are being frozen again at the end:
+    wait for that.  Raises ProcessGone, OSError, TimeoutError.
+    """
+    if not sets:
+        return {}
+    family = seize_family(pids, freezer)
+    everyone = [tracee for tracees in family.values() for tracee in tracees]
+    try:
+        for tracee in everyone:
+            tracee.prepare()
+        found = {pid: _take(tracees, sets) for pid, tracees in family.items()}
+        return {pid: undo for pid, undo in found.items() if undo}
+    finally:
+        for tracee in everyone:
+            tracee.put_back()
+        freezer.refreeze()
+        release_all(everyone)
+
+
+def give_undo(main: Tracee, undo: Undo) -> None:
+    """Have a stopped process, which has none of it yet, undo this at its end; the values stay.  Raises OSError."""
+    main.prepare()
+    try:
+        with scratch_in(main, _SCRATCH_BYTES) as scratch:
+            for number, changes in undo.items():
+                steps = []
+                for at, change in changes.items():
+                    # Both at once, and up first: no value may go below zero.
+                    back_and_forth = [(at, change, 0), (at, -change, _SEM_UNDO)]
+                    steps += sorted(back_and_forth, key=lambda step: -step[1])
+                _operate(main, number, steps, scratch)
+    finally:
+        main.put_back()
+
+
+def _take(threads: Sequence[Tracee], sets: Collection[int]) -> Undo:
+    main = threads[0]
+    undo: Undo = {}
+    with scratch_in(main, _SCRATCH_BYTES) as scratch:
+        before = {number: _values(main, number, scratch) for number in sets}
+        for thread in threads:
+            thread.call(Call.UNSHARE, _CLONE_SYSVSEM)
+        for number, values in before.items():
+            after = _values(main, number, scratch)
+            changed = {at: now - then for at, (then, now) in enumerate(zip(values, after, strict=True)) if now != then}
+            _operate(main, number, [(at, -change, _SEM_UNDO) for at, change in changed.items()], scratch)
+            if changed:
+                undo[number] = changed
+    return undo
+
+
+def _values(main: Tracee, number: int, scratch: int) -> tuple[int, ...]:
+    main.call(Call.SEMCTL, number, 0, _IPC_STAT, scratch)
+    (count,) = struct.unpack("Q", main.read(scratch + _NSEMS_OFFSET, 8))
+    main.call(Call.SEMCTL, number, 0, _GETALL, scratch)
+    return struct.unpack(f"{count}H", main.read(scratch, 2 * count))
+
+
+def _operate(main: Tracee, number: int, steps: list[tuple[int, int, int]], scratch: int) -> None:
+    for first in range(0, len(steps), _OPERATIONS_MAX):
+        part = steps[first : first + _OPERATIONS_MAX]
+        main.write(scratch, b"".join(struct.pack("HhH", at, step, flag | _IPC_NOWAIT) for at, step, flag in part))
+        main.call(Call.SEMOP, number, scratch, len(part))

@@ -1,0 +1,1 @@
+"""The processes themselves: children, signals, stops, names and priorities."""

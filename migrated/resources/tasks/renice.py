@@ -1,0 +1,98 @@
+"""What somebody at home sets for a process that is away, by `renice`, `taskset` or `prlimit`: it is meant for the body.
+
+Nothing tells of it, so home looks at the deputies whenever it grants a lease, and passes on what has changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import resource
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import TypeVar
+
+from migrated.core.errors import ProcessGone
+from migrated.linux.fork_child import fork_child
+from migrated.probe.maps import read_status, read_threads
+from migrated.probe.sched_attributes import Settings
+from migrated.probe.timed_waits import own_number
+from migrated.ptrace.fd_state import read_limits
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+_LIMITS_TIMEOUT_S = scaled(1.0)
+_SIGN = 1 << 63
+_Value = TypeVar("_Value")
+
+
+class HomeSteering:
+    """Of the originals `pids`, from now on."""
+
+    def __init__(self, pids: Callable[[], Collection[int]]) -> None:
+        self._pids = pids
+        self._known = self._read()
+
+    def changes(self) -> dict[int, Settings]:
+        """What has changed since the last time, by PID."""
+        before, self._known = self._known, self._read()
+        return {pid: _changed(before[pid], now) for pid, now in self._known.items() if before.get(pid, now) != now}
+
+    def _read(self) -> dict[int, Settings]:
+        found = {}
+        for pid in self._pids():
+            with contextlib.suppress(ProcessGone, ProcessLookupError):  # it has ended, which others notice
+                processors = {tid: sorted(os.sched_getaffinity(tid)) for tid in read_threads(pid)}
+                found[pid] = Settings(os.getpriority(os.PRIO_PROCESS, pid), processors, read_limits(pid))
+        return found
+
+
+def steer(bodies: Mapping[int, int], changes: Mapping[int, Settings]) -> None:
+    """At the guest; `bodies`: PIDs at home -> those on this machine.  Blocks for some ms."""
+    for pid, settings in changes.items():
+        try:
+            if pid in bodies:
+                _steer(bodies[pid], settings)
+        except (ProcessGone, ProcessLookupError, FileNotFoundError):
+            continue  # it has ended here, and home will hear of it
+        except OSError as error:
+            _log.warning("guest.not_steered", extra={"pid": pid, "why": error.strerror})
+
+
+def _changed(before: Settings, now: Settings) -> Settings:
+    def differing(old: Mapping[int, _Value], new: Mapping[int, _Value]) -> dict[int, _Value]:
+        return {key: value for key, value in new.items() if old.get(key, value) != value}
+
+    nice = None if now.nice == before.nice else now.nice
+    return Settings(nice, differing(before.processors, now.processors), differing(before.limits, now.limits))
+
+
+def _steer(body: int, settings: Settings) -> None:
+    if settings.nice is not None:
+        os.setpriority(os.PRIO_PROCESS, body, settings.nice)
+    here = set(range(os.cpu_count() or 1))
+    for tid in read_threads(body) if settings.processors else ():
+        if (wanted := settings.processors.get(own_number(f"/proc/{tid}"))) is not None:
+            os.sched_setaffinity(tid, here.intersection(wanted) or here)
+    if settings.limits:
+        status = read_status(body)
+        uid, gid = (int(status[ids].split()[0]) for ids in ("Uid", "Gid"))
+        fork_child("limits", set(), partial(_set_limits, body, uid, gid, settings.limits)).kill(_LIMITS_TIMEOUT_S)
+
+
+def _set_limits(body: int, uid: int, gid: int, limits: Mapping[int, tuple[int, int]]) -> int:
+    """In a child: root without CAP_SYS_RESOURCE may do that only with the real ids of the process.  No hard limit is
+    raised: this node may have given less than home for a reason of its own.
+    """
+    os.setresgid(gid, -1, -1)
+    os.setresuid(uid, -1, -1)
+    present = read_limits(body)
+    for number, wanted in limits.items():
+        soft, hard = (min(value, present[number][1]) for value in wanted)
+        resource.prlimit(body, number, (_signed(soft), _signed(hard)))
+    return 0
+
+
+def _signed(limit: int) -> int:
+    return limit if limit < _SIGN else resource.RLIM_INFINITY

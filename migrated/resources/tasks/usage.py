@@ -1,0 +1,38 @@
+"""What a body uses on its host, for `mps` and the balancer at home."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.wire.messages import Usage
+
+_CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+
+
+def usage_of(pid: int, members: Mapping[int, int]) -> Usage:
+    """Processor time and resident memory of the process `pid` of this machine; zero when it is gone.
+
+    `members`: PIDs of its family at home -> those on this machine.
+    """
+    cpu_s, rss_bytes = _use(pid)
+    uses = {inner: _use(outer) for inner, outer in members.items()}
+    return Usage(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=_run_delay_s(pid), members=uses)
+
+
+def _use(pid: int) -> tuple[float, int]:
+    with contextlib.suppress(ProcessVanished, OSError, ValueError, IndexError):
+        fields = stat_fields(pid)
+        return (int(fields[11]) + int(fields[12])) / _CLOCK_TICKS, int(fields[21]) * _PAGE_BYTES
+    return 0.0, 0
+
+
+def _run_delay_s(pid: int) -> float:
+    """Time its main thread stood in a run queue (Documentation/scheduler/sched-stats.rst); 0 where that is not told."""
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) * 1e-9
+    return 0.0

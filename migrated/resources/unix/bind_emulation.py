@@ -1,0 +1,113 @@
+"""Names that the body gives to unix sockets for datagrams: this shim does it for them, so that home is told in time.
+
+Whoever reads the datagram after that must find the name at home, and home must know that it is one for datagrams.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import stat
+import struct
+from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from migrated.linux import syscalls
+from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.seccomp_notify import HeardCall, answer
+from migrated.mfs.server.socket_files import FOR_DATAGRAMS
+from migrated.probe.maps import read_status
+from migrated.probe.socket_state import copy_socket
+from migrated.probe.status import read_facts
+from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.resources.unix.datagram_guest import GuestDatagrams
+from omprotocol.errors import MosixError
+
+_FAMILY: Final = struct.Struct("=H")
+_ADDRESS_BYTES: Final = 110
+
+
+class ToldBindings(OpenAnswers):
+    """Those of one guest."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_at_home = False
+
+    def take(self, listener: int, call: HeardCall, family: Collection[int], datagrams: GuestDatagrams | None) -> None:
+        """See that a heard bind(2) is answered.  Raises ProcessGone."""
+        pid = int(read_status(call.tid)["Tgid"])
+        sock = _socket_of(pid, call) if pid in family else None  # else it is CRIU, which restores it
+        if datagrams is None or sock is None:
+            answer(listener, call, None)
+            return
+        self._begin(listener, lambda own: self._bind(own, call, pid, sock, datagrams), "bind")
+
+    async def _bind(
+        self, listener: int, call: HeardCall, pid: int, sock: socket.socket, datagrams: GuestDatagrams
+    ) -> None:
+        error: int | None = None  # the kernel is to do it, and says what is wrong
+        # A thread of its own, as the root directory stays changed.
+        thread = ThreadPoolExecutor(1, "bind")
+        try:
+            with sock:
+                name = _name(call)
+                if name.startswith(b"\0"):
+                    await datagrams.claim(name)
+                elif name and self.is_at_home:
+                    return  # the kernel does what is wanted: others find the file
+                await asyncio.get_running_loop().run_in_executor(thread, _bind_as, pid, sock, name)
+                datagrams.begins(sock)
+                error = 0
+        except OSError as failure:
+            error = failure.errno
+        except MosixError:
+            pass  # the caller has ended
+        finally:
+            thread.shutdown(wait=False)
+            answer(listener, call, error)
+
+
+def _socket_of(pid: int, call: HeardCall) -> socket.socket | None:
+    """A copy of the socket that is to get a name, if it is one for datagrams."""
+    try:
+        sock = copy_socket(pid, call.integer(0))
+    except OSError:
+        return None
+    if sock.family == socket.AF_UNIX and sock.type == socket.SOCK_DGRAM:
+        return sock
+    sock.close()
+    return None
+
+
+def _name(call: HeardCall) -> bytes:
+    """The name in the caller's memory; b"" when the kernel is to find one.  Raises OSError."""
+    with open(f"/proc/{call.tid}/mem", "rb", buffering=0) as memory:
+        memory.seek(call.words[1])
+        address = memory.read(min(call.integer(2), _ADDRESS_BYTES))
+    if address[: _FAMILY.size] != _FAMILY.pack(socket.AF_UNIX):
+        raise OSError  # the kernel says what is wrong
+    name = address[_FAMILY.size :]
+    return name if name.startswith(b"\0") else name.partition(b"\0")[0]
+
+
+def _bind_as(pid: int, sock: socket.socket, name: bytes) -> None:
+    """What bind(2) does when `pid` calls it."""
+    facts = read_facts(pid)
+    syscalls.unshare(syscalls.CLONE_FS)
+    os.umask(int(read_status(pid)["Umask"], 8))
+    root = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_CLOEXEC)
+    try:
+        os.chdir(f"/proc/{pid}/cwd")
+        os.chroot(f"/proc/self/fd/{root}")
+    finally:
+        os.close(root)
+    mode = stat.S_IMODE(os.fstat(sock.fileno()).st_mode)
+    os.fchmod(sock.fileno(), mode | FOR_DATAGRAMS)
+    try:
+        with acting_as(Credentials(*facts.file_ids, facts.groups)):
+            sock.bind(name)
+    finally:
+        os.fchmod(sock.fileno(), mode)

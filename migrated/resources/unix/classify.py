@@ -1,0 +1,81 @@
+"""Which unix sockets a family has for itself, and which are for others at home, too."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import socket
+from collections import Counter
+from pathlib import PurePath
+
+import msgspec
+
+from migrated.probe.fds import Descriptor, socket_links
+from migrated.probe.socket_state import copy_socket
+from migrated.probe.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
+
+
+def known_sockets(descriptors: list[Descriptor]) -> dict[int, UnixSocket]:
+    """All unix sockets by inode if there is one among these; none when the kernel does not tell: then every one is a
+    reason.
+    """
+    with contextlib.suppress(OSError):
+        if any(entry.kind == "socket" for entry in descriptors):
+            return unix_sockets()
+    return {}
+
+
+def inner_sockets(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> set[int]:
+    """Inodes of connected unix sockets of which the table holds both: they travel with the process.
+
+    A datagram socket with a name is not among them, nor who is connected with one: others may send there, too.
+    """
+    own = {entry.inode for entry in descriptors if entry.kind == "socket"}
+    pairs = {inode for inode in own if inode in known and known[inode].peer in own}
+    return {inode for inode in pairs if not _is_named(known[inode]) and not _is_named(known[known[inode].peer])}
+
+
+def with_outer_sockets(table: list[Descriptor], known: dict[int, UnixSocket], pairs: set[int]) -> list[Descriptor]:
+    """The table with the sockets named that are connected with others at home, or which others may call."""
+    outer = {
+        inode
+        for inode, one in known.items()
+        if (one.is_connected or one.listens or _is_named(one)) and inode not in pairs
+    }
+    return [
+        msgspec.structs.replace(entry, kind="unix") if entry.kind == "socket" and entry.inode in outer else entry
+        for entry in table
+    ]
+
+
+def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> list[str]:
+    """A datagram tells whose it is by the name of its sender only, which must mean one socket of the family.  And a
+    connected socket hears only its peer, so two of them cannot talk through a relay each.
+    """
+    own = {entry.inode for entry in descriptors if entry.kind == "unix"}
+    named = [known[inode] for inode in own if inode in known and _is_named(known[inode])]
+    if any(one.peer in own for one in named):
+        return ["has a datagram socket with a name that is connected to one of its own"]
+    names = Counter(one.name for one in named)
+    return ["has two datagram sockets of the same name"] if any(count > 1 for count in names.values()) else []
+
+
+def lost_name_reasons(pid: int) -> list[str]:
+    """CRIU must find a relative name at the end of the path of the socket's file: it is not there when that was
+    renamed, or bound by way of ".." or a link.
+    """
+    for number in socket_links(pid).values():
+        with contextlib.suppress(OSError), contextlib.ExitStack() as held:  # closed meanwhile, or one without a file
+            sock = held.enter_context(copy_socket(pid, number))
+            name = sock.getsockname() if sock.family == socket.AF_UNIX else None
+            if name and isinstance(name, str) and not name.startswith("/"):
+                held.callback(os.close, file := fcntl.ioctl(sock, OPEN_FILE))
+                path = os.readlink(f"/proc/self/fd/{file}").removesuffix(" (deleted)")
+                if not path.endswith(f"/{PurePath(name)}"):
+                    return [f"descriptor {number} is a unix socket that was renamed, or bound by way of .. or a link"]
+    return []
+
+
+def _is_named(one: UnixSocket) -> bool:
+    return one.type == socket.SOCK_DGRAM and bool(one.name)

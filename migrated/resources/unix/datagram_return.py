@@ -1,0 +1,128 @@
+"""Datagrams that a process away has not read, put back into its own socket at home, in front of those that wait there.
+
+The kernel only adds to what waits.  So all of it is taken out, and sent once more from sockets with the names of those
+who had sent it.  When somebody says something just then, it is done again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+from migrated.probe.socket_state import find_socket
+from migrated.probe.unix_diag import unix_sockets
+from migrated.relay.datagram_ends import address_of, reach, split_sender
+from migrated.relay.home_end import HomeRelay, socket_of
+from migrated.relay.packet_framing import framed, unframed
+from migrated.relay.socket_ends import DescriptorsPassed, room_to_send, unread_in
+from migrated.resources.unix.unreachable_names import HiddenNames
+
+_MOST_WAITING = Path("/proc/sys/net/unix/max_dgram_qlen")
+_TRIES = 10
+
+
+def fits(relay: HomeRelay, unread: bytes) -> bool:
+    """Whether the socket of a relay can have `unread` back, and what is in front at home, if there is anything."""
+    if not (unread or relay.front):
+        return True
+    if not relay.name or relay.is_shared:
+        return False
+    try:
+        with socket_of(relay.fd) as sock:
+            waiting = unread_in(sock, with_sender=True, keep=True)
+    except DescriptorsPassed:
+        return False
+    return len(unframed(unread + relay.front + waiting)) <= int(_MOST_WAITING.read_text())
+
+
+def put_back(relays: Iterable[HomeRelay], unread: Mapping[int, bytes], directory: Path) -> bool:
+    """Have the sockets of these relays hold what was `unread`, by relay, and what is in front at home.  False when one
+    of them does not take it, as more was said meanwhile: all but what was unread is in front at home then.
+
+    `directory`: to be made, and ours alone.  Raises OSError.
+    """
+    names = HiddenNames(directory)
+    filled: list[tuple[HomeRelay, list[bytes]]] = []
+    try:
+        for relay in relays:
+            given = unread.get(relay.number, b"")
+            if relay.is_socket and relay.fd >= 0 and (given or relay.front):
+                first = unframed(given)
+                with socket_of(relay.fd) as sock:
+                    rest = _put_in_front(sock, first + unframed(relay.front), names)
+                relay.front = b"".join(map(framed, rest[len(first) :]))
+                if rest:
+                    _take_out(filled)
+                    return False
+                filled.append((relay, first))
+    finally:
+        names.close()
+    return True
+
+
+def _take_out(filled: Iterable[tuple[HomeRelay, list[bytes]]]) -> None:
+    """Have in front at home what these hold, but for what was unread of each."""
+    for relay, first in filled:
+        with socket_of(relay.fd) as sock:
+            rest = _without(unframed(unread_in(sock, with_sender=True)), first)
+        relay.front = b"".join(map(framed, rest))
+
+
+def _put_in_front(sock: socket.socket, packets: list[bytes], names: HiddenNames) -> list[bytes]:
+    """Nothing when `sock` holds them in front of all others; else they and all others, which it holds no more."""
+    wanted, sent = packets, 0
+    address = address_of(sock)
+    try:
+        for _ in range(_TRIES):
+            wanted = wanted + _without(unframed(unread_in(sock, with_sender=True)), wanted[:sent])
+            sent = 0
+            with contextlib.suppress(OSError):  # it is full, or a sender cannot have its name again
+                for packet in wanted:
+                    _send(packet, address, names)
+                    sent += 1
+                if unframed(unread_in(sock, with_sender=True, keep=True))[:sent] == wanted:
+                    return []
+    finally:
+        if isinstance(address, int):
+            os.close(address)
+    return wanted + _without(unframed(unread_in(sock, with_sender=True)), wanted[:sent])
+
+
+def _without(packets: list[bytes], known: list[bytes]) -> list[bytes]:
+    """`packets` but for the `known` ones, which are among them in this order."""
+    others, left = [], iter(known)
+    expected = next(left, None)
+    for packet in packets:
+        if packet == expected:
+            expected = next(left, None)
+        else:
+            others.append(packet)
+    return others
+
+
+def _send(packet: bytes, address: int | bytes, names: HiddenNames) -> None:
+    name, datagram = split_sender(packet)
+    with _sender(name, names) as sock:
+        sock.sendmsg([datagram], [], socket.MSG_DONTWAIT, reach(address))
+
+
+def _sender(name: bytes, names: HiddenNames) -> socket.socket:
+    """A socket of this name: an abstract one belongs to one socket at a time, whoever has that."""
+    if name.startswith(b"\0"):
+        for one in unix_sockets().values():
+            if one.name == name and (found := find_socket(one.inode)) is not None:
+                return found
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    try:
+        room_to_send(sock)
+        if name.startswith(b"\0"):
+            sock.bind(name)
+        elif name:
+            names.bind(sock, name)
+    except OSError:
+        sock.close()
+        raise
+    return sock

@@ -1,0 +1,50 @@
+"""Names for unix sockets that lead nowhere: a socket tells the name by which it was bound, wherever that was."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from migrated.linux import syscalls
+
+_ROOT = "root"
+
+
+class HiddenNames:
+    """Binds sockets below `directory`, which is made for that, and leaves nothing there."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        # A thread of its own, as it changes its root directory.
+        self._thread = ThreadPoolExecutor(1, "names", initializer=self._begin)
+
+    def bind(self, sock: socket.socket, name: bytes) -> None:
+        """Give it this name, which is a path.  Soon done.  Raises OSError."""
+        self._thread.submit(self._bind, sock, name).result()
+
+    def close(self) -> None:
+        """Bind no more."""
+        self._thread.shutdown()
+        shutil.rmtree(self._directory, ignore_errors=True)
+
+    def _begin(self) -> None:
+        syscalls.unshare(syscalls.CLONE_FS)
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+
+    def _bind(self, sock: socket.socket, name: bytes) -> None:
+        outside = os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        root = self._directory / _ROOT
+        root.mkdir()
+        try:
+            os.chroot(root)
+            os.chdir("/")
+            os.makedirs(os.path.dirname(name) or b".", exist_ok=True)
+            sock.bind(name)
+        finally:
+            os.fchdir(outside)
+            os.chroot(".")
+            os.close(outside)
+            shutil.rmtree(root)

@@ -1,1 +1,0 @@
-"""The processes that outlive the daemon: one per process away, one per guest."""

@@ -1,0 +1,100 @@
+"""A look at a process that is not spoilt by a moment: while a family starts programs, reasons come and go."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Sequence
+
+import msgspec
+
+from migrated.probe.fds_in_flight import IN_FLIGHT, in_flight_reason
+from migrated.probe.socket_state import BEGINS, CALLS
+from migrated.probe.status import ProcessVanished, stat_fields, state_of
+from migrated.probe.tree import Survey
+from migrated.survey.check import survey
+from migrated.survey.root_access import denied_reasons, served_paths
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+_TRIES = 20
+_SERVER_S = scaled(10.0)
+_PAUSE_S = 0.05
+_END_S, _END_PAUSE_S = 1.0, 0.01
+_PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
+SETTLING_S = scaled(1.0)
+"""How long a move waits for what may settle, or never does."""
+_CALL_LOOKS, _CALL_PAUSE_S = 20, 0.001
+_ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
+
+
+async def survey_patiently(pid: int) -> Survey:
+    """As `survey`, but reasons against a process with children, or one that calls somebody, must last for a second.
+
+    One that seems to have no children may have forked during the look: it gets another.  This also asks file servers
+    what root may do, for which `survey` must not wait.  Raises ProcessVanished.
+    """
+    found = survey(pid)
+    alone = 0
+    for _ in range(_TRIES):
+        alone += not (found.members or found.zombies or {CALLS, BEGINS} & set(found.reasons))
+        if not found.reasons or alone > 1:
+            break
+        await asyncio.sleep(_PAUSE_S)
+        found = survey(pid)
+    if found.reasons:
+        return found
+    return msgspec.structs.replace(found, reasons=await _in_flight_reasons(found) or await _root_reasons(found))
+
+
+async def _in_flight_reasons(found: Survey) -> list[str]:
+    for _ in range(_TRIES):
+        if not in_flight_reason(one.facts.pid for one in found.everyone):
+            return []
+        await asyncio.sleep(_PAUSE_S)
+    return [IN_FLIGHT]
+
+
+async def _root_reasons(found: Survey) -> list[str]:
+    if not (paths := served_paths(found)):
+        return []
+    try:
+        return await asyncio.wait_for(asyncio.to_thread(denied_reasons, paths), _SERVER_S)
+    except TimeoutError:
+        return ["the server of one of its files does not answer"]
+
+
+async def until_settled(is_unsettled: Callable[[Sequence[int]], bool], family: Sequence[int]) -> None:
+    """Return when this is not so any more of these processes, or soon anyway."""
+    for _ in range(_CALL_LOOKS):
+        await asyncio.sleep(_CALL_PAUSE_S)
+        if not is_unsettled(family):
+            return
+
+
+async def has_ended_for(error: MosixError, pid: int) -> bool:
+    """Whether the process has ended, whose move has failed so.  Its end and the news of it race with what a move says
+    of a process that answers no more.
+    """
+    end = time.monotonic() + (_END_S if error.code in _PERHAPS_ENDED else 0.0)
+    while not (ended := _has_ended(pid)) and time.monotonic() < end:
+        await asyncio.sleep(_END_PAUSE_S)
+    return ended
+
+
+def _has_ended(pid: int) -> bool:
+    try:
+        fields = stat_fields(pid)
+        return fields[0] in "ZX" and int(fields[17]) <= 1  # else only its main thread has
+    except (ProcessVanished, OSError):
+        return True
+
+
+def until_asleep(pids: Iterable[int]) -> None:
+    """Block until these frozen processes show whether they are stopped, for a second at most.  One that a tracer has
+    just let go counts as frozen all along, but is shown as running until it has had the processor.
+    """
+    deadline = time.monotonic() + _ASLEEP_S
+    for pid in pids:
+        while state_of(pid) == "R" and time.monotonic() < deadline:
+            time.sleep(_ASLEEP_LOOK_S)

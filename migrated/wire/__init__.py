@@ -1,0 +1,1 @@
+"""The link between two shims, and the messages of the commit protocol."""

@@ -1,0 +1,34 @@
+"""Images on a link, in as many messages as they take: what connections hold unread can be many megabytes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from migrated.wire.link import Link
+from migrated.wire.messages import Images
+
+_PART_BYTES = 4 << 20
+
+
+async def send_images(link: Link, images: Mapping[str, bytes]) -> None:
+    """Send them; the last message says that they are complete.  Raises LinkLost."""
+    for part in _parts(images):
+        await link.send(Images(part, are_complete=False))
+    await link.send(Images({}))
+
+
+def _parts(images: Mapping[str, bytes]) -> Iterator[dict[str, bytes]]:
+    """Small ones together, large ones in pieces.  An empty one has a part, too: it must be there."""
+    part: dict[str, bytes] = {}
+    room = _PART_BYTES
+    for name, data in images.items():
+        while True:
+            part[name], data = data[:room], data[room:]
+            room -= len(part[name])
+            if room:
+                break
+            yield part
+            part, room = {}, _PART_BYTES
+            if not data:
+                break
+    yield part

@@ -1,0 +1,371 @@
+"""The connection between a home shim and a guest shim, as an ordered stream of messages.
+
+Wraps an asyncio TLS stream.  `send` waits for room, so a slow peer slows its relay and nothing else is buffered
+without bound.  Each end keeps the messages that the other has not acknowledged.  Until the guest is told to run, a
+broken connection ends the link.  After that home connects again, both ends state how many messages they have received,
+and each sends the rest once more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any
+
+from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.mfs.protocol.sequence import Order
+from migrated.relay.input_messages import InputShown
+from migrated.resources.inet.messages import Frame
+from migrated.resources.tasks.messages import SignalSent
+from migrated.wire.framing import frame_length, pack, unpack
+from migrated.wire.link_messages import AckRequest, Goodbye, Received
+from migrated.wire.messages import AnyMessage, BadMessage, Data, EndOfInput, Hello, LeaseAsked, LeaseGranted, Signal
+from migrated.wire.tls_streams import notice_outages, tune
+from migrated.wire.write_barrier import BehindFiles
+from omprotocol.certificates import Identity, client_context, node_name, peer_node
+from omprotocol.errors import MosixError, PeerRefused, PeerUnreachable
+from omprotocol.timeouts import scaled
+
+CONNECT_TIMEOUT_S = scaled(10.0)
+SEND_TIMEOUT_S = scaled(30.0)
+"""How long the other side may take nothing before a link that does not survive outages counts as lost."""
+_HEAD_BYTES = 4
+_FULL_BYTES = 1 << 20
+_ACKNOWLEDGED_BYTES = 256 << 10
+"""An acknowledgement is sent after so many."""
+_WORDS = (Data, InputShown, EndOfInput, Frame, Signal, SignalSent)
+"""By which a program tells another something."""
+Recover = Callable[[], Coroutine[Any, Any, str]]
+"""Runs while the link has no connection, and is cancelled when it has one.  A text is the reason to give up."""
+
+
+class LinkLost(MosixError):
+    """The connection to the other shim is gone."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__("link-lost", f"The connection to the other node was lost: {why}.")
+
+
+class CalledOff(LinkLost):
+    """Home has booked the place before it knew that the process cannot come."""
+
+
+class Connection:
+    """One TLS connection of a link."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.writer = writer
+        self._reader = reader
+        self._length: int | None = None
+
+    @property
+    def peer(self) -> int:
+        """The node number in the other end's certificate."""
+        return peer_node(self.writer.get_extra_info("ssl_object"))
+
+    async def read(self) -> bytes:
+        """The body of the next frame; nothing is lost when this is cancelled.  Raises LinkLost, BadMessage."""
+        try:
+            if self._length is None:
+                self._length = frame_length(await self._reader.readexactly(_HEAD_BYTES))
+            body = await self._reader.readexactly(self._length)
+        except asyncio.IncompleteReadError:
+            raise LinkLost("the other side ended it") from None
+        except OSError as error:
+            raise LinkLost(error.strerror or str(error)) from None
+        self._length = None
+        return body
+
+    def write(self, frame: bytes) -> None:
+        """Queue a frame, unless the connection is gone."""
+        if not self.writer.is_closing():
+            self.writer.write(frame)
+
+    def abort(self) -> None:
+        """Drop the connection at once."""
+        with contextlib.suppress(AttributeError):  # a TLS transport that is torn down has nothing left to abort
+            self.writer.transport.abort()
+
+
+class Link:
+    """Not safe for two concurrent readers; sending from several tasks is.
+
+    `hello`: how the connection was introduced.  `order`: that of the files, behind which all but the lease is sent.
+    """
+
+    def __init__(self, connection: Connection, hello: Hello, order: Order | None = None) -> None:
+        self.hello = hello
+        self._connection = connection
+        self._behind = BehindFiles(order, self._write) if order is not None else None
+        self.before_words: Callable[[], Iterable[AnyMessage]] = tuple
+        """What is to go ahead of everything by which a program tells another something."""
+        self.bytes_sent = 0
+        self.bytes_received = 0
+        self.received = 0
+        """Messages, without acknowledgements."""
+        self._acknowledges = hello.protocol != FIRST_PROTOCOL
+        self._unacknowledged: deque[bytes] = deque()
+        self._unacknowledged_bytes = 0
+        self._acknowledged = 0
+        self._acknowledge_at_bytes = _ACKNOWLEDGED_BYTES
+        self._recover: Recover | None = None
+        self._is_interrupted = False
+        self._is_closed = False
+        self._changed = asyncio.Event()
+
+    @property
+    def is_closed(self) -> bool:
+        """Nothing more can be sent, now or later."""
+        return self._is_closed or (self._recover is None and self._connection.writer.is_closing())
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether it has a connection that is not known to be broken."""
+        return not (self._is_interrupted or self._connection.writer.is_closing())
+
+    @property
+    def is_full(self) -> bool:
+        """So much waits to be sent that what can wait should."""
+        waiting_bytes = self._behind.waiting_bytes if self._behind is not None else 0
+        if not self.is_connected:
+            return self._unacknowledged_bytes + waiting_bytes > _FULL_BYTES
+        return self._connection.writer.transport.get_write_buffer_size() + waiting_bytes > _FULL_BYTES
+
+    def survive_outages(self, recover: Recover) -> None:
+        """From now on a broken connection is waited out, if the peer's protocol can do that."""
+        if self._acknowledges and not self.is_closed:
+            self._recover = recover
+            notice_outages(self._connection.writer.get_extra_info("socket"))
+
+    async def send(self, message: AnyMessage) -> None:
+        """Send and wait for room; through an outage if the link survives them.  Raises LinkLost."""
+        if self.is_closed:
+            raise LinkLost("it is closed")
+        self.post(message)
+        try:
+            async with asyncio.timeout(SEND_TIMEOUT_S if self._recover is None else None):
+                if self.is_connected:
+                    await self._connection.writer.drain()
+        except OSError as error:  # TimeoutError is one
+            if self._recover is None:
+                self.close()
+                raise LinkLost(str(error) or f"it took nothing for {SEND_TIMEOUT_S:g} s") from None
+        await self._until(lambda: self.is_connected or not self.is_full)
+
+    def post(self, message: AnyMessage) -> None:
+        """Queue without waiting: for small messages sent from a callback.
+
+        Into a closed link it goes unsent: what the other side said last may still be unread, and only `receive`
+        tells that the link is lost.
+        """
+        if self.is_closed:
+            return
+        for first in self.before_words() if isinstance(message, _WORDS) else ():
+            self.post(first)
+        frame = pack(message)
+        if self._behind is not None and not isinstance(message, LeaseAsked | LeaseGranted):
+            self._behind.post(frame)
+        else:
+            self._write(frame)
+        self.bytes_sent += len(frame)
+
+    async def receive(self) -> AnyMessage:
+        """The next message.  Raises LinkLost at the end of the link, BadMessage on nonsense."""
+        while True:
+            body = await self._next_frame()
+            message = unpack(body)
+            if isinstance(message, Received):
+                self._forget_up_to(message.count)
+                continue
+            if isinstance(message, Goodbye):
+                self._end()
+                raise LinkLost("the other side ended it")
+            self.received += 1
+            self.bytes_received += len(body)
+            is_request = isinstance(message, AckRequest)
+            if is_request or (self._acknowledges and self.bytes_received >= self._acknowledge_at_bytes):
+                self._acknowledge_at_bytes = self.bytes_received + _ACKNOWLEDGED_BYTES
+                self._connection.write(pack(Received(self.received)))
+            if not is_request:
+                return message
+
+    def interrupt(self) -> None:
+        """Give up the present connection, and whatever is unread in it."""
+        if not self._is_interrupted:
+            self._is_interrupted = True
+            self._connection.abort()
+
+    def resume(self, connection: Connection, peer_received: int) -> None:
+        """Go on over `connection`, on which the peer is told what has arrived here and gets what it lacks.
+
+        Raises LinkLost when the link is over, BadMessage for a count that cannot be.
+        """
+        if self._recover is None or self._is_closed:
+            raise LinkLost("it is closed")
+        self._forget_up_to(peer_received)
+        self.interrupt()
+        notice_outages(connection.writer.get_extra_info("socket"))
+        self._connection, self._is_interrupted = connection, False
+        for frame in (pack(Received(self.received)), *self._unacknowledged):
+            connection.write(frame)
+        self._changed.set()
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether home still lacks something that the guest has written into files."""
+        return self._behind is not None and self._behind.is_behind
+
+    async def caught_up(self) -> None:
+        """Return when home has all that the guest has written, and all that was posted is on its way."""
+        if self._behind is not None:
+            await self._behind.passed()
+
+    async def delivered(self) -> None:
+        """Return when the peer has all that was posted, or the link is over.  Another task must be receiving."""
+        if self._recover is not None:
+            self.post(AckRequest())
+        await self.caught_up()
+        posted = self._acknowledged + len(self._unacknowledged)
+        await self._until(lambda: self._acknowledged >= posted)
+
+    def close(self) -> None:
+        """Drop the connection at once, and make no other."""
+        if self._behind is not None:
+            self._behind.close()
+        self._say_goodbye()
+        self._connection.abort()
+
+    async def finish(self, timeout_s: float) -> None:
+        """Flush what was sent and close, within `timeout_s`."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self.caught_up()
+                self._say_goodbye()
+                writer = self._connection.writer
+                await writer.drain()
+                writer.close()
+                await writer.wait_closed()
+        except (OSError, TimeoutError):
+            self.close()
+
+    def _say_goodbye(self) -> None:
+        if self._recover is not None:
+            self._connection.write(pack(Goodbye()))
+        self._end()
+
+    def _end(self) -> None:
+        self._is_closed, self._recover = True, None
+        self._changed.set()
+
+    def _write(self, frame: bytes) -> None:
+        if self._acknowledges:
+            self._unacknowledged.append(frame)
+            self._unacknowledged_bytes += len(frame)
+        if not self._is_interrupted:
+            self._connection.write(frame)
+
+    def _forget_up_to(self, count: int) -> None:
+        if not 0 <= count - self._acknowledged <= len(self._unacknowledged):
+            raise BadMessage(f"{count} messages cannot have been received")
+        while self._acknowledged < count:
+            self._unacknowledged_bytes -= len(self._unacknowledged.popleft())
+            self._acknowledged += 1
+        self._changed.set()
+
+    async def _until(self, is_so: Callable[[], bool]) -> None:
+        """Also returns when there is no outage to wait out any more."""
+        while self._recover is not None and not is_so():
+            self._changed.clear()
+            await self._changed.wait()
+
+    async def _next_frame(self) -> bytes:
+        while True:
+            if self._is_interrupted:
+                await self._wait_out_outage()
+            connection = self._connection
+            try:
+                body = await connection.read()
+            except LinkLost:
+                if self._recover is None:
+                    raise
+                if connection is self._connection:
+                    self.interrupt()
+            else:
+                if connection is self._connection and not self._is_interrupted:  # else it will be sent again
+                    return body
+
+    async def _wait_out_outage(self) -> None:
+        if self._recover is None:
+            raise LinkLost("it is closed")
+        recovering = asyncio.create_task(self._recover(), name="recovering the link")
+        resumed = asyncio.create_task(self._until(lambda: not self._is_interrupted), name="link resumed")
+        try:
+            await asyncio.wait({recovering, resumed}, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            recovering.cancel()
+            resumed.cancel()
+        if self._is_interrupted:
+            self.close()
+            raise LinkLost(recovering.result() if recovering.done() else "it is closed")
+
+
+async def connect(address: str, port: int, identity: Identity, node: int, hello: Hello, order: Order | None) -> Link:
+    """Connect to the shim of `node` and introduce ourselves.  Raises PeerUnreachable, PeerRefused."""
+    return Link(await _open(address, port, identity, node, hello), hello, order)
+
+
+async def reconnect(link: Link, address: str, port: int, identity: Identity, node: int) -> None:
+    """At home: give an interrupted link a new connection.  Raises MosixError."""
+    connection = await _open(address, port, identity, node, link.hello)
+    try:
+        connection.write(pack(Received(link.received)))
+        link.resume(connection, await peers_count(connection))
+    except BaseException:
+        connection.abort()
+        raise
+
+
+async def peers_count(connection: Connection) -> int:
+    """How many messages the peer has received, which it says first on a later connection.  Raises MosixError."""
+    message = await _first_message(connection)
+    if not isinstance(message, Received):
+        raise BadMessage(f"{type(message).__name__} out of turn")
+    return message.count
+
+
+async def introduced(connection: Connection, home: int, expected: Hello) -> bool:
+    """True when the first message of an accepted connection is the expected hello of node `home`."""
+    try:
+        return await _first_message(connection) == expected and connection.peer == home
+    except MosixError:
+        return False
+
+
+async def _first_message(connection: Connection) -> AnyMessage:
+    try:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            return unpack(await connection.read())
+    except TimeoutError:
+        raise LinkLost("no answer in time") from None
+
+
+async def _open(address: str, port: int, identity: Identity, node: int, hello: Hello) -> Connection:
+    try:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(
+                address, port, ssl=client_context(identity), server_hostname=node_name(node)
+            )
+        tune(writer.get_extra_info("socket"))
+    except ssl.SSLError as error:
+        raise PeerRefused(
+            "peer-refused", f"Node {node} ({address}) refused the connection: {error.reason}.", 3
+        ) from None
+    except OSError as error:
+        why = error.strerror or "no answer in time"
+        raise PeerUnreachable("peer-unreachable", f"Node {node} ({address}) cannot be reached: {why}.", 4) from None
+    connection = Connection(reader, writer)
+    connection.write(pack(hello))
+    return connection

@@ -1,0 +1,142 @@
+"""Blocking TLS streams between shims: for the page stream and the file server, each in a process of its own.
+
+Both ends are authenticated by the cluster's certificates; the first message is a hello with the offer's token.
+Everything here blocks, with a deadline, and must never run in an event loop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+from collections.abc import Iterator
+from typing import TypeVar
+
+from migrated.linux.buffers import buffer
+from migrated.linux.poll import readable
+from migrated.wire.framing import frame_length, pack, unpack
+from migrated.wire.messages import BadMessage, Hello
+from omprotocol.certificates import Identity, client_context, node_name, peer_node, server_context
+from omprotocol.errors import PeerRefused, PeerUnreachable
+from omprotocol.timeouts import scaled
+
+CONNECT_TIMEOUT_S = scaled(10.0)
+KEEPALIVE_IDLE_S = 20
+KEEPALIVE_INTERVAL_S = 10
+KEEPALIVE_PROBES = 5
+OUTAGE_S = scaled(8)
+"""After so long without an acknowledgement, a connection that can be made anew is dropped: TCP would wait up to two
+minutes between its own attempts.
+"""
+_OUTAGE_PROBE_S = 2
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 2.0
+_Socket = TypeVar("_Socket", bound=socket.socket)
+_CHUNK_BYTES = 256 << 10
+STALL_S = scaled(20.0)
+"""How long a page stream may stand still: its process is frozen meanwhile."""
+
+
+def dial(address: str, port: int, identity: Identity, node: int, hello: Hello) -> ssl.SSLSocket:
+    """Connect to the shim of `node`.  The socket returned blocks.  Raises PeerUnreachable, PeerRefused."""
+    try:
+        plain = socket.create_connection((address, port), timeout=CONNECT_TIMEOUT_S)
+    except OSError as error:
+        why = error.strerror or "no answer in time"
+        raise PeerUnreachable("peer-unreachable", f"Node {node} ({address}) cannot be reached: {why}.", 4) from None
+    try:
+        tune(plain)
+        secure = client_context(identity).wrap_socket(plain, server_hostname=node_name(node))
+        secure.sendall(pack(hello))
+        secure.settimeout(None)
+    except (ssl.SSLError, OSError) as error:
+        plain.close()
+        raise PeerRefused("peer-refused", f"Node {node} ({address}) refused the connection: {error}.", 3) from None
+    return secure
+
+
+def answer(listener: socket.socket, identity: Identity, home: int, expected: Hello, timeout_s: float) -> ssl.SSLSocket:
+    """Wait for the one expected caller; strangers are dropped.  Raises PeerUnreachable after `timeout_s`."""
+    context = server_context(identity)
+    listener.settimeout(timeout_s)
+    while True:
+        try:
+            plain, _ = listener.accept()
+        except (OSError, TimeoutError):
+            raise PeerUnreachable("peer-unreachable", f"Node {home} did not connect in time.", 5) from None
+        plain.settimeout(CONNECT_TIMEOUT_S)
+        secure: ssl.SSLSocket | None = None
+        try:
+            tune(plain)
+            secure = context.wrap_socket(plain, server_side=True)
+            if peer_node(secure) == home and _first_message(secure) == expected:
+                secure.settimeout(None)
+                return secure
+        except (ssl.SSLError, OSError, ValueError, BadMessage):
+            pass  # a stranger, or noise: the expected caller may still come
+        (secure or plain).close()
+
+
+def tune(connection: socket.socket) -> None:
+    """No delay for small messages, and keepalive so that a dead machine is noticed."""
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+
+
+def notice_outages(connection: _Socket) -> _Socket:
+    """Have the connection fail after OUTAGE_S of silence, also while it is idle."""
+    with contextlib.suppress(OSError):  # it has failed already, which its next use shows
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, OUTAGE_S // 2)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _OUTAGE_PROBE_S)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, OUTAGE_S * 1000)
+    return connection
+
+
+def pauses(first_s: float = _FIRST_PAUSE_S) -> Iterator[float]:
+    """The times between attempts to reach a peer, growing to two seconds."""
+    pause_s = first_s
+    while True:
+        yield pause_s
+        pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+
+
+def join(local: socket.socket, remote: ssl.SSLSocket) -> int:
+    """Carry bytes between a local socket and a TLS stream until either ends; returns bytes carried.
+
+    An end on one side is passed on by closing both: CRIU's page stream is over when either side closes.  So is one that
+    has stood still for STALL_S after its first bytes.
+    """
+    carried = 0
+    room = buffer(_CHUNK_BYTES)
+    with contextlib.suppress(OSError, ssl.SSLError):
+        for each in (local, remote):
+            each.settimeout(STALL_S)
+        while True:
+            patience_s = STALL_S if carried else None
+            ready = [remote] if remote.pending() else readable([local, remote], patience_s)
+            if not ready:
+                return carried
+            for source in ready:
+                count = source.recv_into(room)
+                if not count:
+                    return carried
+                (local if source is remote else remote).sendall(room[:count])
+                carried += count
+    return carried
+
+
+def _first_message(secure: ssl.SSLSocket) -> object:
+    head = _exactly(secure, 4)
+    return unpack(_exactly(secure, min(frame_length(head), 4096)))
+
+
+def _exactly(secure: ssl.SSLSocket, count: int) -> bytes:
+    got = b""
+    while len(got) < count:
+        part = secure.recv(count - len(got))
+        if not part:
+            raise BadMessage("the connection ended")
+        got += part
+    return got

@@ -1,0 +1,90 @@
+"""What a shim says waits until the other node knows what was done to files before that.
+
+Who hears by a pipe, a signal or a connection that a file is written must find it written: at home, although the pump
+answers small writes ahead (migrated.mfs.protocol.write_behind), and away, although the kernel there remembers what it was told
+(migrated.mfs.protocol.invalidation_order).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import os
+import time
+from collections import deque
+from collections.abc import Callable
+
+from migrated.mfs.protocol.sequence import Order
+
+_DRAINED_BYTES = 1 << 16
+
+
+class BehindFiles:
+    """Frames on their way to `write`, in order.  Owned by the shim's event loop."""
+
+    def __init__(self, order: Order, write: Callable[[bytes], None]) -> None:
+        self._order = order
+        self._write = write
+        self._waiting: deque[tuple[int, float, bytes]] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_over = False
+        self.waiting_bytes = 0
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the other node has not dealt with everything yet, and still may."""
+        return not self._is_over and self._order.behind > 0
+
+    def post(self, frame: bytes) -> None:
+        """Write the frame now, or when the other node is as far as this one is now."""
+        self._order.look()
+        if not self._waiting:
+            if not self.is_behind:
+                self._write(frame)
+                return
+            asyncio.get_running_loop().add_reader(self._order.changed, self._go_on)
+        self._waiting.append((self._order.begun, time.monotonic() + self._order.patience_s, frame))
+        self.waiting_bytes += len(frame)
+        if len(self._waiting) == 1:
+            self._set_timer()
+
+    def close(self) -> None:
+        """Give up what waits."""
+        if self._waiting:
+            asyncio.get_running_loop().remove_reader(self._order.changed)
+        self._waiting.clear()
+        self.waiting_bytes = 0
+        self._is_over = True
+        self._set_timer()
+
+    async def passed(self) -> None:
+        """Return when the other node has caught up and nothing waits any more."""
+        while self._waiting or self.is_behind:
+            if not self._waiting:
+                self._look()
+            await asyncio.sleep(0.001)
+
+    def _look(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            if not os.read(self._order.changed, _DRAINED_BYTES):
+                self._is_over = True  # the guest has no files any more, and will end
+
+    def _go_on(self) -> None:
+        self._look()
+        while self._waiting:
+            behind, until_s, frame = self._waiting[0]
+            if not self._is_over and self._order.done < behind and time.monotonic() < until_s:
+                break
+            self._waiting.popleft()
+            self.waiting_bytes -= len(frame)
+            self._write(frame)
+        if not self._waiting:
+            asyncio.get_running_loop().remove_reader(self._order.changed)
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._waiting and (until_s := self._waiting[0][1]) < math.inf:
+            self._timer = asyncio.get_running_loop().call_later(until_s - time.monotonic(), self._go_on)

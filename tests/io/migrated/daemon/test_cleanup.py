@@ -1,0 +1,37 @@
+"""What killed guest shims have left is removed, and nothing else."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from migrated.daemon.cleanup import guest_names, sweep_guests
+
+RECORD_OF_AN_ENDED_SHIM = b'{"pid":9,"home":1,"uid":0,"command":"job","shim_pid":1,"shim_start_ticks":-1}'
+
+
+def test_a_guest_that_arrives_meanwhile_is_not_swept_away(tmp_path: Path) -> None:
+    for name in ("0a", "0b"):
+        (tmp_path / "guests" / name / "images").mkdir(parents=True)
+    (tmp_path / "guests" / "0b" / "guest.json").write_bytes(RECORD_OF_AN_ENDED_SHIM)
+    present = guest_names(tmp_path)
+    (tmp_path / "guests" / "0c" / "images").mkdir(parents=True)
+    sweep_guests(tmp_path, present)
+    assert guest_names(tmp_path) == {"0a", "0c"}  # the first may still say who it is
+    sweep_guests(tmp_path, present, unborn=True)
+    assert guest_names(tmp_path) == {"0c"}
+
+
+@pytest.mark.parametrize("record", [b"", RECORD_OF_AN_ENDED_SHIM[:30], b"\xff", b"{}", b'{"version":99}', None])
+def test_a_guest_whose_record_cannot_be_read_is_reported_and_left_running(record, tmp_path, caplog) -> None:
+    directory = tmp_path / "guests" / "0a"
+    directory.mkdir(parents=True)
+    (directory / "ran").touch()
+    if record is not None:
+        (directory / "guest.json").write_bytes(record)
+    sweep_guests(tmp_path, {"0a"}, unborn=True)
+    assert guest_names(tmp_path) == {"0a"}
+    assert [(line.message, str(directory) in line.why) for line in caplog.records] == [
+        ("guest.record_unreadable", True)
+    ]

@@ -1,0 +1,47 @@
+"""A refusal names the device or the shared memory that holds a real process."""
+
+import mmap
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from migrated.daemon.refusal import refusal
+from migrated.survey.check import survey
+
+
+@contextmanager
+def running(code: str) -> Iterator[int]:
+    program = f"import mmap, os, sys\n{code}\nprint(flush=True)\nsys.stdin.read()"
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", program], stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        assert process.stdout
+        assert process.stdout.readline() == b"\n"
+        yield process.pid
+
+
+def test_shared_memory_is_named_with_the_other_process(tmp_path: Path) -> None:
+    path = tmp_path / "shared"
+    path.write_bytes(bytes(4096))
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0):
+        with running(f"kept = mmap.mmap(os.open({str(path)!r}, os.O_RDWR), 0)") as pid:
+            error = refusal(pid, survey(pid).reasons, 255)
+    assert error.message.startswith(
+        f"Process #{pid} is unmovable: it shares the memory of {path} with process {os.getpid()} ("
+    )
+    assert error.message.endswith("can only move together: try their common parent.")
+    assert error.to_wire()["reasons"] == ["monkey"]
+
+
+@pytest.mark.fuse
+def test_a_device_is_named_with_its_descriptor() -> None:
+    with running("os.dup2(os.open('/dev/fuse', os.O_PATH), 9); os.close(3)") as pid:
+        error = refusal(pid, survey(pid).reasons, 255)
+    assert error.message == (
+        f"Process #{pid} is unmovable: it has the device /dev/fuse open (descriptor 9). It keeps running at home. "
+        "It can move once it has closed the device."
+    )

@@ -1,0 +1,93 @@
+"""A process that is suspended for want of memory: unnoticed, for a while, and never for good."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from migrated.daemon.suspensions import Holds
+from migrated.linux.spawn import Shims
+from omdiscd.balancing.sampler import cpu_used_s
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+DEADLINE_S = 60.0
+
+
+@pytest.fixture
+def job() -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen([sys.executable, "-c", "while True: pass"]) as process:
+        yield process
+        process.kill()
+
+
+async def _until_it_runs(pid: int) -> None:
+    before, deadline = cpu_used_s(pid), time.monotonic() + DEADLINE_S
+    while cpu_used_s(pid) <= before:
+        assert time.monotonic() < deadline, "it stands still"
+        await asyncio.sleep(0.01)
+
+
+async def _held(holds: Holds, pid: int, seconds: float = 300.0) -> asyncio.Task[None]:
+    """Suspend it; the CPU time of a process that really stands still does not grow."""
+    task = asyncio.create_task(holds.hold(pid, seconds))
+    deadline = time.monotonic() + DEADLINE_S
+    while not holds.shim_of(pid):
+        assert not task.done()
+        assert time.monotonic() < deadline
+        await asyncio.sleep(0.01)
+    return task
+
+
+async def test_it_stands_still_until_it_is_let_go(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
+    shims = Shims()
+    holds = Holds(tmp_path, shims)
+    try:
+        task = await _held(holds, job.pid)
+        before = cpu_used_s(job.pid)
+        assert os.waitid(os.P_PID, job.pid, os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
+        await asyncio.sleep(0.1)
+        assert cpu_used_s(job.pid) == before
+        await holds.let_go(job.pid)
+        await task
+        await _until_it_runs(job.pid)
+        assert list((tmp_path / "held").iterdir()) == []
+    finally:
+        shims.close()
+
+
+async def test_it_goes_on_by_itself(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
+    shims = Shims()
+    try:
+        await Holds(tmp_path, shims).hold(job.pid, 0.05)
+        await _until_it_runs(job.pid)
+    finally:
+        shims.close()
+
+
+async def test_neither_a_killed_shim_nor_a_killed_daemon_leaves_it_standing(
+    tmp_path: Path, job: subprocess.Popen[bytes]
+) -> None:
+    shims = Shims()
+    holds = Holds(tmp_path, shims)
+    task = await _held(holds, job.pid)
+    os.kill(holds.shim_of(job.pid), signal.SIGKILL)
+    await task
+    await _until_it_runs(job.pid)
+
+    task = await _held(holds, job.pid)
+    shim = holds.shim_of(job.pid)
+    task.cancel()  # the daemon is gone, and so is its shim
+    os.kill(shim, signal.SIGKILL)
+    shims.close()
+    later = Shims()
+    await Holds(tmp_path, later).put_right()
+    await _until_it_runs(job.pid)
+    later.close()

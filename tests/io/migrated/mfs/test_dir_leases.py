@@ -1,0 +1,319 @@
+"""Lookups that the guest's end answers from a roster are right: of each way to be stale, or to tell too much."""
+
+import errno
+import fcntl
+import mmap
+import os
+import signal
+import struct
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, OPEN_OUT
+from migrated.mfs.protocol.invalidation_order import NewsOrder
+from migrated.mfs.server import attr_leases, dir_lease_grant
+from migrated.mfs.server.session import ServerOptions
+from tests.support.mfs_ends import Ends
+from tests.support.mfs_lab import AWAY, HOME, USER, eventually, in_lab, mounted
+
+pytestmark = [pytest.mark.root, pytest.mark.fuse]
+ENOUGH = 20
+"""Lookups in a small directory after which it has a roster."""
+TOLD = ("told", "other")
+Run = Callable[..., None]
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """Runs work in a lab whose home is a tmpfs with files at rest."""
+    monkeypatch.setattr(attr_leases, "SETTLED_NS", -1_000_000_000)
+
+    def run(work: Callable[[], None]) -> None:
+        def inside() -> None:
+            fs_syscalls.mount("none", str(HOME), "tmpfs", 0, "mode=777")
+            fill(HOME)
+            work()
+
+        in_lab(tmp_path, inside)
+
+    return run
+
+
+@pytest.fixture(params=[False, True], ids=["away", "/mfs"])
+def for_everybody(request: pytest.FixtureRequest) -> bool:
+    return bool(request.param)
+
+
+def fill(directory: Path) -> None:
+    for name in (*TOLD, *(f"file{number}" for number in range(ENOUGH))):
+        (directory / name).write_text("old")
+
+
+def busy(ends: Ends, user: int = 0) -> Ends:
+    for number in range(ENOUGH):
+        ends.look_up(f"file{number}", user)
+    return ends
+
+
+def ask_something_else(ends: Ends) -> None:
+    assert ends.ask(Opcode.GETATTR, ends.top, bytes(16)).is_homes
+
+
+def test_home_is_not_asked(run: Run) -> None:
+    def work() -> None:
+        with mounted(options=ServerOptions(600.0, 600.0, watch=True)) as lab:
+            for number in range(ENOUGH):
+                (AWAY / f"file{number}").stat()
+            os.kill(lab.server_pid, signal.SIGSTOP)
+            assert (AWAY / "told").stat()[:2] == (HOME / "told").stat()[:2]
+            assert not (AWAY / "new").exists()
+            os.kill(lab.server_pid, signal.SIGCONT)
+            assert (AWAY / "told").read_text() == "old"
+            (HOME / "new").touch()
+            eventually((AWAY / "new").exists, "a new file is not found")
+
+    run(work)
+
+
+def test_the_guest_sees_what_it_has_done(run: Run) -> None:
+    def work() -> None:
+        (HOME / "inner").mkdir()
+        with mounted(options=ServerOptions(600.0, 600.0, watch=True)):
+            assert not any((AWAY / f"no{number}").exists() for number in range(ENOUGH))
+            (AWAY / "made").touch()
+            (AWAY / "directory").mkdir()
+            (AWAY / "link").symlink_to("made")
+            (AWAY / "second").hardlink_to(AWAY / "made")
+            (AWAY / "inner/file").touch()
+            (AWAY / "inner/file").rename(AWAY / "moved")
+            for name in ("made", "directory", "link", "second", "moved"):
+                with pytest.raises(FileExistsError):  # for this the kernel looks it up again
+                    os.mkfifo(AWAY / name)
+                assert (AWAY / name).exists()
+
+    run(work)
+
+
+def test_who_waits_for_one_name_asks_home(run: Run, for_everybody: bool) -> None:
+    def work() -> None:
+        ends = Ends(HOME, for_everybody=for_everybody)
+        assert all(ends.look_up("ready").is_homes for _ in range(ENOUGH))
+        assert not [ends.look_up(f"no{number}") for number in range(ENOUGH)][-1].is_homes
+
+    run(work)
+
+
+def test_the_more_files_there_are_the_later_home_looks_at_all(run: Run) -> None:
+    def work() -> None:
+        for number in range(ENOUGH, 798):
+            (HOME / f"file{number}").touch()
+        ends = Ends(HOME)
+        assert [ends.look_up(f"file{number}").is_homes for number in range(200)] == [True] * 100 + [False] * 100
+
+    run(work)
+
+
+CHANGES: dict[str, tuple[str, Callable[[], object], int | None]] = {
+    "made": ("new", lambda: (HOME / "new").write_text("a"), 1),
+    "moved in": ("new", lambda: (HOME / "other").rename(HOME / "new"), 3),
+    "written": ("told", lambda: (HOME / "told").write_text("longer"), 6),
+    "other rights": ("told", lambda: (HOME / "told").chmod(0o600), 3),
+    "removed": ("told", (HOME / "told").unlink, None),
+    "moved away": ("told", lambda: (HOME / "told").rename(HOME / "new"), None),
+    "replaced": ("told", lambda: (HOME / "other").rename(HOME / "told"), 3),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_no_answer_overtakes_a_change(run: Run, for_everybody: bool, change: str) -> None:
+    name, make, size = CHANGES[change]
+
+    def work() -> None:
+        ends = busy(Ends(HOME, for_everybody=for_everybody))
+        make()
+        ask_something_else(ends)
+        answer = ends.look_up(name)
+        assert answer.is_homes
+        assert (None if answer.error else answer.size) == size
+        assert not ends.look_up("never").is_homes
+
+    run(work)
+
+
+@pytest.mark.parametrize("by_the_guest_elsewhere", [False, True])
+def test_what_home_says_waits_for_an_amendment(run: Run, by_the_guest_elsewhere: bool) -> None:
+    def work() -> None:
+        (HOME / "inner").mkdir()
+        ends, order = busy(Ends(HOME)), NewsOrder(600.0)
+        assert ends.session.watch is not None
+        ends.session.watch.keep(order)
+        inner = ends.look_up("inner").node
+        (HOME / "new").touch()
+        if by_the_guest_elsewhere:
+            ends.session.watch.look(inner, [b"new"])
+        else:
+            ends.session.watch.look()
+        order.server_pid = os.getpid()
+        order.look()
+        assert order.behind
+        ends.hear(ends.connection.late())
+        assert ends.look_up("new").error == 0
+
+    run(work)
+
+
+def test_more_changes_than_the_kernel_can_tell_end_all_rosters(run: Run, for_everybody: bool) -> None:
+    def work() -> None:
+        ends = busy(Ends(HOME, for_everybody=for_everybody))
+        for number in range(int(Path("/proc/sys/fs/inotify/max_queued_events").read_text()) + 1):
+            os.utime(HOME / f"file{number % 2}")
+        (HOME / "new").touch()
+        ask_something_else(ends)
+        assert ends.look_up("new").error == 0
+
+    run(work)
+
+
+def test_a_roster_that_home_keeps_no_more_is_withdrawn(run: Run, for_everybody: bool) -> None:
+    def work() -> None:
+        ends = busy(Ends(HOME, for_everybody=for_everybody))
+        assert ends.session.rosters is not None
+        known = len(ends.session.nodes)
+        ends.hear(ends.session.rosters.keeper.take(time.monotonic() + 600.0))
+        assert ends.line.is_lazy()
+        assert ends.look_up("never").is_homes
+        assert not ends.line.is_lazy()
+        assert len(ends.session.nodes) == known - len(TOLD)
+
+    run(work)
+
+
+def test_a_roster_ends_while_home_is_silent(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def work() -> None:
+        ends = busy(Ends(HOME))
+        later = time.monotonic() + 300.0
+        monkeypatch.setattr(time, "monotonic", lambda: later)
+        assert ends.look_up("never").is_homes
+
+    run(work)
+
+
+@pytest.mark.parametrize(("believed_s", "in_all_s"), [(600.0, 600), (10.0, attr_leases.PROMISED_S)])
+def test_the_time_an_answer_may_wait_is_taken_from_its_time_of_belief(
+    run: Run, believed_s: float, in_all_s: int
+) -> None:
+    def work() -> None:
+        answer = busy(Ends(HOME, believed_s=believed_s)).look_up("told")
+        assert not answer.is_homes
+        assert ENTRY_HEAD.unpack(answer.body)[2:4] == (in_all_s - believed_s / 2,) * 2
+
+    run(work)
+
+
+def test_a_change_through_a_mapping_is_found_as_for_any_promise(run: Run, for_everybody: bool) -> None:
+    def work() -> None:
+        ends = busy(Ends(HOME, for_everybody=for_everybody, believed_s=10.0))
+        before = (HOME / "told").stat()
+
+        def shows() -> bool:
+            with open(HOME / "told", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+                mapped[0] = 0
+            return (HOME / "told").stat().st_atime_ns != before.st_atime_ns
+
+        eventually(shows, "the file's times")
+        ends.hear(ends.session.promises.look(time.monotonic() + 10.0))
+        assert ends.look_up("told").is_homes
+        assert not ends.look_up("other").is_homes
+
+    run(work)
+
+
+def test_files_that_change_unheard_are_asked_for(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def work() -> None:
+        (HOME / "directory").mkdir()
+        (HOME / "directory/second").hardlink_to(HOME / "told")
+        (HOME / "fresh").write_text("being written")
+        monkeypatch.setattr(dir_lease_grant, "is_settled", lambda status: status.st_size != len("being written"))
+        ends = busy(Ends(HOME))
+        assert [name for name in ("directory", "fresh", *TOLD) if not ends.look_up(name).is_homes] == ["other"]
+
+    run(work)
+
+
+@pytest.mark.parametrize("way", ["listing", "another user", "another name"])
+def test_the_kernel_hears_nothing_older_of_a_file_that_it_knows(run: Run, way: str) -> None:
+    def work() -> None:
+        (HOME / "inner").mkdir()
+        ends = busy(Ends(HOME))
+        if way == "listing":
+            handle = OPEN_OUT.unpack(ends.ask(Opcode.OPENDIR, ends.top, bytes(8)).body)[0]
+            assert ends.ask(Opcode.READDIRPLUS, ends.top, struct.pack("=QQI20x", handle, 0, 1 << 16)).body
+        elif way == "another user":
+            ends.look_up("told", USER)
+        else:
+            (HOME / "inner/second").hardlink_to(HOME / "told")
+            node = ends.ask(Opcode.LOOKUP, ends.look_up("inner").node, b"second\0").node
+            ends.ask(Opcode.OPEN, node, struct.pack("=II", os.O_WRONLY, 0))
+        assert ends.look_up("told").is_homes
+
+    run(work)
+
+
+@pytest.mark.parametrize("name", [".", "..", ".openmosix-sockets", "x" * 256, "TOLD", "tÖld", "gone (deleted)"])
+def test_names_that_may_be_there_unlisted_are_asked_for(run: Run, name: str) -> None:
+    def work() -> None:
+        assert busy(Ends(HOME)).look_up(name).is_homes
+
+    run(work)
+
+
+@pytest.mark.parametrize("kind", ["/proc/sys", "case folded"])
+def test_a_listing_that_is_not_the_whole_truth_is_no_roster(
+    run: Run, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    def work() -> None:
+        if kind == "case folded":  # few kernels are built with that
+            monkeypatch.setattr(fcntl, "ioctl", lambda *_: struct.pack("=II", 0x40000000, 0))
+        ends = Ends(HOME if kind == "case folded" else Path(kind))
+        assert all(ends.look_up(f"no{number}").is_homes for number in range(ENOUGH))
+
+    run(work)
+
+
+def test_a_directory_that_may_not_be_read_has_no_roster(run: Run) -> None:
+    def work() -> None:
+        HOME.chmod(0o711)
+        ends = busy(Ends(HOME, for_everybody=True), USER)
+        assert ends.look_up("told", USER).is_homes
+        assert ends.look_up("never", USER).is_homes
+
+    run(work)
+
+
+def test_a_roster_serves_its_user_only_and_while_he_has_the_right(run: Run) -> None:
+    def work() -> None:
+        os.chown(HOME, USER, USER)
+        HOME.chmod(0o700)
+        ends = busy(Ends(HOME, for_everybody=True), USER)
+        assert [ends.look_up(name, USER + 1).error for name in ("told", "never")] == [errno.EACCES] * 2
+        assert not ends.look_up("never", USER).is_homes
+        ask_something_else(ends)  # as root
+        os.chown(HOME, 0, 0)
+        ask_something_else(ends)
+        assert [ends.look_up(name, USER).error for name in ("other", "never")] == [errno.EACCES] * 2
+
+    run(work)
+
+
+def test_the_owners_directory_keeps_its_time_of_access(run: Run) -> None:
+    def work() -> None:
+        os.utime(HOME, (0, 0))
+        assert not busy(Ends(HOME)).look_up("never").is_homes
+        assert HOME.stat().st_atime == 0
+
+    run(work)

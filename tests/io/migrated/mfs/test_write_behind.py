@@ -1,0 +1,172 @@
+"""Small writes are answered before home has carried them out, and nobody can tell."""
+
+import asyncio
+import errno
+import os
+import signal
+import struct
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_structs import WRITE_IN
+from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
+from migrated.mfs.protocol.sequence import Order
+from migrated.mfs.protocol.write_behind import ANSWERED, CREDIT, SMALL_BYTES, WrittenAhead, done
+from migrated.mfs.server.dispatch import Connection
+from migrated.mfs.server.session import ServerOptions, Session
+from migrated.wire.write_barrier import BehindFiles
+from tests.support.mfs_lab import AWAY, HOME, Lab, in_child, in_lab, mounted
+
+HANDLE = 7
+
+
+@pytest.mark.root
+@pytest.mark.fuse
+@pytest.mark.parametrize(("uid", "mode"), [(0, 0o4777), (1234, 0o777)], ids=["root", "an ordinary user"])
+def test_writes_do_not_wait_for_home(tmp_path: Path, uid: int, mode: int) -> None:
+    def work(lab: Lab) -> None:
+        with open(AWAY / "file", "wb", buffering=0) as file:
+            file.write(b"first ")
+            os.kill(lab.server_pid, signal.SIGSTOP)
+            (HOME / "file").chmod(0o4777)
+            os.seteuid(uid)
+            for number in range(200):
+                file.write(b"%d " % number)
+            os.seteuid(0)
+            assert (HOME / "file").stat().st_size < 100
+            os.kill(lab.server_pid, signal.SIGCONT)
+        assert (AWAY / "file").read_text().split() == ["first", *map(str, range(200))]  # it is asked behind the writes
+        assert (HOME / "file").read_text().split() == ["first", *map(str, range(200))]
+        assert (HOME / "file").stat().st_mode & 0o7777 == mode
+
+    def inside() -> None:
+        with mounted(options=ServerOptions(watch=True, ahead=True)) as lab:
+            work(lab)
+
+    in_lab(tmp_path, inside)
+
+
+def write(offset: int, data: bytes, flags: int = 0, unique: int = 2) -> memoryview:
+    body = WRITE_IN.pack(HANDLE, offset, len(data), 0, 0, flags) + data
+    return memoryview(bytearray(request(Opcode.WRITE, unique, 1, body)))
+
+
+def with_credit(order: Order, size: int = 1 << 20) -> WrittenAhead:
+    ahead = WrittenAhead(order)
+    ahead.told(memoryview(notification(CREDIT, struct.pack("=QQ", HANDLE, size))), now=0.0)
+    return ahead
+
+
+def test_what_home_must_answer() -> None:
+    order = Order()
+    assert not WrittenAhead(order).answer(2, write(0, b"data"), 0.0), "no credit"
+    assert with_credit(order).answer(2, write(0, b"data"), 0.1)
+    assert not with_credit(order).answer(2, write(0, b"data"), 9.0), "an old one"
+    assert not with_credit(order, 3).answer(2, write(0, b"data"), 0.1), "more than there is room for"
+    assert not with_credit(order).answer(2, write(0, bytes(SMALL_BYTES + 1)), 0.1), "a large one"
+    assert not with_credit(order).answer(2, write(0, b"data", os.O_SYNC), 0.1), "it wants to wait for the disk"
+    ahead = with_credit(order, 8 << 20)
+    while ahead.answer(2, write(0, bytes(SMALL_BYTES)), 0.1):
+        assert order.begun < 4 << 20, "home is never too far behind"
+    ahead.done(memoryview(done(order.begun)))
+    assert ahead.answer(2, write(0, b"data"), 0.1)
+
+
+def test_credits_of_old_files_are_forgotten() -> None:
+    ahead = WrittenAhead(Order())
+    for handle in range(1000):
+        ahead.told(memoryview(notification(CREDIT, struct.pack("=QQ", handle, 1 << 20))), now=handle / 10)
+    assert len(ahead._credits) < 10
+
+
+def test_writes_that_follow_each_other_become_one() -> None:
+    ahead = with_credit(Order())
+    out = memoryview(bytearray(4096))
+    end = 0
+
+    def read(message: memoryview) -> None:
+        nonlocal end
+        out[end : end + len(message)] = message
+        assert ahead.answer(2, message, 0.1)
+        end = ahead.append(out, end, end + len(message))
+
+    read(write(0, b"one "))
+    read(write(4, b"two "))
+    read(write(8, b"three "))
+    (size,) = struct.unpack_from("=I", out)
+    assert size == end
+    assert bytes(out[:end]).endswith(b"one two three ")
+    read(write(0, b"elsewhere"))
+    assert end == 2 * size - len("one two three ") + len("elsewhere")
+    ahead.sent()
+    read(write(9, b"!"))
+    assert bytes(out[:end]).count(struct.pack("=I", ANSWERED)) == 3
+
+
+def test_a_failure_is_told_later(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("text")
+
+    def work() -> None:
+        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(ahead=True, posix_acl=False), flush=False)
+        os.chdir("/proc/self/fd")
+        connection = Connection(session)
+
+        def ask(opcode: int, node: int, body: bytes) -> tuple[int, bytes]:
+            connection.answer(memoryview(request(opcode, 2, node, body)))
+            answer = bytes(connection.take())
+            return (struct.unpack_from("=i", answer, 4)[0], answer[REPLY_HEADER_BYTES:]) if answer else (0, b"")
+
+        (node,) = struct.unpack_from("=Q", ask(Opcode.LOOKUP, 1, b"file\0")[1])
+        (handle,) = struct.unpack_from("=Q", ask(Opcode.OPEN, node, struct.pack("=II", os.O_RDONLY, 0))[1])
+        ahead = WRITE_IN.pack(handle, 0, 4, ANSWERED, 0, 0) + b"data"  # which the disk refuses
+        connection.answer(memoryview(request(Opcode.WRITE, 2, node, ahead)))
+        assert connection.take() == done(4)  # and no answer
+        assert ask(Opcode.FSYNC, node, struct.pack("=QI4x", handle, 0))[0] == -errno.EBADF
+        assert ask(Opcode.FSYNC, node, struct.pack("=QI4x", handle, 0))[0] == 0
+        session.close()
+
+    in_child(work)
+
+
+async def test_what_the_guest_says_waits_for_what_it_wrote() -> None:
+    order = Order()
+    said: list[bytes] = []
+    behind = BehindFiles(order, said.append)
+    behind.post(b"before")
+    order.begins(10)
+    behind.post(b"behind 10")
+    order.begins(10)
+    behind.post(b"behind 20")
+    assert said == [b"before"]
+    order.is_done(10)
+    await asyncio.wait_for(_until(lambda: len(said) == 2), 10)
+    assert said == [b"before", b"behind 10"]
+    caught_up = asyncio.create_task(behind.passed())
+    order.is_done(20)
+    await asyncio.wait_for(caught_up, 10)
+    order.begins(10)  # and says nothing
+    caught_up = asyncio.create_task(behind.passed())
+    assert not (await asyncio.wait([caught_up], timeout=0.02))[0]
+    os.close(order.tell)  # the pump is gone
+    await asyncio.wait_for(caught_up, 10)
+    behind.post(b"after")
+    assert said == [b"before", b"behind 10", b"behind 20", b"after"]
+
+
+async def test_a_silent_file_server_holds_nothing_up_for_long() -> None:
+    order = Order(patience_s=0.01)
+    said: list[bytes] = []
+    behind = BehindFiles(order, said.append)
+    for word in (b"first", b"second"):
+        order.begins(1)
+        behind.post(word)
+    assert not said
+    await asyncio.wait_for(_until(lambda: said == [b"first", b"second"]), 10)
+
+
+async def _until(holds: Callable[[], bool]) -> None:
+    while not holds():
+        await asyncio.sleep(0)

@@ -1,0 +1,79 @@
+"""Looks that are taken several times a second for as long as a process is away: cheap ones, that miss nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from migrated.linux import syscalls
+from migrated.probe.sockstat import SocketCounts
+from migrated.probe.status import children
+from migrated.probe.thread_activity import Activity
+from omlab.node import wait_for
+from omprotocol.rhythm import BEAT_S, next_beat, next_beat_s
+from tests.io.migrated.survey.test_check import program
+
+
+def in_a_network_of_its_own(work: Callable[[], None]) -> None:
+    """In a thread, which alone changes its namespace, and ends with it."""
+    with ThreadPoolExecutor(1) as alone:
+        alone.submit(syscalls.unshare, syscalls.CLONE_NEWNET).result()
+        alone.submit(work).result()
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
+def test_a_namespace_tells_whether_anybody_can_be_reached_in_it(family: socket.AddressFamily) -> None:
+    def look() -> None:
+        counts = SocketCounts()
+        assert not counts.are_there_any
+        with socket.socket(family, socket.SOCK_STREAM) as listener:
+            listener.bind(("", 0))
+            assert not counts.are_there_any
+            listener.listen()
+            assert counts.are_there_any
+        assert not counts.are_there_any
+        with socket.socket(family, socket.SOCK_DGRAM) as receiver:
+            receiver.bind(("", 0))
+            assert counts.are_there_any
+        counts.close()
+
+    in_a_network_of_its_own(look)
+
+
+def test_who_has_not_run_since_the_last_look_has_not_come_to_rest_anew() -> None:
+    with program("pass") as pid:
+        activity = Activity()
+        wait_for(lambda: activity.has_come_to_rest([pid]), "it to rest")
+        wait_for(lambda: not activity.has_come_to_rest([pid]), "it to be known")
+        assert not activity.has_come_to_rest([pid])
+        with program("pass") as other:
+            wait_for(lambda: activity.has_come_to_rest([pid, other]), "the other to rest")
+
+
+def test_who_computes_does_not_rest() -> None:
+    with program("child = os.fork()\nwhile child == 0: pass", at_end="os.kill(child, 9); os.wait()") as pid:
+        assert not Activity().has_come_to_rest(children(pid))
+
+
+def test_everybody_waits_for_the_same_beat() -> None:
+    first_s = next_beat_s(10.0)
+    assert 10.0 < first_s <= 10.0 + BEAT_S + 1e-9
+    assert {next_beat_s(first_s + late_s / 100) for late_s in range(1, 20)} == {next_beat_s(first_s + 0.01)}
+    assert next_beat_s(first_s + 0.01) == pytest.approx(first_s + BEAT_S)
+    slow_s = next_beat_s(10.0, 1.0)
+    assert any(slow_s == pytest.approx(first_s + beats * BEAT_S) for beats in range(5))
+
+
+def test_the_beat_comes() -> None:
+    async def wait() -> float:
+        loop = asyncio.get_running_loop()
+        due_s = next_beat_s(loop.time())
+        await next_beat()
+        return loop.time() - due_s
+
+    assert asyncio.run(wait()) >= 0

@@ -1,0 +1,125 @@
+"""A program that is frozen in the middle of long transfers sees each of them whole."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.short_transfers import finish_transfers, go_on
+
+pytestmark = pytest.mark.root
+
+BLOCK_BYTES = 300_007
+PROGRAM = """
+import os, sys
+block = bytes(number % 251 for number in range(int(sys.argv[1])))
+parts = [block[:100000], block[100000:100007], block[100007:]]
+for turn in range(int(sys.argv[2])):
+    count = os.writev(1, parts) if turn % 2 else os.write(1, block)
+    if count != len(block):
+        sys.exit(f"turn {turn}: {count} bytes")
+"""
+
+
+@pytest.mark.parametrize("is_moved", [True, False])
+def test_writes_are_whole_however_often_they_are_interrupted(is_moved: bool) -> None:
+    """`is_moved`: frozen twice, as for a dump in between; else the freezing is given up."""
+    turns = 4
+    command = [sys.executable, "-c", PROGRAM, str(BLOCK_BYTES), str(turns)]
+    wanted = bytes(number % 251 for number in range(BLOCK_BYTES)) * turns
+    got = b""
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        end = process.stdout.fileno()
+        while select.select([end], [], [], 20.0)[0]:
+            if process.poll() is None:
+                _until_blocked(process.pid)
+                freezer = Freezer.create(process.pid, f"cut-{process.pid}")
+                try:
+                    freezer.freeze()
+                    if is_moved and finish_transfers([process.pid], freezer):
+                        freezer.freeze()
+                    go_on([process.pid], freezer)
+                finally:
+                    freezer.release()
+            data = os.read(end, 70_000)
+            if not data:
+                break
+            got += data
+    assert process.returncode == 0
+    assert got == wanted
+
+
+INTERRUPTED = """
+import os, signal, sys
+signal.signal(signal.SIGALRM, lambda *_: None)
+print(os.write(1, bytes(1 << 20)), file=sys.stderr)
+"""
+
+
+def test_a_handler_ends_a_write_that_was_stopped_before() -> None:
+    with subprocess.Popen(
+        [sys.executable, "-c", INTERRUPTED], stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    ) as process:
+        _until_blocked(process.pid)
+        freezer = Freezer.create(process.pid, f"cut-{process.pid}")
+        try:
+            freezer.freeze()
+            assert finish_transfers([process.pid], freezer)
+            freezer.freeze()
+            process.send_signal(signal.SIGALRM)
+            go_on([process.pid], freezer)
+            assert process.stderr is not None
+            assert select.select([process.stderr], [], [], 20.0)[0]
+            assert process.stderr.readline() == b"65536\n"
+        finally:
+            freezer.release()
+            process.kill()
+
+
+VFORKS = """
+import ctypes, os, select
+libc = ctypes.CDLL(None)
+if not os.fork():
+    select.epoll().poll(60)  # a call that stops end
+CLONE_VM, CLONE_VFORK, SIGCHLD = 0x100, 0x4000, 17
+stack = ctypes.create_string_buffer(1 << 16)
+libc.clone(libc.sleep, ctypes.c_void_p(ctypes.addressof(stack) + (1 << 16)), CLONE_VM | CLONE_VFORK | SIGCHLD, 2)
+print("went on", flush=True)
+"""
+
+
+def test_who_waits_in_a_vfork_goes_on() -> None:
+    with subprocess.Popen([sys.executable, "-c", VFORKS], stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
+        while len(family := [process.pid, *map(int, children.read_text().split())]) < 3:
+            time.sleep(0.001)
+        freezer = Freezer.create(family, f"cut-{process.pid}")
+        try:
+            freezer.freeze()
+            go_on(family, freezer)
+            assert select.select([process.stdout], [], [], 15.0)[0]
+            assert process.stdout.readline() == b"went on\n"
+        finally:
+            freezer.release()
+            os.kill(family[1], signal.SIGKILL)
+
+
+def _until_blocked(pid: int) -> None:
+    """Until it has filled the pipe, or has ended."""
+    deadline = time.monotonic() + 20.0
+    while time.monotonic() < deadline:
+        with open(f"/proc/{pid}/stat", encoding="utf-8") as stat:
+            if stat.read().rpartition(")")[2].split()[0] in "SZX":
+                return
+        time.sleep(0.001)
+    raise TimeoutError(f"process {pid} does not wait")

@@ -1,0 +1,103 @@
+"""Accounts of CPU time in real processes, without a move.  With moves: tests/conformance/programs/usage.py."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from migrated.core.cpu_time import Account, Times
+from migrated.probe.maps import read_layout
+from migrated.ptrace.short_transfers import held_unnoticed
+from migrated.resources.cputime.account import read_account, write_account
+from migrated.resources.cputime.counters import used_by
+from migrated.resources.cputime.home import HomeCpuTime
+from migrated.resources.cputime.hooks import find_account
+
+pytestmark = pytest.mark.root
+
+Process = subprocess.Popen[str]
+HOUR_NS = 3600 * 10**9
+ASKER = r"""
+#include <stdio.h>
+#include <sys/resource.h>
+#include <sys/times.h>
+#include <time.h>
+int main(void) {
+    while (getchar() != EOF) {
+        struct rusage own;
+        struct tms ticks;
+        getrusage(RUSAGE_SELF, &own), times(&ticks);
+        printf("%ld %ld %ld %ld %d\n", own.ru_utime.tv_sec / 3600, own.ru_stime.tv_sec / 3600,
+               clock() / CLOCKS_PER_SEC / 3600, ticks.tms_cutime / 360000, getrusage(RUSAGE_SELF, (void *)8));
+        fflush(stdout);
+    }
+}
+"""
+ACCOUNT = Account(own=Times(HOUR_NS, 2 * HOUR_NS, 3 * HOUR_NS), children=Times(4 * HOUR_NS))
+
+
+def start(*command: str | Path) -> Process:
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True)
+
+
+def ask(process: Process, line: str = "") -> str:
+    assert process.stdin is not None
+    assert process.stdout is not None
+    print(line, file=process.stdin, flush=True)
+    return process.stdout.readline().strip()
+
+
+@pytest.fixture(params=["-pie", "-no-pie", "-static", "-static-pie"])
+def asker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Process]:
+    command = ["gcc", request.param, "-xc", "-", "-o", tmp_path / "asker"]
+    subprocess.run(command, input=ASKER, text=True, check=True, timeout=60)
+    with start(tmp_path / "asker") as process:
+        assert ask(process) == "0 0 0 0 -1"
+        yield process
+    assert process.returncode == 0
+
+
+def test_a_process_is_told_its_account_and_is_hooked_once(asker: Process) -> None:
+    layouts = []
+    for account, told in ((ACCOUNT, "1 2 3 4 -1"), (Account(), "0 0 0 0 -1")):
+        with held_unnoticed(asker.pid) as tracee:
+            write_account(tracee, asker.pid, account, may_hook=True)
+        assert ask(asker) == told
+        assert read_account(asker.pid, asker.pid) == account
+        layouts.append(read_layout(asker.pid))
+    assert layouts[0] == layouts[1]
+
+
+def test_an_account_that_its_process_has_spoilt_is_none(asker: Process) -> None:
+    with held_unnoticed(asker.pid) as tracee:
+        write_account(tracee, asker.pid, ACCOUNT, may_hook=True)
+        tracee.write(find_account(read_layout(asker.pid), tracee.read) + 16, b"\xff" * 64)
+    assert used_by(asker.pid, {})[asker.pid].own.clock_ns < HOUR_NS
+
+
+@pytest.mark.parametrize(
+    ("prefix", "is_carried", "used_ns", "is_told"),
+    [
+        ("", True, HOUR_NS, True),
+        ("", False, HOUR_NS, False),
+        ("", True, 10**7, False),
+        ("setsid", True, HOUR_NS, False),
+        ("setpriv --reuid 1234", True, HOUR_NS, False),
+    ],
+    ids=["its shell", "switched off", "a trifle", "another session", "another user"],
+)
+def test_which_ancestors_are_touched(
+    tmp_path: Path, prefix: str, is_carried: bool, used_ns: int, is_told: bool
+) -> None:
+    with start("bash") as shell:
+        child = int(ask(shell, f"{prefix} sh -c 'echo $$; exec sleep 100' &"))
+        HomeCpuTime(child, tmp_path, is_carried=is_carried).ends(Times(used_ns))
+        assert (read_account(shell.pid, shell.pid) is not None) == is_told
+        said, _ = shell.communicate("times; kill $!; wait; times", timeout=60)
+    before, after = (int(line.partition("m")[0]) for line in said.splitlines()[1::2])
+    assert (before, after >= 59) == (0, is_told)
+    assert read_account(os.getpid(), os.getpid()) is None

@@ -1,0 +1,68 @@
+"""Deleted files and memfds that a process has are had again: from whoever serves them, and from what was sent."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from migrated.inplace.snapshot import BodySnapshot
+from migrated.probe.maps import SHARED_ANONYMOUS, Mapping
+from migrated.resources.files.deleted_return import NamelessFiles
+from migrated.resources.files.memfd import read_memories
+
+pytestmark = pytest.mark.root
+PROGRAM = """
+import fcntl, mmap, os, sys
+file = open(sys.argv[1], "w+b", buffering=0)
+file.write(b"a deleted file")
+os.unlink(sys.argv[1])
+memory = os.memfd_create("named", os.MFD_ALLOW_SEALING)
+os.ftruncate(memory, 1 << 30)
+os.pwrite(memory, b"far away", 1 << 29)
+fcntl.fcntl(memory, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
+mapped = mmap.mmap(memory, 4096, offset=1 << 29), mmap.mmap(file.fileno(), 14, mmap.MAP_PRIVATE, mmap.PROT_READ)
+os.write(1, b"x")
+os.read(0, 1)
+"""
+
+
+def test_what_has_no_name_is_had_again(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", PROGRAM, str(tmp_path / "doomed")]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert process.stdout.read(1) == b"x"
+        snapshot = BodySnapshot(process.pid)
+        try:
+            state = snapshot.state
+            memories = read_memories({process.pid: state}, 1 << 20)
+            assert read_memories({process.pid: state}, 10) == []
+            with closing(NamelessFiles(process.pid, process.pid, [state], memories)) as files:
+                ends = {file.link.split("/")[-1]: files.end_of(file) for file in state.files}
+                deleted, memory = ends["doomed (deleted)"], ends["memfd:named (deleted)"]
+                assert deleted is not None
+                assert memory is not None
+                assert os.lseek(deleted, 0, os.SEEK_CUR) == 14
+                assert os.pread(deleted, 99, 0) == b"a deleted file"
+                assert os.fstat(memory).st_size == 1 << 30
+                assert os.pread(memory, 8, 1 << 29) == b"far away"
+                assert fcntl.fcntl(memory, fcntl.F_GET_SEALS) == fcntl.F_SEAL_SHRINK
+                mappings, ours = files.rename(state)
+                assert {os.pread(ours[one.name], 8, one.offset) for one in mappings if one.name in ours} == {
+                    b"far away",
+                    b"a delete",
+                }
+                assert [one.start for one in mappings] == [one.start for one in state.mappings]
+                # Others may have the same number in another file system.
+                doomed = next(file for file in state.files if file.link.endswith("doomed (deleted)"))
+                assert files.end_of(msgspec.structs.replace(doomed, link="/dev/shm/doomed (deleted)")) is None
+                anonymous = Mapping(0, 4096, "rw-s", 0, doomed.inode, SHARED_ANONYMOUS)
+                assert files.rename(msgspec.structs.replace(state, mappings=[anonymous])) == ([anonymous], {})
+        finally:
+            snapshot.release(kill=True)

@@ -1,0 +1,58 @@
+"""Which ports home takes for a body, in a network that has only two."""
+
+from __future__ import annotations
+
+import errno
+import select
+import socket
+import subprocess
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from migrated.core.ip_packets import TCP, UDP
+from migrated.linux import syscalls
+from migrated.linux.credentials import Credentials
+from migrated.resources.inet.user_sockets import calling, free_port
+
+pytestmark = pytest.mark.root
+
+ROOT = Credentials(0, 0)
+EVEN, ODD = 40000, 40001
+"""connect(2) prefers the one, bind(2) the other."""
+
+
+def with_two_ports(check: Callable[[], None]) -> None:
+    def in_own_network() -> None:
+        syscalls.unshare(syscalls.CLONE_NEWNET)
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True, timeout=30)
+        Path("/proc/sys/net/ipv4/ip_local_port_range").write_text(f"{EVEN} {ODD}")
+        check()
+
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(in_own_network).result()
+
+
+@pytest.mark.parametrize(("protocol", "kind"), [(TCP, socket.SOCK_STREAM), (UDP, socket.SOCK_DGRAM)])
+@pytest.mark.parametrize("is_6", [False, True])
+def test_a_free_port_is_nobodys_and_stays_free(protocol: int, kind: int, is_6: bool) -> None:
+    def check() -> None:
+        with socket.socket(type=kind) as one, socket.socket(type=kind) as other:
+            one.bind(("127.0.0.1", ODD))
+            assert free_port(ROOT, protocol, is_6=is_6) == EVEN
+            other.bind(("127.0.0.1", EVEN))
+            assert free_port(ROOT, protocol, is_6=False) == 0
+
+    with_two_ports(check)
+
+
+def test_a_caller_whose_port_is_taken_does_not_answer_itself() -> None:
+    def check() -> None:
+        with socket.create_server(("127.0.0.1", 30000)) as other:
+            with calling(ROOT, other.getsockname(), ("127.0.0.1", ODD)) as call:
+                select.select([], [call], [], 20)
+                assert call.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
+
+    with_two_ports(check)

@@ -1,0 +1,274 @@
+"""What is found out about real processes before they are frozen: reasons to stay, and no reason where there is none."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import struct
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from migrated.mfs.server.open_fd_access import Grants, uses_of
+from migrated.probe.status import children
+from migrated.probe.unix_diag import UnixSocket, messages, parse_socket, unix_sockets
+from migrated.survey.check import survey
+from migrated.survey.transient_states import may_compare_files
+from tests.support.mfs_lab import eventually
+
+SEMAPHORE = """
+import ctypes
+libc = ctypes.CDLL(None)
+identifier = libc.semget({key}, 1, 0o1600)
+libc.semctl(identifier, 0, 16, 1)
+"""
+FORK = "import signal\nchild = os.fork()\nif child == 0: signal.pause()\n"
+END_OF_CHILD = "os.kill(child, 9); os.wait()"
+
+
+@contextlib.contextmanager
+def program(text: str, *prefix: str, pass_fds: tuple[int, ...] = (), at_end: str = "") -> Iterator[int]:
+    """The PID of a Python program that has done `text` and waits; `at_end` is done before it ends."""
+    code = f"import os, socket\n{text}\nprint(flush=True)\ninput()\n{at_end}"
+    with subprocess.Popen(
+        [*prefix, sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=pass_fds
+    ) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            assert process.stdout.readline() == b"\n"
+            yield process.pid
+        finally:
+            process.stdin.write(b"\n")
+            process.stdin.close()
+
+
+WALKER = f"""exec {sys.executable} -S -c 'import os; os.open("fifo", 0, dir_fd=os.open(".", 0))'"""
+
+
+@pytest.mark.parametrize(("script", "may"), [("read line < fifo", True), (WALKER, False), ("exec sleep 600", False)])
+def test_who_stands_in_a_call_with_a_name_may_compare_files(tmp_path: Path, script: str, may: bool) -> None:
+    os.mkfifo(tmp_path / "fifo")
+    with subprocess.Popen(["sh", "-c", script], cwd=tmp_path) as process:
+        try:
+            waits_in = Path(f"/proc/{process.pid}/wchan")
+            eventually(lambda: any(word in waits_in.read_text() for word in ("partner", "fifo", "nanosleep")), "a wait")
+            assert may_compare_files([process.pid]) == may
+        finally:
+            process.kill()
+
+
+def test_a_fifo_that_is_only_named_is_a_reason(tmp_path: Path) -> None:
+    os.mkfifo(fifo := tmp_path / "fifo")
+    with program(f"os.dup2(os.open('{fifo}', os.O_PATH), 20); os.close(3)") as pid:
+        assert survey(pid).reasons == ["descriptor 20 only names a pipe or FIFO (O_PATH)"]
+
+
+def test_a_socketpair_of_its_own_travels_and_a_shared_one_stays() -> None:
+    with program("a, b = socket.socketpair()") as pid:
+        assert survey(pid).reasons == []
+    left, right = socket.socketpair()
+    with left, right:
+        with program("pass", pass_fds=(left.fileno(),)) as pid:
+            assert survey(pid).reasons == []
+            left.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+            assert survey(pid).reasons == [f"descriptor {left.fileno()} is a socket that tells who has sent something"]
+            left.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 0)
+        with program("pass", pass_fds=(left.fileno(), right.fileno())) as pid:
+            assert survey(pid).reasons == []
+            assert sum(entry.kind == "unix" for _, entry in survey(pid).relayed) == 2
+
+
+def test_tcp_and_udp_sockets_stay_at_home_and_others_are_a_reason() -> None:
+    with program("a, b = socket.socket(), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM); b.bind(('::', 0))") as pid:
+        assert survey(pid).reasons == []
+    with program("a = socket.create_server(('127.0.0.1', 0)); b = socket.create_connection(a.getsockname())") as pid:
+        assert survey(pid).reasons == []
+    with program("a = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0)") as pid:
+        assert survey(pid).reasons == []
+    with program("a = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 15); os.dup2(a.fileno(), 9); a.close()") as pid:
+        assert survey(pid).reasons == ["descriptor 9 is a netlink socket"]
+
+
+def test_datagram_sockets_stay_at_home_if_their_names_tell_them_apart(tmp_path: Path) -> None:
+    sockets = "a, b = (socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) for _ in range(2))"
+    for name, reasons in (("b", []), ("a", ["has two datagram sockets of the same name"])):
+        binding = f"os.chdir({str(tmp_path)!r}); a.bind('a'); os.unlink('a'); b.bind({name!r}); os.unlink({name!r})"
+        with program(f"{sockets}; {binding}") as pid:
+            assert survey(pid).reasons == reasons
+            assert sum(entry.kind == "unix" for _, entry in survey(pid).relayed) == 2
+
+
+def test_the_kernel_names_the_peer() -> None:
+    left, right = socket.socketpair()
+    with left, right:
+        numbers = os.fstat(left.fileno()).st_ino, os.fstat(right.fileno()).st_ino
+        found = unix_sockets()
+        assert (found[numbers[0]].peer, found[numbers[1]].peer) == (numbers[1], numbers[0])
+
+
+def test_malformed_answers_are_no_sockets() -> None:
+    assert list(messages(struct.pack("=IHHII", 4000, 20, 0, 1, 0))) == []
+    head = struct.pack("=BBBBIII", 1, 1, 1, 0, 77, 0, 0)
+    assert parse_socket(head + struct.pack("=HH", 2, 2)) == UnixSocket(77, 1, 1, 0)
+    assert parse_socket(head + struct.pack("=HHI", 8, 2, 78)) == UnixSocket(77, 1, 1, 78)
+
+
+@pytest.mark.parametrize(
+    ("text", "reasons"),
+    [
+        ("os.open('/', os.O_PATH)", []),
+        ("os.pipe()", []),
+        ("os.pipe2(os.O_DIRECT)", []),
+        ("socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).detach()", []),
+        ("sock = socket.socket(socket.AF_UNIX); sock.bind(''); sock.listen()", []),
+        ("sock = socket.socket(socket.AF_UNIX); sock.bind('')", ["is about to listen at a unix socket"]),
+        ("import ctypes; ctypes.CDLL(None).personality(0x40000)", []),
+        ("os.openpty()", []),
+        ("os.pidfd_open(os.getpid())", []),
+        ("os.eventfd(3)", []),
+        ("os.eventfd(3, os.EFD_SEMAPHORE)", []),
+    ],
+)
+def test_reasons(text: str, reasons: list[str]) -> None:
+    with program(text) as pid:
+        assert survey(pid).reasons == reasons
+
+
+def test_a_counter_shared_with_who_stays_is_a_reason() -> None:
+    ours = os.eventfd(3)
+    try:
+        with program("pass", pass_fds=(ours,)) as pid:
+            why = f"descriptor {ours} is an eventfd that process {os.getpid()}, which stays, has as well"
+            assert survey(pid).reasons == [why]
+    finally:
+        os.close(ours)
+
+
+@pytest.mark.parametrize("mapped", ["-1", "memory"], ids=["anonymous", "memfd"])
+def test_memory_shared_with_nobody_travels(mapped: str) -> None:
+    made = "import mmap\nmemory = os.memfd_create('x')\nos.ftruncate(memory, 4096)\n"
+    shared = f"{made}mapped = mmap.mmap({mapped}, 4096)\n"
+    with program(made):
+        with program(shared) as pid:
+            assert survey(pid).reasons == []
+    with program(shared + FORK, at_end=END_OF_CHILD) as pid:
+        assert survey(pid).reasons == []
+        assert survey(children(pid)[0]).reasons[-1] == "monkey"
+
+
+def test_the_terminal_of_a_session_stays_with_it() -> None:
+    text = "import pty, signal\nchild, master = pty.fork()\nif child == 0: os.write(1, b'x'); signal.pause()\n"
+    with program(text + "os.read(master, 1)", at_end=END_OF_CHILD) as pid:
+        assert "holds the terminal of a session" in survey(pid).reasons
+
+
+def test_the_locks_of_multiprocessing_belong_to_the_family() -> None:
+    with program("import multiprocessing\nlock = multiprocessing.Lock()\n" + FORK, at_end=END_OF_CHILD) as pid:
+        assert survey(pid).reasons == []
+        assert survey(children(pid)[0]).reasons == ["monkey"]
+
+
+def test_system_v_memory_goes_with_all_who_have_it() -> None:
+    text = "import ctypes\nlibc = ctypes.CDLL(None)\nlibc.shmat.restype = ctypes.c_void_p\n"
+    text += "segment = libc.shmget(0, 4096, 0o600)\nlibc.shmat(segment, None, 0)\nlibc.shmctl(segment, 0, None)\n"
+    with program(text) as pid:
+        assert survey(pid).reasons == []
+    with program(text + FORK, at_end=END_OF_CHILD) as pid:
+        assert survey(pid).reasons == []
+        assert survey(children(pid)[0]).reasons == ["monkey"]
+
+
+def test_two_nodes_do_not_share_the_memory_of_a_file(tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(bytes(4096))
+    text = f"import mmap\nfile = open('{tmp_path}/file', 'r+b')\nmemory = mmap.mmap(file.fileno(), 4096)\n"
+    with program(text) as one:
+        assert survey(one).reasons == []
+        with program(text) as other:
+            assert survey(one).reasons == survey(other).reasons == ["monkey"]
+
+
+def test_a_family_is_seen_as_a_whole() -> None:
+    ended = "early = os.fork()\nif early == 0: os._exit(7)\nos.waitid(os.P_PID, early, os.WEXITED | os.WNOWAIT)\n"
+    with program("reader, writer = os.pipe()\n" + ended + FORK, at_end=END_OF_CHILD) as pid:
+        found = survey(pid)
+        assert found.reasons == []
+        assert sorted([*found.zombies, *(one.facts.pid for one in found.members)]) == children(pid)
+        assert len(found.zombies) == 1
+        assert len(found.inner_pipes) == 1
+        alone = survey(children(pid)[-1])
+        assert (alone.reasons, alone.inner_pipes, len(alone.parted_pipes)) == ([], set(), 1)
+    with program("reader, writer = os.pipe2(os.O_NONBLOCK)\n" + FORK, at_end=END_OF_CHILD) as pid:
+        assert survey(children(pid)[-1]).reasons == ["holds both ends of a pipe that others hold too"]
+    with program(FORK.replace("signal.pause", "os.open('/dev/fuse', 2); signal.pause"), at_end=END_OF_CHILD) as pid:
+        child = children(pid)[0]
+        while survey(child).reasons == []:
+            pass
+        assert survey(pid).reasons == [f"its child process {child}: direct_io"]
+
+
+def test_a_path_descriptor_has_no_offset() -> None:
+    with program(f"os.open({__file__!r}, os.O_PATH); os.open({__file__!r}, os.O_RDONLY)") as pid:
+        assert [entry.fd for entry in survey(pid).files if entry.fd > 2] == [4]
+
+
+def test_system_v_semaphores_travel_unless_others_may_use_them() -> None:
+    removed = "libc.semctl(identifier, 0, 0)"
+    with program(SEMAPHORE.format(key=0), at_end=removed) as pid:
+        assert survey(pid).reasons == []
+        with program("pass") as other:
+            assert survey(other).reasons == []
+    with program(SEMAPHORE.format(key=os.getpid()), at_end=removed) as pid:
+        assert survey(pid).reasons == ["System V semaphores with a key"]
+    with program(SEMAPHORE.format(key=0) + FORK, at_end=f"{END_OF_CHILD}; {removed}") as pid:
+        assert survey(pid).reasons == []
+        assert survey(children(pid)[0]).reasons == ["System V semaphores shared with others"]
+
+
+@pytest.mark.root
+def test_what_its_user_may_not_open_again_is_granted(tmp_path: Path) -> None:
+    for directory in (tmp_path, *tmp_path.parents[:3]):
+        directory.chmod(0o755)
+    (tmp_path / "closed").mkdir(0o700)
+    for name in ("closed/file", "private", "public"):
+        (tmp_path / name).touch(0o600 if name == "private" else 0o644)
+    opened = "".join(f"os.open({str(tmp_path / name)!r}, os.O_RDWR)\n" for name in ("closed/file", "private", "public"))
+    dropped = "os.setgroups([]); os.setresgid(1000, 1000, 1000); os.setresuid(1000, 1000, 1000)"
+    with program(opened + dropped) as pid:
+        assert survey(pid).reasons == []
+        grants = Grants.collect(list(uses_of(pid)), 1000, 1000, ())
+    files = {name: os.stat(tmp_path / name) for name in ("closed/file", "private", "public")}
+    keys = {name: (status.st_dev, status.st_ino) for name, status in files.items()}
+    assert grants.open_file(keys["private"], os.O_RDONLY) is None
+    assert grants.open_file(keys["private"], os.O_RDWR | os.O_TRUNC) is None
+    for name in ("closed/file", "private"):
+        descriptor = grants.open_file(keys[name], os.O_RDWR)
+        assert descriptor is not None
+        os.close(descriptor)
+    closed = os.stat(tmp_path / "closed")
+    descriptor = grants.open_name((closed.st_dev, closed.st_ino), b"file")
+    assert descriptor is not None
+    assert os.stat(descriptor).st_ino == keys["closed/file"][1]
+    os.close(descriptor)
+    assert grants.open_name((closed.st_dev, closed.st_ino), b"other") is None
+    grants.close()
+
+
+def test_threads_that_come_and_go_are_no_end_of_their_process() -> None:
+    churn = """
+import threading
+over = False
+def again():
+    while not over:
+        threads = [threading.Thread(target=int) for _ in range(20)]
+        for one in threads: one.start()
+        for one in threads: one.join()
+threading.Thread(target=again).start()
+"""
+    with program(churn, at_end="over = True") as pid:
+        for _ in range(1000):
+            assert children(pid) == []

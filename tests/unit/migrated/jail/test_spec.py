@@ -1,0 +1,69 @@
+"""What a jail's specification may say, and the choice of PIDs."""
+
+import json
+from pathlib import Path
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from migrated.jail.spec import JailSpec
+from migrated.linux import fork_with_pid
+
+GOOD = {"mid": "0123abcd", "pid": 7, "ppid": 1, "pgid": 7, "sid": 7, "work_dir": "/w", "images_dir": "/i"}
+
+
+def test_a_specification_travels_as_json() -> None:
+    spec = JailSpec(**GOOD, dfsa=["/usr"], groups=[4, 20])  # type: ignore[arg-type]
+    spec.check()
+    assert msgspec.json.decode(json.dumps(msgspec.to_builtins(spec)), type=JailSpec) == spec
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [
+        {"mid": "../../etc"},
+        {"mid": ""},
+        {"pid": 1},
+        {"ppid": -1},
+        {"dfsa": ["usr"]},
+        {"dfsa": ["/usr/../etc"]},
+        {"dfsa": ["/"]},
+    ],
+)
+def test_what_is_out_of_range_is_refused(bad: dict[str, object]) -> None:
+    with pytest.raises(ValueError):
+        JailSpec(**(GOOD | bad)).check()  # type: ignore[arg-type]
+
+
+def test_an_unknown_root_is_refused() -> None:
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.convert(GOOD | {"root": "anywhere"}, JailSpec)
+
+
+@given(st.sets(st.integers(1, 5000)), st.integers(5400, 6000))
+@settings(derandomize=True, deadline=None)
+def test_helpers_get_numbers_nobody_has(taken: set[int], limit: int) -> None:
+    start = fork_with_pid.free_run(taken, limit)
+    assert not taken & set(range(start, start + fork_with_pid.HELPER_RUN))
+    assert 400 <= start <= limit - fork_with_pid.HELPER_RUN
+
+
+@given(st.integers(300, 32767), st.integers(1, 200))
+@settings(derandomize=True, deadline=None)
+def test_children_born_away_get_numbers_far_from_those_of_home(first: int, processes: int) -> None:
+    family = set(range(first, min(first + processes, 32768)))
+    start = fork_with_pid.free_run(family, 32768)
+    assert min(abs(start - one) for one in family) > 7000
+
+
+def test_helpers_fit_into_the_only_gap() -> None:
+    assert fork_with_pid.free_run(set(range(400, 32768)) - set(range(500, 565)), 32768) == 500
+    assert fork_with_pid.free_run(set(range(464, 32768)), 32768) == 400
+
+
+def test_numbers_for_children_born_away_are_nobodys_here() -> None:
+    unused = fork_with_pid.unused_here()
+    assert len(unused) >= fork_with_pid.HELPER_RUN
+    assert not [pid for pid in unused if Path(f"/proc/{pid}").exists()]

@@ -1,0 +1,57 @@
+"""The names of FIFOs in images, for a body that is home behind its deputy."""
+
+from __future__ import annotations
+
+import os
+import stat
+import struct
+from pathlib import Path
+
+from migrated.images.codec import write_varint
+from migrated.resources.pipes.fifo_substitutes import PrivateFifos
+
+_HEADER = b"8 bytes!"
+
+
+def _embedded(number: int, content: bytes) -> bytes:
+    return write_varint(number << 3 | 2) + write_varint(len(content)) + content
+
+
+def _images(*files: tuple[str, int]) -> dict[str, bytes]:
+    entries = [
+        _embedded(3, _embedded(6, os.fsencode(name)) + write_varint(10 << 3) + write_varint(mode))
+        for name, mode in files
+    ]
+    return {"files.img": _HEADER + b"".join(struct.pack("<I", len(entry)) + entry for entry in entries), "other": b""}
+
+
+def test_only_a_fifo_gets_another_name_and_its_own_again(tmp_path: Path) -> None:
+    fifo, file = tmp_path / "fifo", tmp_path / "file"
+    os.mkfifo(fifo, 0o620)
+    file.touch()
+    images = _images(
+        (str(fifo), fifo.stat().st_mode), (str(file), file.stat().st_mode), (str(tmp_path / "gone"), stat.S_IFIFO)
+    )
+    fifos = PrivateFifos(tmp_path / "own")
+    concealed = fifos.conceal(images)
+    (twin,) = (tmp_path / "own").iterdir()
+    assert twin.stat().st_mode == fifo.stat().st_mode
+    assert concealed == _images(
+        (str(twin), fifo.stat().st_mode), (str(file), file.stat().st_mode), (str(tmp_path / "gone"), stat.S_IFIFO)
+    )
+    assert fifos.reveal(concealed) == images
+
+
+def test_both_ends_of_a_fifo_stay_together(tmp_path: Path) -> None:
+    fifo = tmp_path / "fifo"
+    os.mkfifo(fifo)
+    entry = (str(fifo), fifo.stat().st_mode)
+    fifos = PrivateFifos(tmp_path / "own")
+    concealed = fifos.conceal(_images(entry, entry))
+    (twin,) = (tmp_path / "own").iterdir()
+    assert concealed == _images((str(twin), entry[1]), (str(twin), entry[1]))
+    assert fifos.reveal(concealed) == _images(entry, entry)
+
+
+def test_images_without_files_are_left_alone(tmp_path: Path) -> None:
+    assert PrivateFifos(tmp_path / "own").conceal({"pstree.img": b""}) == {"pstree.img": b""}

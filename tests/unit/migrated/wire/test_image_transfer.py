@@ -1,0 +1,41 @@
+"""Images of any size cross a link whole."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from migrated.home.migrate_on import receive_dumped
+from migrated.wire.framing import pack
+from migrated.wire.image_transfer import send_images
+from migrated.wire.messages import Dumped, Images
+
+
+class Recorded:
+    """A link and a conversation that keep what is sent, having packed it as a link does."""
+
+    def __init__(self) -> None:
+        self.messages: list[Any] = []
+
+    async def send(self, message: Any) -> None:
+        pack(message)
+        self.messages.append(message)
+
+    async def next_answer(self, timeout_s: float) -> Any:
+        return self.messages.pop(0)
+
+
+@pytest.mark.parametrize("sizes", [[], [0], [3, 0, 5], [4 << 20], [(4 << 20) - 1, 1, 7], [33 << 20, 2]])
+def test_they_arrive_as_they_were(sizes: list[int]) -> None:
+    images = {f"{number}.img": bytes([number + 1]) * size for number, size in enumerate(sizes)}
+    link = Recorded()
+
+    async def carry() -> dict[str, bytes]:
+        await send_images(link, images)  # type: ignore[arg-type]
+        assert [one.are_complete for one in link.messages if isinstance(one, Images)][-1]
+        await link.send(Dumped(keys={}, unread={}, offsets={}))
+        return (await receive_dumped(link, 1.0))[1]  # type: ignore[arg-type]
+
+    assert asyncio.run(carry()) == images
