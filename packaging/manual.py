@@ -4,11 +4,13 @@ Usage: .venv/bin/python packaging/manual.py
 
 A source is plain text: the first line "name(section) - what it is", then "## SECTION" headings, "- term: text" for
 lists, indented lines for examples, *word* for bold. OPTIONS and EXAMPLES come from the command's own parser.
+A line "@include PATH" inserts a Markdown page of the repository, so that its text is written only once.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import sys
 from pathlib import Path
@@ -36,6 +38,7 @@ def main() -> int:
 def page(name: str, section: str, text: str) -> str:
     """One page in man's macros."""
     title, _, body = text.partition("\n")
+    body = re.sub(r"^@include (.+)$", lambda found: _from_markdown(ROOT / found[1]), body, flags=re.MULTILINE)
     summary = title.partition(" - ")[2]
     parts = [f'.TH {name.upper()} {section} "" "{MANUAL}"', ".SH NAME", f"{_escape(name)} \\- {_escape(summary)}"]
     parser = parser_of(name) if name in COMMANDS else None
@@ -58,6 +61,29 @@ def page(name: str, section: str, text: str) -> str:
     if section in "18" and "## EXIT STATUS" not in body:
         parts += [".SH EXIT STATUS", _escape(" ".join(COMMON_EXIT.split()))]
     return "\n".join(parts) + "\n"
+
+
+def _from_markdown(path: Path) -> str:
+    """A Markdown page, without its title, in the form of a source.  The last cell of a table row describes the row."""
+    text = path.read_text(encoding="utf-8").partition("\n")[2].strip()
+    text = re.sub(r"^\|.*\n\|[-|]+\n", "", text, flags=re.MULTILINE)
+    text = re.sub(r"\[([^][]+)\]\(([^#)]+)[^)]*\)", lambda link: os.path.relpath(path.parent / link[2], ROOT), text)
+    lines: list[str] = []
+    is_example = False
+    for line in text.splitlines():
+        if line.startswith("```"):
+            is_example = not is_example
+        elif is_example:
+            lines.append(f"    {line}")
+        elif line.startswith("#"):
+            heading = line.lstrip("# ")
+            lines.append(f"## {heading if heading.startswith('[') else heading.upper()}")
+        elif line.startswith("|"):
+            *term, meaning = line.strip("| ").split(" | ")
+            lines.append(f"- {' = '.join(term).replace('`', '')}: {meaning.replace('`', '*')}")
+        else:
+            lines.append(line.replace("`", "*"))
+    return "\n".join(lines)
 
 
 def _options(parser: argparse.ArgumentParser) -> list[str]:

@@ -68,6 +68,13 @@ def test_pages_are_made_of_known_macros(path: Path) -> None:
         assert checked.stderr == ""
 
 
+def test_the_page_of_the_settings_is_made_from_the_present_manual() -> None:
+    made = manual.page("openmosix.toml", "5", (manual.SOURCE / "openmosix.toml.5.txt").read_text())
+    assert (manual.TARGET / "openmosix.toml.5").read_text() == made, REMAKE
+    assert ".TP\n\\fBpeer_port = 4660\\fR\nTCP port" in made
+    assert not re.search(r"`|\]\(|^\|", made, re.MULTILINE), "Markdown was left unconverted"
+
+
 def test_a_source_becomes_a_page() -> None:
     made = manual.page(
         "thing", "7", "thing(7) - what it is\n## DESCRIPTION\n- a-b: text\n\n    x\\y\n.z\n## SEE ALSO\nb(1)\n"
