@@ -5,20 +5,17 @@ it has become idle.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from balancer import utilisability
+from balancer.core_state import CoreState
 from balancer.events import Command, SendVector
 from balancer.vector import BLOCK, DRAINING, LSTAY, QUIET, STAY, URGENT, LoadEntry, stamp
-
-if TYPE_CHECKING:
-    from balancer.node import BalancerCore
 
 
 class Announcer:
     """Stamps and sends the own entry; part of one node's core."""
 
-    def __init__(self, core: BalancerCore, incarnation: int) -> None:
+    def __init__(self, core: CoreState, incarnation: int) -> None:
         self._core = core
         self.incarnation = incarnation
         self._sequence = 0

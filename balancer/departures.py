@@ -7,16 +7,12 @@ spread within seconds.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from balancer.core_state import CoreState
 from balancer.events import AskLease, Command, LeaseAnswered, MoveEnded, ReleaseLease, StartMove
 from balancer.facts import Move, ProcessFacts
 from balancer.leases import LEASE_S, LeaseAsk
 from balancer.outgoing import Outgoing
 from balancer.ring import Outcome
-
-if TYPE_CHECKING:
-    from balancer.node import BalancerCore
 
 LANDED_S = 3.0
 """By then a node has noticed who came.  A guest that ended sooner never shows, and its lease is given back."""
@@ -25,7 +21,7 @@ LANDED_S = 3.0
 class Departures:
     """The moves from this node that are being prepared or under way; part of one node's core."""
 
-    def __init__(self, core: BalancerCore) -> None:
+    def __init__(self, core: CoreState) -> None:
         self._core = core
         self._asking: Outgoing | None = None
         self._moving: dict[int, Outgoing] = {}

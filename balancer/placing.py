@@ -4,14 +4,10 @@ to compare.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from balancer.core_state import CoreState
 from balancer.events import AskLease, Command, LeaseAnswered, Place, PlaceWanted, ReleaseLease
 from balancer.leases import LeaseAsk
 from balancer.outgoing import Placing
-
-if TYPE_CHECKING:
-    from balancer.node import BalancerCore
 
 MAX_WAITING = 1024
 STARTED_S = 0.05  # a program shows up in the samples this long after it was started
@@ -21,7 +17,7 @@ ANY_LOAD = 1e6
 class PlacingDesk:
     """The programs that wait for a place; part of one node's core."""
 
-    def __init__(self, core: BalancerCore) -> None:
+    def __init__(self, core: CoreState) -> None:
         self._core = core
         self._by_token: dict[int, Placing] = {}
         self._by_ask: dict[int, Placing] = {}

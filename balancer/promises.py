@@ -6,16 +6,19 @@ struck from the candidates, and the load our own processes make there is a floor
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from balancer.core_state import CoreState
+from balancer.departures import Departures
 from balancer.events import AwaySample
 from balancer.trust import PROGRESS_S, broken_promise
 
-if TYPE_CHECKING:
-    from balancer.node import BalancerCore
-
 MAX_WATCHED = 65536
 BUSY = 0.5  # a process that wants the CPU less than this tells nothing
+
+
+class _Core(CoreState, Protocol):
+    departures: Departures
 
 
 class _Watched:
@@ -38,7 +41,7 @@ class PromiseWatch:
     def __init__(self) -> None:
         self._watched: dict[int, _Watched] = {}
 
-    def observe(self, away: tuple[AwaySample, ...], core: BalancerCore, now: float, *, is_short: bool) -> None:
+    def observe(self, away: tuple[AwaySample, ...], core: _Core, now: float, *, is_short: bool) -> None:
         """Compare what the processes away have got with what their hosts say, and set the floors."""
         floors = core.departures.heading_for()
         before, self._watched = self._watched, {}
@@ -59,7 +62,7 @@ class PromiseWatch:
         core.peers.floors = floors
 
     @staticmethod
-    def _judge(watched: _Watched, sample: AwaySample, core: BalancerCore, now: float) -> None:
+    def _judge(watched: _Watched, sample: AwaySample, core: _Core, now: float) -> None:
         elapsed = now - watched.since
         gained = sample.cpu_s - watched.cpu_s
         wanted = gained + max(0.0, sample.run_delay_s - watched.delay_s)

@@ -2,21 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from balancer.events import MembersChanged
-from balancer.simulate.world import Outage
+from balancer.events import Event, MembersChanged
+from balancer.simulate.machine import Machine
+from balancer.simulate.network import Network
+from balancer.simulate.world import Outage, World
 
-if TYPE_CHECKING:
-    from balancer.simulate.cluster import Simulation
+
+class _Simulation(Protocol):
+    """The part of `balancer.simulate.cluster.Simulation` that outages act on."""
+
+    world: World
+    now: float
+    machines: dict[int, Machine]
+    network: Network
+
+    def at(self, when: float, action: Callable[[], None]) -> None: ...
+    def kill(self, node: int) -> None: ...
+    def revive(self, node: int) -> None: ...
+    def feed(self, node: int, event: Event) -> None: ...
 
 
 class Outages:
     """The trouble of one simulation."""
 
-    def __init__(self, simulation: Simulation, outages: Iterable[Outage]) -> None:
+    def __init__(self, simulation: _Simulation, outages: Iterable[Outage]) -> None:
         self._simulation = simulation
         for outage in outages:
             simulation.at(outage.at_s, partial(self._begin, outage))
