@@ -6,7 +6,7 @@ equal: 12 loops on one of 4 equal nodes.  speeds: 8 loops on the first of 3 node
 long jobs that come one after the other.  memory: a job that grows to more than its node has.  Each is run several ways:
 started in turn where they belong (for equal jobs that is the ideal, on this very machine), without balancing (`mosctl
 stay`), automatically, and with --ways moved in turn by hand.  Every result is checked.  --write renews the table in
-docs/BALANCING.md.  Needs root.
+docs/benchmarks.md.  Needs root.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node_root import ORDINARY_USER
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "BALANCING.md"
+PAGE = Path(__file__).resolve().parent.parent / "docs" / "benchmarks.md"
 BEGIN, END = "<!-- table: python bench/spread.py --write -->", "<!-- end of the table -->"
 LABELS = {
-    "even": "started in turn where they belong",
+    "even": "placed round-robin at start",
     "none": "no balancing",
     "by hand": "moved in turn by hand",
     "automatic": "automatic",
@@ -82,8 +82,8 @@ def run_jobs(scenario: str, work_s: float, quota_percent: int, ways: list[str]) 
     lines = [
         f"\n**{scenario}**: {len(jobs)} jobs on node 1 of {len(shares)}, shares {':'.join(map(str, shares))} of "
         f"{quota_percent} % of a core, up to {work_s:g} CPU seconds each\n",
-        "| way | makespan | / first | slowdown | / first | settled after | Jain then | idle while others queue "
-        "| moves | wrong or lost | load of the machine |",
+        "| method | makespan | ratio | slowdown | ratio | settled after | Jain index | unused capacity "
+        "| moves | wrong or lost | load average |",
         "|---" * 11 + "|",
     ]
     print("\n".join(lines), flush=True)
@@ -128,7 +128,7 @@ def main() -> int:
     parser.add_argument("--work", type=float, default=10.0, help="CPU seconds of a job (10, as in omsim's burst)")
     parser.add_argument("--only", choices=[*SHARES, "memory"])
     parser.add_argument("--ways", help="some of: " + ", ".join(LABELS))
-    parser.add_argument("--write", action="store_true", help="renew the table in docs/BALANCING.md")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
     if os.geteuid() != 0:
         print("bench/spread.py needs root: it makes namespaces and migrates processes.", file=sys.stderr)

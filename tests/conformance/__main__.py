@@ -24,7 +24,7 @@ def main() -> int:
     parser.add_argument("--row", action="append", default=[], metavar="GROUP[/NAME]", help="only these (repeatable)")
     parser.add_argument("--way", action="append", default=[], choices=list(WAYS), help="only these ways")
     parser.add_argument("--jobs", type=int, default=2, help="rows at a time (default: 2)")
-    parser.add_argument("--write", action="store_true", help="write the table of docs/TRANSPARENCY.md")
+    parser.add_argument("--write", action="store_true", help="update docs/conformance.md with these rows")
     parser.add_argument("--list", action="store_true", help="list the rows")
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
     parser.add_argument("--name", default="conf", help="name of the virtual cluster")

@@ -1,4 +1,4 @@
-"""docs/FOLLOWING-THE-HOWTO.md, line by line: every command is typed on a node and must say what stands there."""
+"""Runs every command of docs/user/from-openmosix.md on a node, and compares its output with the page."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from omlab.node import Node
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENT = ROOT / "docs/FOLLOWING-THE-HOWTO.md"
+DOCUMENT = ROOT / "docs/user/from-openmosix.md"
 PROMPT = re.compile(r"^(root|user)@node(\d)[#$] (.*)$")
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MARK = "=== the end of a command ==="

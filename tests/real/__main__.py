@@ -16,7 +16,7 @@ from tests.real.journey import Outcome, Travel, journey, there_and_back
 from tests.real.programs import PROGRAMS, Program
 from tests.real.wandering import wandering
 
-PAGE = Path("docs/TRANSPARENCY.md")
+PAGE = Path("docs/conformance.md")
 _BEGIN, _END = "<!-- table: make real -->", "<!-- end of the programs -->"
 _LOCK_TIMEOUT_S = 600
 
@@ -32,7 +32,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="move at random moments, to random nodes, until the end")
     parser.add_argument("--every", type=float, default=2.0, metavar="SECONDS", help="mean between these moves")
     parser.add_argument("--jobs", type=int, default=1, help="programs at a time (default: 1)")
-    parser.add_argument("--write", action="store_true", help="write the table of docs/TRANSPARENCY.md")
+    parser.add_argument("--write", action="store_true", help="update docs/conformance.md with these programs")
     parser.add_argument("--name", default="real", help="name of the virtual cluster")
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
     options = parser.parse_args()
@@ -99,7 +99,7 @@ def run(
 
 
 def write_table(outcomes: list[Outcome]) -> None:
-    """Renew the lines of these programs in the page; others stay."""
+    """Update the lines of these programs in the page, and keep the others."""
     before, _, rest = PAGE.read_text().partition(_BEGIN)
     kept, _, after = rest.partition(_END)
     lines = {line.split(" | ")[0][2:]: line for line in kept.splitlines() if line.startswith("| ")}
@@ -108,7 +108,7 @@ def write_table(outcomes: list[Outcome]) -> None:
         result = "identical" if outcome.same else f"**no**: {outcome.text}"
         about = [program.name, version(program.packages[0]), program.does, result]
         lines[program.name] = "| " + " | ".join(about).replace("\n", " ") + " |"
-    table = ["| program | Debian's version | at work | result |", "|---|---|---|---|"]
+    table = ["| program | package version | workload | result |", "|---|---|---|---|"]
     table += [lines[program.name] for program in PROGRAMS if program.name in lines]
     PAGE.write_text(f"{before}{_BEGIN}\n{chr(10).join(table)}\n{_END}{after}")
 

@@ -67,7 +67,9 @@ PROGRAMS = (
     Program("git", ("git",), "commits, clones, packs, merges", "sh history.sh", ("history.sh",)),
     Program("perl", ("perl",), "regular expressions, hashes, sorting", "perl work.pl", ("work.pl",)),
     Program("node", ("nodejs",), "timers, promises, a worker thread", "node work.js", ("work.js",)),
-    Program("java", ("default-jdk-headless",), "threads, garbage, just-in-time code", "java Work.java", ("Work.java",)),
+    Program(
+        "java", ("default-jdk-headless",), "threads, garbage collection, JIT code", "java Work.java", ("Work.java",)
+    ),
     Program(
         "xz",
         ("xz-utils",),

@@ -74,7 +74,7 @@ static void *speaker(void *argument) {
     turns(), passed(), exit(0);
     return argument;
 }
-ROW(without_main_thread, "", "moved after its main thread has ended") {
+ROW(without_main_thread, "", "the main thread has exited") {
     pthread_t thread;
     pthread_create(&thread, NULL, speaker, NULL);
     pthread_exit(NULL);
@@ -180,7 +180,7 @@ static void turns_when_seized(void) {
     say("ready %d", getpid());
     turns();
 }
-ROW(traced, "root forks", "a traced process is refused") {
+ROW(traced, "root forks", "another process traces the process") {
     CHECK(pipe(gate) == 0);
     pid_t child = fork();
     if (child == 0) turns_when_seized(), _exit(0);
@@ -195,7 +195,7 @@ static int slow_child(void *argument) {
     usleep(1500000);
     return argument != NULL;
 }
-ROW(vforked, "", "a vfork in progress waits or is refused") {
+ROW(vforked, "", "a vfork is in progress") {
     while (calm()) {
         during("");
         pid_t child = clone(slow_child, vfork_stack + sizeof vfork_stack, CLONE_VM | CLONE_VFORK | SIGCHLD, NULL);

@@ -302,7 +302,7 @@ def orphans() -> None:
         eventually(lambda turn=turn: os.path.exists(f"orphan-{turn}"), "the orphan's file")
 
 
-@row("a daemon started while away lives on")
+@row("the process starts a daemon while away")
 def daemon_started() -> None:
     def serve() -> int:
         if os.fork() == 0:
@@ -352,7 +352,7 @@ def kills_at_home() -> None:
         say("fail the signal did not arrive")
 
 
-@row("a process that another one traces is refused")
+@row("the process has called PTRACE_TRACEME")
 def traced() -> None:
     ctypes.CDLL(None).ptrace(0, 0, 0, 0)  # PTRACE_TRACEME
     while step():

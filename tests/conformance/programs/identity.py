@@ -240,7 +240,7 @@ def signals_parent() -> None:
     with_peer(mover, lambda: None)
 
 
-@row("a seccomp filter that it has made while away")
+@row("the process installs a seccomp filter while away")
 def restricted() -> None:
     def step_of(code: int, value: int, if_true: int = 0, if_false: int = 0) -> bytes:
         return struct.pack("=HBBI", code, if_true, if_false, value)

@@ -129,13 +129,13 @@ ROW(queue, "", "a child answers its parent by message queues") {
     CHECK(waitpid(child, NULL, 0) == child && msgctl(id, IPC_RMID, NULL) == 0);
 }
 
-ROW(by_key, "", "objects found by a key") {
+ROW(by_key, "", "System V objects that have a key") {
     int id = set_of_one(ftok(".", 'k'), 1);
     while (step("ipcs -s > ipcs")) CHECK(change(id, 1, 0) == 0 && semget(ftok(".", 'k'), 1, 0) == id);
     CHECK(semctl(id, 0, IPC_RMID) == 0);
 }
 
-ROW(with_parent, "forks", "a child that shares a semaphore with its parent at home") {
+ROW(with_parent, "forks", "a child shares a System V semaphore with its parent at home") {
     int id = set_of_one(IPC_PRIVATE, 0);
     pid_t child = fork();
     if (child == 0) {

@@ -68,7 +68,7 @@ ROW(adopts, "", "it becomes a subreaper away, and keeps the grandchild that it a
     end(grandchild);
 }
 
-ROW(exit_signal, "", "a child that was cloned to end with another signal than SIGCHLD is refused") {
+ROW(exit_signal, "", "a child was cloned with an exit signal other than SIGCHLD") {
     pid_t child = syscall(SYS_clone, SIGURG, 0, 0, 0, 0);
     if (child == 0) alarm(300), pause();
     while (step("")) CHECK(waitpid(child, NULL, WNOHANG) < 0);

@@ -26,7 +26,7 @@ def highest_descriptors() -> None:
     holds(range(LIMIT - 12, LIMIT))
 
 
-@row("it has all descriptors that it may have, but for four")
+@row("the process is four descriptors short of RLIMIT_NOFILE")
 def nearly_all_descriptors() -> None:
     holds(range(4, LIMIT - 4))
 
@@ -97,7 +97,7 @@ def last_wishes() -> None:
         core.write_text(str(turn + 1))
 
 
-@row("it sets up an io_uring while away")
+@row("the process creates an io_uring while away")
 def ring_made_away() -> None:
     io_uring_setup = 425
     for turn in turns():
@@ -105,7 +105,7 @@ def ring_made_away() -> None:
             calls.syscall(io_uring_setup, 8, ctypes.create_string_buffer(120))
 
 
-@row("a POSIX message queue")
+@row("the process has a POSIX message queue open")
 def message_queue() -> None:
     name = b"/conformance-%d" % os.getpid()
     queue = calls.mq_open(name, os.O_RDWR | os.O_CREAT, 0o600, None)

@@ -281,7 +281,7 @@ def nobody() -> None:
     apart(mover, peer)
 
 
-@row("a server that was bound by a relative name and renamed")
+@row("a unix socket was bound to a relative path and then renamed")
 def renamed_relative() -> None:
     server = socket.socket(socket.AF_UNIX)
     server.bind("before")

@@ -286,7 +286,7 @@ def chrooted() -> None:
         os.rmdir(f"/made-{turn}")
 
 
-@row("a daemon that has shut itself in and given up root, with its log outside", "root")
+@row("a daemon has called chroot and dropped root, with its log outside", "root")
 def daemon() -> None:
     os.makedirs("cell/inner", exist_ok=True)
     log = os.open("log", os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
@@ -312,7 +312,7 @@ def shuts_itself_in() -> None:
         equal(os.listdir("/"), ["inner"])
 
 
-@row("root parts with the network while away", "root")
+@row("a root process unshares its network namespace while away", "root")
 def parts_with_network() -> None:
     import socket
 

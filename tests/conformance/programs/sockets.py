@@ -271,7 +271,7 @@ def passed_by_peer() -> None:
     with_peer(mover, peer)
 
 
-@row("a descriptor passed to a process at home; the connection goes on", "forks")
+@row("passing a descriptor to a process at home", "forks")
 def passed_to_peer() -> None:
     left, right = socket.socketpair()
 

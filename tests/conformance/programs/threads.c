@@ -329,7 +329,7 @@ static void *stand_apart(void *unused) {
     while (step("")) CHECK(getcwd(path, sizeof path) && strcmp(path, "/usr") == 0);
     return unused;
 }
-ROW(own_directory, "", "a thread that takes a working directory of its own keeps it, or is refused") {
+ROW(own_directory, "", "a thread unshares its working directory") {
     pthread_t thread;
     pthread_create(&thread, NULL, stand_apart, NULL);
     pthread_join(thread, NULL);
