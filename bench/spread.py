@@ -4,7 +4,7 @@
 
 equal: 12 loops on one of 4 equal nodes.  speeds: 8 loops on the first of 3 nodes with shares 1:1:2.  stream: short and
 long jobs that come one after the other.  memory: a job that grows to more than its node has.  Each is run several ways:
-started in turn where they belong (for equal jobs that is the ideal, on this very machine), without balancing (`mosctl
+placed round-robin at start (for equal jobs that is the ideal, on this very machine), without balancing (`mosctl
 stay`), automatically, and with --ways moved in turn by hand.  Every result is checked.  --write renews the table in
 docs/benchmarks.md.  Needs root.
 """
