@@ -12,6 +12,7 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
+from migrated.linux.libc import libc
 from migrated.probe.file_users import FileKey
 
 _CLOEXEC, _NONBLOCK, _UNLIMITED_QUEUE = 0x1, 0x2, 0x10
@@ -20,8 +21,6 @@ _ACCESS, _OPEN = 0x1, 0x20
 _AT_FDCWD: Final = -100
 _EVENT: Final = struct.Struct("=IBBHQii")  # struct fanotify_event_metadata
 _EVENTS_AT_ONCE: Final = 64
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.fanotify_mark.argtypes = [ctypes.c_int, ctypes.c_uint, ctypes.c_uint64, ctypes.c_int, ctypes.c_char_p]
 
 
 class OpenWatch:
@@ -35,15 +34,15 @@ class OpenWatch:
         """Watch the file until it is deleted.  Raises OSError."""
         if self._fd < 0:
             flags = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
-            self._fd = _checked(_libc.fanotify_init(_CLOEXEC | _NONBLOCK | _UNLIMITED_QUEUE, flags))
+            self._fd = _checked(libc.fanotify_init(_CLOEXEC | _NONBLOCK | _UNLIMITED_QUEUE, flags))
             asyncio.get_running_loop().add_reader(self._fd, self.read)
-        _checked(_libc.fanotify_mark(self._fd, _ADD, _OPEN, _AT_FDCWD, os.fsencode(path)))
+        _checked(libc.fanotify_mark(self._fd, _ADD, _OPEN, _AT_FDCWD, os.fsencode(path)))
 
     def has(self, path: str) -> bool:
         """Whether the file is watched.  Asks the kernel, as inode numbers are reused: to remove an event that was never
         added fails only where there is no mark.
         """
-        return self._fd >= 0 and not _libc.fanotify_mark(self._fd, _REMOVE, _ACCESS, _AT_FDCWD, os.fsencode(path))
+        return self._fd >= 0 and not libc.fanotify_mark(self._fd, _REMOVE, _ACCESS, _AT_FDCWD, os.fsencode(path))
 
     def read(self) -> None:
         """Report all opens so far."""

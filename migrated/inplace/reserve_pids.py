@@ -12,12 +12,11 @@ import ctypes
 import os
 from collections.abc import Iterable, Iterator
 
+from migrated.linux.libc import syscall_holding_gil
 from migrated.ptrace.tracee import WAIT_ALL
 
 _SYS_CLONE3 = 435
 _SET_TID, _FIELDS = 8, 10  # of struct clone_args, which are words
-_libc = ctypes.PyDLL(None)  # keeps the interpreter's lock, which the child could not get back
-_libc.syscall.restype = ctypes.c_long
 
 
 class HeldPids:
@@ -53,7 +52,7 @@ def hurried(tid: int) -> Iterator[None]:
 def _hold(pid: int) -> bool:
     wanted, arguments = ctypes.c_int(pid), (ctypes.c_uint64 * _FIELDS)()
     arguments[_SET_TID], arguments[_SET_TID + 1] = ctypes.addressof(wanted), 1
-    child = _libc.syscall(ctypes.c_long(_SYS_CLONE3), arguments, ctypes.c_long(ctypes.sizeof(arguments)))
+    child = syscall_holding_gil(ctypes.c_long(_SYS_CLONE3), arguments, ctypes.c_long(ctypes.sizeof(arguments)))
     if child == 0:
         os._exit(0)
     return bool(child == pid)

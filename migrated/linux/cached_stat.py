@@ -11,11 +11,12 @@ import os
 import struct
 from typing import NamedTuple
 
+from migrated.linux.libc import libc
+
 _AT_FDCWD = -100
 _AT_STATX_DONT_SYNC = 0x4000
 _BASIC_STATS = 0x7FF
 _STATX = struct.Struct("=16x3IH2xQQ64xqI4x4I112x")
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class FileStatus(NamedTuple):
@@ -35,7 +36,7 @@ class FileStatus(NamedTuple):
 def quiet_stat(path: str) -> FileStatus:
     """Status of what a link below /proc/PID leads to; never waits for a file system. Raises OSError."""
     buffer = ctypes.create_string_buffer(_STATX.size)
-    if _libc.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, _BASIC_STATS, buffer):
+    if libc.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, _BASIC_STATS, buffer):
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code), path)
     links, uid, gid, mode, inode, size, seconds, rest, *devices = _STATX.unpack(buffer.raw)

@@ -11,6 +11,7 @@ import mmap
 import os
 
 from migrated.core.processor import Processor, identify
+from migrated.linux.libc import libc
 
 # void cpuid(uint32_t leaf, uint32_t subleaf, uint32_t out[4])
 _CPUID = bytes.fromhex(
@@ -43,8 +44,7 @@ def this_processor() -> Processor:
     with mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE) as page:
         page.write(_CPUID + _XCR0)
         address = ctypes.addressof(ctypes.c_char.from_buffer(page))
-        mprotect = ctypes.CDLL(None, use_errno=True).mprotect
-        if mprotect(ctypes.c_void_p(address), ctypes.c_size_t(mmap.PAGESIZE), mmap.PROT_READ | mmap.PROT_EXEC):
+        if libc.mprotect(address, mmap.PAGESIZE, mmap.PROT_READ | mmap.PROT_EXEC):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         instruction = ctypes.CFUNCTYPE(None, ctypes.c_uint32, ctypes.c_uint32, _Registers)(address)
 

@@ -17,6 +17,8 @@ import uuid
 from collections.abc import Iterator
 from typing import Final
 
+from migrated.linux.libc import libc
+
 _EVENT: Final = struct.Struct("=iIII")
 _EVENTS_BYTES: Final = 1 << 16
 CLONE_NEWNS: Final = 0x00020000
@@ -37,36 +39,10 @@ PR_SET_SECUREBITS: Final = 28
 PR_SET_NO_NEW_PRIVS: Final = 38
 SECBIT_NO_SETUID_FIXUP: Final = 4
 
-_libc: Final = ctypes.CDLL(None, use_errno=True)
 _i: Final = ctypes.c_int
-_u: Final = ctypes.c_uint
 _l: Final = ctypes.c_long
 _ul: Final = ctypes.c_ulong
 _s: Final = ctypes.c_char_p
-_p: Final = ctypes.c_void_p
-_off: Final = ctypes.c_int64
-_libc.mount.argtypes = [_s, _s, _s, _ul, _s]
-_libc.umount2.argtypes = [_s, _i]
-_libc.setns.argtypes = [_i, _i]
-_libc.unshare.argtypes = [_i]
-_libc.prctl.argtypes = [_i, _ul, _ul, _ul, _ul]
-_libc.renameat2.argtypes = [_i, _s, _i, _s, _u]
-_libc.fallocate64.argtypes = [_i, _i, _off, _off]
-_libc.utimensat.argtypes = [_i, _s, _p, _i]
-_libc.getdents64.argtypes = [_i, _p, ctypes.c_size_t]
-_libc.getdents64.restype = ctypes.c_ssize_t
-_libc.fstatfs.argtypes = [_i, _p]
-_libc.pivot_root.argtypes = [_s, _s]
-_libc.syscall.restype = _l
-_libc.setfsuid.argtypes = [_u]
-_libc.setfsgid.argtypes = [_u]
-_libc.capset.argtypes = [_p, _p]
-_libc.inotify_init1.argtypes = [_i]
-_libc.inotify_add_watch.argtypes = [_i, _s, _u]
-_libc.inotify_rm_watch.argtypes = [_i, _i]
-_libc.getxattr.argtypes = [_s, _s, _p, ctypes.c_size_t]
-_libc.name_to_handle_at.argtypes = [_i, _s, _p, _p, _i]
-_libc.open_by_handle_at.argtypes = [_i, _s, _i]
 _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
 _HANDLE: Final = struct.Struct("=Ii")
@@ -102,102 +78,102 @@ def mount(source: str, target: str, fstype: str | None, flags: int, data: str | 
     """mount(2)."""
     kind = fstype.encode() if fstype is not None else None
     options = os.fsencode(data) if data is not None else None
-    _check(_libc.mount(os.fsencode(source), os.fsencode(target), kind, flags, options), target)
+    _check(libc.mount(os.fsencode(source), os.fsencode(target), kind, flags, options), target)
 
 
 def umount(target: str, flags: int = MNT_DETACH) -> None:
     """umount2(2)."""
-    _check(_libc.umount2(os.fsencode(target), flags), target)
+    _check(libc.umount2(os.fsencode(target), flags), target)
 
 
 def clone_tree(path: str) -> int:
     """Descriptor of a copy, not yet attached anywhere, of everything mounted at and below `path` (open_tree(2))."""
     flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
-    return _check(_libc.syscall(_l(_SYS_OPEN_TREE), _l(_AT_FDCWD), _s(os.fsencode(path)), _l(flags)), path)
+    return _check(libc.syscall(_l(_SYS_OPEN_TREE), _l(_AT_FDCWD), _s(os.fsencode(path)), _l(flags)), path)
 
 
 def attach_tree(tree_fd: int, target: str) -> None:
     """Mount what clone_tree() copied at `target` (move_mount(2))."""
     here, there = _s(b""), _s(os.fsencode(target))
     flags = _l(_MOVE_MOUNT_F_EMPTY_PATH)
-    _check(_libc.syscall(_l(_SYS_MOVE_MOUNT), _l(tree_fd), here, _l(_AT_FDCWD), there, flags), target)
+    _check(libc.syscall(_l(_SYS_MOVE_MOUNT), _l(tree_fd), here, _l(_AT_FDCWD), there, flags), target)
 
 
 def pivot_root_here() -> None:
     """Make the working directory, a mount point, the root; what was mounted before is detached (pivot_root(2))."""
-    _check(_libc.pivot_root(b".", b"."), "pivot_root")
+    _check(libc.pivot_root(b".", b"."), "pivot_root")
     umount(".", MNT_DETACH)
 
 
 def setns(fd: int, kind: int) -> None:
     """setns(2); for mount namespaces the caller must be single-threaded."""
-    _check(_libc.setns(fd, kind), "setns")
+    _check(libc.setns(fd, kind), "setns")
 
 
 def unshare(flags: int) -> None:
     """unshare(2)."""
-    _check(_libc.unshare(flags), "unshare")
+    _check(libc.unshare(flags), "unshare")
 
 
 def prctl(option: int, value: int) -> None:
     """prctl(2) with one argument."""
-    _check(_libc.prctl(option, value, 0, 0, 0), f"prctl {option}")
+    _check(libc.prctl(option, value, 0, 0, 0), f"prctl {option}")
 
 
 def renameat2(old_dir: int, old: bytes, new_dir: int, new: bytes, flags: int) -> None:
     """renameat2(2)."""
-    _check(_libc.renameat2(old_dir, old, new_dir, new, flags), "renameat2")
+    _check(libc.renameat2(old_dir, old, new_dir, new, flags), "renameat2")
 
 
 def fallocate(fd: int, mode: int, offset: int, length: int) -> None:
     """fallocate(2)."""
-    _check(_libc.fallocate64(fd, mode, offset, length), "fallocate")
+    _check(libc.fallocate64(fd, mode, offset, length), "fallocate")
 
 
 def utimens(path: str, atime: tuple[int, int], mtime: tuple[int, int]) -> None:
     """utimensat(2) on a path; pairs of seconds and nanoseconds, the latter may be UTIME_NOW or UTIME_OMIT."""
     times = _TIMESPECS.pack(*atime, *mtime)
-    _check(_libc.utimensat(_AT_FDCWD, os.fsencode(path), times, 0), path)
+    _check(libc.utimensat(_AT_FDCWD, os.fsencode(path), times, 0), path)
 
 
 def getdents(fd: int, buffer: ctypes.Array[ctypes.c_char]) -> int:
     """getdents64(2): bytes filled, 0 at the end of the directory."""
-    return _check(_libc.getdents64(fd, buffer, len(buffer)), "getdents64")
+    return _check(libc.getdents64(fd, buffer, len(buffer)), "getdents64")
 
 
 def file_system_type(fd: int) -> int:
     """The magic number that fstatfs(2) gives."""
     words = (_ul * _STATFS_WORDS)()
-    _check(_libc.fstatfs(fd, words), "fstatfs")
+    _check(libc.fstatfs(fd, words), "fstatfs")
     return int(words[0])
 
 
 def set_fs_ids(uid: int, gid: int) -> None:
     """Identity that new files get. The kernel silently ignores what this process may not be."""
-    _libc.setfsgid(gid)
-    _libc.setfsuid(uid)
+    libc.setfsgid(gid)
+    libc.setfsuid(uid)
 
 
 def keep_capabilities(mask: int) -> None:
     """Give up every capability of this thread but those of `mask` (bits below 32), for good (capset(2))."""
     head = struct.pack("=Ii", _CAPABILITY_VERSION_3, 0)
     sets = struct.pack("=6I", mask, mask, 0, 0, 0, 0)  # effective, permitted, inheritable, and their upper halves
-    _check(_libc.capset(head, sets), "capset")
+    _check(libc.capset(head, sets), "capset")
 
 
 def inotify_init(flags: int) -> int:
     """inotify_init1(2)."""
-    return _check(_libc.inotify_init1(flags), "inotify_init1")
+    return _check(libc.inotify_init1(flags), "inotify_init1")
 
 
 def inotify_add_watch(fd: int, path: str, mask: int) -> int:
     """inotify_add_watch(2)."""
-    return _check(_libc.inotify_add_watch(fd, os.fsencode(path), mask), path)
+    return _check(libc.inotify_add_watch(fd, os.fsencode(path), mask), path)
 
 
 def inotify_rm_watch(fd: int, number: int) -> None:
     """inotify_rm_watch(2)."""
-    _check(_libc.inotify_rm_watch(fd, number), "inotify_rm_watch")
+    _check(libc.inotify_rm_watch(fd, number), "inotify_rm_watch")
 
 
 def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
@@ -235,14 +211,14 @@ def waiting_bytes(fd: int) -> int:
 def long_attribute(path: str, name: str) -> bytes:
     """getxattr(2), once: the os module asks again when the value is longer than it has guessed."""
     value = ctypes.create_string_buffer(_ATTRIBUTE_BYTES)
-    size = _check(_libc.getxattr(os.fsencode(path), name.encode(), value, len(value)), path)
+    size = _check(libc.getxattr(os.fsencode(path), name.encode(), value, len(value)), path)
     return value.raw[:size]
 
 
 def handle_of(fd: int) -> tuple[int, bytes]:
     """name_to_handle_at(2): kind and handle."""
     packed = ctypes.create_string_buffer(_HANDLE.pack(_HANDLE_BYTES, 0) + bytes(_HANDLE_BYTES))
-    _check(_libc.name_to_handle_at(fd, b"", packed, ctypes.byref(_i()), _AT_EMPTY_PATH), "name_to_handle_at")
+    _check(libc.name_to_handle_at(fd, b"", packed, ctypes.byref(_i()), _AT_EMPTY_PATH), "name_to_handle_at")
     size, kind = _HANDLE.unpack_from(packed)
     return kind, packed.raw[_HANDLE.size :][:size]
 
@@ -250,7 +226,7 @@ def handle_of(fd: int) -> tuple[int, bytes]:
 def open_by_handle(kind: int, handle: bytes) -> int:
     """open_by_handle_at(2) with O_PATH, in the file system of the working directory."""
     packed = _HANDLE.pack(len(handle), kind) + handle
-    return _check(_libc.open_by_handle_at(_AT_FDCWD, packed, os.O_PATH | os.O_CLOEXEC), "open_by_handle_at")
+    return _check(libc.open_by_handle_at(_AT_FDCWD, packed, os.O_PATH | os.O_CLOEXEC), "open_by_handle_at")
 
 
 def may_have_quotas(fd: int) -> bool:
@@ -273,5 +249,5 @@ def _has_quota_groups(fd: int) -> bool:
 
 def _quota_error(fd: int, kind: int, number: int) -> int:
     found = ctypes.create_string_buffer(_QUOTA_BYTES)
-    result = _libc.syscall(_l(_SYS_QUOTACTL_FD), _l(fd), _l(_GET_QUOTA | kind), _l(number), found)
+    result = libc.syscall(_l(_SYS_QUOTACTL_FD), _l(fd), _l(_GET_QUOTA | kind), _l(number), found)
     return ctypes.get_errno() if result < 0 else 0

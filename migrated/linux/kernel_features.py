@@ -9,7 +9,6 @@ feature.  Only root can create it.
 
 from __future__ import annotations
 
-import ctypes
 import enum
 import errno
 import fcntl
@@ -24,6 +23,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from migrated.linux.libc import libc
 from omprotocol.paths import Paths
 
 OLDEST_KERNEL: Final = (6, 1)
@@ -145,8 +145,7 @@ def _pagemap_scan(categories: int = 0) -> bool:
 
 
 def _timer_restore_ids() -> bool:
-    arguments = map(ctypes.c_ulong, (_RESTORE_IDS_GET, 0, 0, 0))
-    return bool(ctypes.CDLL(None).prctl(PR_TIMER_CREATE_RESTORE_IDS, *arguments) >= 0)
+    return bool(libc.prctl(PR_TIMER_CREATE_RESTORE_IDS, _RESTORE_IDS_GET, 0, 0, 0) >= 0)
 
 
 def _socket_passrights() -> bool:

@@ -11,6 +11,8 @@ import ctypes
 from pathlib import Path
 from typing import Final
 
+from migrated.linux.libc import libc
+
 PREFIX: Final = "om-"
 NAMES: Final = frozenset(
     PREFIX + role
@@ -23,7 +25,6 @@ NAMES: Final = frozenset(
 _PR_SET_NAME: Final = 15
 _ARGUMENTS: Final = slice(45, 47)
 """arg_start and arg_end of proc_pid_stat(5), counted from the state."""
-_libc = ctypes.CDLL(None)
 
 
 class _Title:
@@ -37,7 +38,7 @@ def set_title(role: str, subject: str | None = None) -> None:
     """Call this process om-`role`.  `subject` says whom it works for; None keeps what its parent has said."""
     if subject is not None:
         _Title.subject = subject
-    _libc.prctl(_PR_SET_NAME, (PREFIX + role).encode(), 0, 0, 0)
+    libc.prctl(_PR_SET_NAME, (PREFIX + role).encode(), 0, 0, 0)
     room = _Title.end - _Title.start
     text = f"{PREFIX}{role} {_Title.subject}".rstrip().encode()[: max(0, room - 2)]
     # When the last byte is not NUL, the kernel shows the text up to the first NUL and no padding.

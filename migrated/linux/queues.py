@@ -8,7 +8,7 @@ import socket
 import struct
 import termios
 
-_libc = ctypes.CDLL(None, use_errno=True)
+from migrated.linux.libc import libc
 
 
 def unread_bytes(file: socket.socket | int) -> int:
@@ -29,5 +29,5 @@ def _count(file: socket.socket | int, queue: int) -> int:
 def connect_to_nobody(sock: socket.socket) -> None:
     """connect(2) with AF_UNSPEC, which the socket module does not know.  Raises OSError."""
     nobody = ctypes.create_string_buffer(16)
-    if _libc.connect(sock.fileno(), nobody, 16):
+    if libc.connect(sock.fileno(), nobody, 16):
         raise OSError(ctypes.get_errno(), "a socket keeps its peer")

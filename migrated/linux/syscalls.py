@@ -12,6 +12,8 @@ import ctypes
 import os
 import struct
 
+from migrated.linux.libc import libc
+
 CAP_SYS_ADMIN = 21
 CAP_SYS_RESOURCE = 24
 CLONE_FS = 0x00000200
@@ -45,9 +47,6 @@ _SYS_IOPRIO_SET, _SYS_IOPRIO_GET = 251, 252
 _IOPRIO_WHO_PROCESS = 1
 _SYS_RT_TGSIGQUEUEINFO = 297
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.syscall.restype = ctypes.c_long
-
 
 def _check(result: int, what: str) -> int:
     if result < 0:
@@ -58,12 +57,12 @@ def _check(result: int, what: str) -> int:
 
 def unshare(flags: int) -> None:
     """Put the caller (its future children for CLONE_NEWPID) into new namespaces."""
-    _check(_libc.unshare(ctypes.c_int(flags)), f"unshare {flags:#x}")
+    _check(libc.unshare(ctypes.c_int(flags)), f"unshare {flags:#x}")
 
 
 def set_namespace(fd: int, kind: int) -> None:
     """Put the calling thread into the namespace behind `fd`, of the kind CLONE_NEW..."""
-    _check(_libc.setns(ctypes.c_int(fd), ctypes.c_int(kind)), f"setns {kind:#x}")
+    _check(libc.setns(ctypes.c_int(fd), ctypes.c_int(kind)), f"setns {kind:#x}")
 
 
 def set_effective_ids(uid: int, gid: int, groups: tuple[int, ...]) -> None:
@@ -72,18 +71,18 @@ def set_effective_ids(uid: int, gid: int, groups: tuple[int, ...]) -> None:
     """
     listed = struct.pack(f"={len(groups)}I", *groups)
     if uid:
-        _check(_libc.syscall(_SYS_SETGROUPS, len(groups), listed), "setgroups")
-        _check(_libc.syscall(_SYS_SETRESGID, -1, gid, -1), "setresgid")
-        _check(_libc.syscall(_SYS_SETRESUID, -1, uid, -1), "setresuid")
+        _check(libc.syscall(_SYS_SETGROUPS, len(groups), listed), "setgroups")
+        _check(libc.syscall(_SYS_SETRESGID, -1, gid, -1), "setresgid")
+        _check(libc.syscall(_SYS_SETRESUID, -1, uid, -1), "setresuid")
     else:
-        _check(_libc.syscall(_SYS_SETRESUID, -1, uid, -1), "setresuid")
-        _check(_libc.syscall(_SYS_SETRESGID, -1, gid, -1), "setresgid")
-        _check(_libc.syscall(_SYS_SETGROUPS, len(groups), listed), "setgroups")
+        _check(libc.syscall(_SYS_SETRESUID, -1, uid, -1), "setresuid")
+        _check(libc.syscall(_SYS_SETRESGID, -1, gid, -1), "setresgid")
+        _check(libc.syscall(_SYS_SETGROUPS, len(groups), listed), "setgroups")
 
 
 def mount(source: str, target: str, kind: str | None = None, flags: int = 0, data: str | None = None) -> None:
     """mount(2). For a FUSE file system it returns before the other end has answered anything."""
-    result = _libc.mount(
+    result = libc.mount(
         source.encode(),
         target.encode(),
         kind.encode() if kind else None,
@@ -95,34 +94,34 @@ def mount(source: str, target: str, kind: str | None = None, flags: int = 0, dat
 
 def unmount(target: str, flags: int = 0) -> None:
     """umount2(2)."""
-    _check(_libc.umount2(target.encode(), ctypes.c_int(flags)), f"unmount {target}")
+    _check(libc.umount2(target.encode(), ctypes.c_int(flags)), f"unmount {target}")
 
 
 def pivot_root(new_root: str, put_old: str) -> None:
     """pivot_root(2); both may be "." (the old root is then stacked on the new one)."""
-    _check(_libc.syscall(_SYS_PIVOT_ROOT, new_root.encode(), put_old.encode()), f"pivot_root {new_root}")
+    _check(libc.syscall(_SYS_PIVOT_ROOT, new_root.encode(), put_old.encode()), f"pivot_root {new_root}")
 
 
 def parent_death_signal() -> int:
     """What `set_parent_death_signal` has set; 0 for none."""
     signo = ctypes.c_int()
-    _check(_libc.prctl(_PR_GET_PDEATHSIG, ctypes.byref(signo), 0, 0, 0), "prctl PR_GET_PDEATHSIG")
+    _check(libc.prctl(_PR_GET_PDEATHSIG, ctypes.byref(signo), 0, 0, 0), "prctl PR_GET_PDEATHSIG")
     return signo.value
 
 
 def set_parent_death_signal(signo: int) -> None:
     """Ask for `signo` when the thread that forked the caller ends."""
-    _check(_libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signo), 0, 0, 0), "prctl PR_SET_PDEATHSIG")
+    _check(libc.prctl(_PR_SET_PDEATHSIG, signo, 0, 0, 0), "prctl PR_SET_PDEATHSIG")
 
 
 def set_file_user(uid: int) -> None:
     """The calling thread uses files as `uid`, one of its own ids, until it changes its effective id."""
-    _libc.setfsuid(uid)
+    libc.setfsuid(uid)
 
 
 def pidfd_getfd(pidfd: int, fd: int) -> int:
     """A descriptor of the caller for the same open file description as `fd` of the process behind `pidfd`."""
-    return _check(_libc.syscall(_SYS_PIDFD_GETFD, pidfd, fd, 0), f"pidfd_getfd {fd}")
+    return _check(libc.syscall(_SYS_PIDFD_GETFD, pidfd, fd, 0), f"pidfd_getfd {fd}")
 
 
 def copy_descriptor(pid: int, fd: int) -> int:
@@ -136,13 +135,13 @@ def copy_descriptor(pid: int, fd: int) -> int:
 
 def seccomp(operation: int, flags: int, arguments: bytes) -> int:
     """seccomp(2) of the calling thread."""
-    return _check(_libc.syscall(_SYS_SECCOMP, operation, flags, arguments), f"seccomp {operation}")
+    return _check(libc.syscall(_SYS_SECCOMP, operation, flags, arguments), f"seccomp {operation}")
 
 
 def open_in_root(root_fd: int, path: bytes, flags: int) -> int:
     """openat2(2) of a path as whoever has this directory for his root would find it."""
     how = struct.pack("=QQQ", flags, 0, _RESOLVE_IN_ROOT)
-    return _check(_libc.syscall(_SYS_OPENAT2, root_fd, path, how, len(how)), f"open {path!r}")
+    return _check(libc.syscall(_SYS_OPENAT2, root_fd, path, how, len(how)), f"open {path!r}")
 
 
 def open_same(directory: int, file: int, flags: int) -> int:
@@ -152,21 +151,21 @@ def open_same(directory: int, file: int, flags: int) -> int:
     """
     handle = ctypes.create_string_buffer(struct.pack("=Ii", _HANDLE_BYTES, 0), 8 + _HANDLE_BYTES)
     mount_id = ctypes.c_int()
-    _check(_libc.name_to_handle_at(file, b"", handle, ctypes.byref(mount_id), _AT_EMPTY_PATH), f"handle of {file}")
-    return _check(_libc.open_by_handle_at(directory, handle, flags), f"open {file} again")
+    _check(libc.name_to_handle_at(file, b"", handle, ctypes.byref(mount_id), _AT_EMPTY_PATH), f"handle of {file}")
+    return _check(libc.open_by_handle_at(directory, handle, flags), f"open {file} again")
 
 
 def raw_stat(fd: int, size: int) -> bytes:
     """struct stat of a descriptor, as the kernel writes it."""
     buffer = ctypes.create_string_buffer(size)
-    _check(_libc.syscall(_SYS_NEWFSTATAT, fd, b"", buffer, _AT_EMPTY_PATH), f"stat {fd}")
+    _check(libc.syscall(_SYS_NEWFSTATAT, fd, b"", buffer, _AT_EMPTY_PATH), f"stat {fd}")
     return buffer.raw
 
 
 def raw_statx(fd: int, flags: int, mask: int, size: int) -> bytes:
     """struct statx of a descriptor."""
     buffer = ctypes.create_string_buffer(size)
-    _check(_libc.syscall(_SYS_STATX, fd, b"", flags | _AT_EMPTY_PATH, mask, buffer), f"statx {fd}")
+    _check(libc.syscall(_SYS_STATX, fd, b"", flags | _AT_EMPTY_PATH, mask, buffer), f"statx {fd}")
     return buffer.raw
 
 
@@ -179,24 +178,24 @@ def has_capability(number: int, pid: int | None = None) -> bool:
 
 def set_personality(value: int) -> int:
     """personality(2) of the caller; inherited, also by a program it executes.  Returns what it was."""
-    return _check(_libc.personality(ctypes.c_ulong(value)), f"personality {value:#x}")
+    return _check(libc.personality(ctypes.c_ulong(value)), f"personality {value:#x}")
 
 
 def io_priority(tid: int) -> int:
     """ioprio_get(2) of a thread: class and level, 0 for what follows from its nice value."""
-    return _check(_libc.syscall(_SYS_IOPRIO_GET, _IOPRIO_WHO_PROCESS, tid), f"I/O priority of {tid}")
+    return _check(libc.syscall(_SYS_IOPRIO_GET, _IOPRIO_WHO_PROCESS, tid), f"I/O priority of {tid}")
 
 
 def set_io_priority(tid: int, value: int) -> None:
     """ioprio_set(2)."""
-    _check(_libc.syscall(_SYS_IOPRIO_SET, _IOPRIO_WHO_PROCESS, tid, value), f"I/O priority of {tid}")
+    _check(libc.syscall(_SYS_IOPRIO_SET, _IOPRIO_WHO_PROCESS, tid, value), f"I/O priority of {tid}")
 
 
 def queue_signal(pid: int, signo: int, siginfo: bytes) -> None:
     """rt_sigqueueinfo(2) with a complete 128-byte siginfo. A plain kill's code (>= 0 or -6) is refused by
     the kernel.
     """
-    _check(_libc.syscall(_SYS_RT_SIGQUEUEINFO, pid, signo, siginfo), f"signal {signo} to {pid}")
+    _check(libc.syscall(_SYS_RT_SIGQUEUEINFO, pid, signo, siginfo), f"signal {signo} to {pid}")
 
 
 def user_siginfo(signo: int, code: int, sender_pid: int, sender_uid: int, value: int = 0) -> bytes:

@@ -14,13 +14,10 @@ from collections.abc import Callable, Sequence
 from typing import Self
 
 from migrated.images.pagemap import Run
+from migrated.linux.libc import libc
 
 RUNS_LIMIT = 1024
 """IOV_MAX."""
-_libc = ctypes.CDLL(None)
-for _call in (_libc.process_vm_readv, _libc.process_vm_writev):
-    _call.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_ulong]
-    _call.restype = ctypes.c_ssize_t
 
 
 class ProcessMemory:
@@ -38,11 +35,11 @@ class ProcessMemory:
 
     def read(self, runs: Sequence[Run], room: memoryview) -> None:
         """Put the runs into `room`, one behind the other."""
-        self._copy(runs, room, _libc.process_vm_readv, os.preadv)
+        self._copy(runs, room, libc.process_vm_readv, os.preadv)
 
     def write(self, runs: Sequence[Run], data: memoryview) -> None:
         """The other way; `data` is a writable buffer."""
-        self._copy(runs, data, _libc.process_vm_writev, os.pwritev)
+        self._copy(runs, data, libc.process_vm_writev, os.pwritev)
 
     def _copy(
         self, runs: Sequence[Run], ours: memoryview, at_once: Callable[..., int], forced: Callable[..., int]

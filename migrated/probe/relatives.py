@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import signal
 from collections.abc import Container
 from pathlib import Path
 
+from migrated.linux.libc import libc
 from migrated.probe.status import EXIT_SIGNAL, ProcessFacts, ProcessVanished, children, stat_fields
 
 IN_VFORK = "clone_vm"
@@ -21,7 +21,6 @@ _KCMP_FILES, _KCMP_FS = 2, 3
 _TABLES = {_KCMP_FILES: "table of descriptors", _KCMP_FS: "working directory"}
 _WAITING = (["61"], ["130"], ["247"])
 """wait4, rt_sigsuspend or waitid, of an only thread."""
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def family_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]:
@@ -55,16 +54,14 @@ def thread_reason(pid: int) -> str:
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for tid in set(map(int, os.listdir(f"/proc/{pid}/task"))) - {pid}:
             for kind, what in _TABLES.items():
-                if _libc.syscall(_SYS_KCMP, pid, tid, kind, 0, 0) > 0 and _lives(tid) and _lives(pid):
+                if libc.syscall(_SYS_KCMP, pid, tid, kind, 0, 0) > 0 and _lives(tid) and _lives(pid):
                     return f"one of its threads has a {what} of its own"
     return ""
 
 
 def sharing_reasons(facts: ProcessFacts) -> list[str]:
     """Why a process at home cannot have a deputy of its own: see clone(2)."""
-    shared = [
-        what for kind, what in _TABLES.items() if _libc.syscall(_SYS_KCMP, facts.pid, facts.ppid, kind, 0, 0) == 0
-    ]
+    shared = [what for kind, what in _TABLES.items() if libc.syscall(_SYS_KCMP, facts.pid, facts.ppid, kind, 0, 0) == 0]
     reasons = [f"it has one {what} with its parent" for what in shared]
     return [*reasons, reason] if facts.threads > 1 and (reason := thread_reason(facts.pid)) else reasons
 
@@ -108,4 +105,4 @@ def waits_in_vfork(pid: int) -> bool:
 
 def in_vfork(parent: int, child: int) -> bool:
     """Whether the child still runs in its parent's memory, who waits for it and cannot be stopped."""
-    return int(_libc.syscall(_SYS_KCMP, parent, child, _KCMP_VM, 0, 0)) == 0
+    return int(libc.syscall(_SYS_KCMP, parent, child, _KCMP_VM, 0, 0)) == 0

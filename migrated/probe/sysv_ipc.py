@@ -10,7 +10,6 @@ Reads only.  Source of the columns: proc_sysvipc(5).
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import os
 import time
@@ -21,6 +20,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.linux import syscalls
+from migrated.linux.libc import libc
 from migrated.probe.status import ProcessFacts, ProcessVanished, layout_of, read_facts, read_lines
 
 KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
@@ -28,7 +28,6 @@ KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
 
 _GETPID = 11
 _SEMAPHORES_MAX = 256
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Numbered(msgspec.Struct, frozen=True):
@@ -177,4 +176,4 @@ def _table(name: str) -> list[dict[str, int]]:
 
 
 def _last_users(identifier: int, count: int) -> set[int]:
-    return {_libc.semctl(identifier, number, _GETPID) for number in range(min(count, _SEMAPHORES_MAX))}
+    return {libc.semctl(identifier, number, _GETPID) for number in range(min(count, _SEMAPHORES_MAX))}

@@ -21,6 +21,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 from migrated.images.codec import signal_number
 from migrated.images.syscall_restart import ENDED_BY_STOPS
+from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout, read_status, vdso_of
 from migrated.ptrace.rseq import address_to_resume
 from omprotocol.timeouts import scaled
@@ -47,15 +48,10 @@ SYSCALL_INSTRUCTION = b"\x0f\x05"
 CALL_TIMEOUT_S = scaled(20.0)
 _REAP_TIMEOUT_S = scaled(2.0)
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.ptrace.restype = ctypes.c_long
-_libc.ptrace.argtypes = [ctypes.c_long, ctypes.c_long, ctypes.c_void_p, ctypes.c_void_p]
-_libc.syscall.restype = ctypes.c_long
-
 
 def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
     ctypes.set_errno(0)
-    result: int = _libc.ptrace(request, tid, address, data)
+    result: int = libc.ptrace(request, tid, address, data)
     number = ctypes.get_errno()
     if result < 0 and number:
         if number == errno.ESRCH:
@@ -66,7 +62,7 @@ def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
 
 def own_call(number: int, *arguments: int) -> int:
     """Perform a raw system call in this process and return its result. Raises OSError."""
-    result: int = _libc.syscall(ctypes.c_long(number), *(ctypes.c_long(value) for value in arguments))
+    result: int = libc.syscall(ctypes.c_long(number), *(ctypes.c_long(value) for value in arguments))
     if result < 0:
         code = ctypes.get_errno()
         raise OSError(code, f"system call {number}: {os.strerror(code)}")

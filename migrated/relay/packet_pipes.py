@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from migrated.linux.libc import libc
 from migrated.linux.syscalls import pidfd_getfd
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.status import ProcessVanished
@@ -20,7 +21,6 @@ from migrated.probe.tree import PIPES, Survey
 
 _SPLICE_F_NONBLOCK = 2
 _READ_BYTES = 64 << 10
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class PacketPipe(msgspec.Struct):
@@ -111,7 +111,7 @@ def packets_in(path: str) -> tuple[int, list[bytes]]:
         held.callback(os.close, writer)
         size = fcntl.fcntl(source, fcntl.F_GETPIPE_SZ)
         fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, size)
-        _libc.tee(source, writer, ctypes.c_size_t(size), _SPLICE_F_NONBLOCK)  # fails when there is nothing
+        libc.tee(source, writer, ctypes.c_size_t(size), _SPLICE_F_NONBLOCK)  # fails when there is nothing
         return size, _read_all(reader)
 
 
@@ -119,7 +119,7 @@ def is_written_to(reader: int) -> bool:
     """Whether the pipe of this reading end holds bytes or has a writer; poll(2) does not tell before the first one."""
     ends = os.pipe2(os.O_CLOEXEC)
     try:
-        return bool(_libc.tee(reader, ends[1], ctypes.c_size_t(1), _SPLICE_F_NONBLOCK))  # fails where it would wait
+        return bool(libc.tee(reader, ends[1], ctypes.c_size_t(1), _SPLICE_F_NONBLOCK))  # fails where it would wait
     finally:
         for end in ends:
             os.close(end)

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from migrated.core.devices import mount_point
+from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import HeardCall
 from migrated.relay.emulated_syscalls import ToldCalls
 
@@ -32,7 +33,6 @@ MAGIC: Final = {
     "zfs": 0x2FC12FC1,
 }
 """The kinds on which a file is as near to the programs at home as files get; others are told as they are."""
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class ToldFileSystems(ToldCalls):
@@ -51,7 +51,7 @@ class ToldFileSystems(ToldCalls):
             buffer = ctypes.create_string_buffer(_STATFS_BYTES)
             path = os.readlink(f"/proc/self/fd/{fd}")
             magic = MAGIC.get(self.kinds.get(mount_point(path, self.kinds), ""))
-            if magic is None or _libc.fstatfs(fd, buffer) or struct.unpack_from("=q", buffer)[0] != _FUSE:
+            if magic is None or libc.fstatfs(fd, buffer) or struct.unpack_from("=q", buffer)[0] != _FUSE:
                 return None
         finally:
             os.close(fd)

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import OPEN, OPENAT
 from migrated.probe.fds import open_flags
 
@@ -23,7 +24,6 @@ _PATH_BYTES = 4096
 _CALL_BYTES = 256
 _SYS_OPENAT2 = 437
 _RESOLVE_IN_ROOT = 0x10
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class FifoOpening(NamedTuple):
@@ -151,7 +151,7 @@ def open_as_seen_by(pid: int, directory: int, path: str) -> int:
 def _open_below(root: int, path: str) -> int:
     """Names what the path leads to for somebody whose root is `root`.  Raises OSError."""
     how = struct.pack("=QQQ", os.O_PATH | os.O_CLOEXEC, 0, _RESOLVE_IN_ROOT)
-    fd = _libc.syscall(_SYS_OPENAT2, root, os.fsencode(path), how, len(how))
+    fd = libc.syscall(_SYS_OPENAT2, root, os.fsencode(path), how, len(how))
     if fd < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
     return int(fd)

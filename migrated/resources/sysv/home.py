@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import ctypes
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
+from migrated.linux.libc import libc
 from migrated.probe.status import ProcessFacts
 from migrated.probe.sysv_ipc import Numbered, attached_segments, own_queues, own_semaphores
 
 _IPC_RMID = 0
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 @dataclass
@@ -37,8 +36,8 @@ class OwnObjects:
     def give_up(self) -> None:
         """The copy has them now.  Memory goes when the last original that has it attached ends."""
         for number in self.segments:
-            _libc.shmctl(number, _IPC_RMID, None)  # what is gone needs nothing
+            libc.shmctl(number, _IPC_RMID, None)  # what is gone needs nothing
         for number in self.queues.certain:
-            _libc.msgctl(number, _IPC_RMID, None)
+            libc.msgctl(number, _IPC_RMID, None)
         for number in self.semaphores.certain:
-            _libc.semctl(number, 0, _IPC_RMID)
+            libc.semctl(number, 0, _IPC_RMID)
