@@ -275,6 +275,7 @@ NAMES: dict[str, dict[str, str]] = {
         "inner_terminals": "probe.tree.inner_terminals",
         "is_read_elsewhere": "probe.other_holders.is_read_elsewhere",
     },
+    "survey.waits": {"WORDS_IN_CALL": "probe.status.WORDS_IN_CALL"},
 }
 """Old module -> old name -> present name, with its module if that is not the one given by MODULES."""
 

@@ -5,6 +5,7 @@ Import directions between packages are contracts in .importlinter; here stands w
 
 import ast
 import functools
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -19,6 +20,16 @@ PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosi
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
 FOLDER_FILES_MAX = 34
+PROC_PARSERS = {
+    "migrated.linux.procfs": ("stat", "status", "fdinfo/", "mountinfo", "mounts", "cgroup"),
+    "migrated.linux.cgroup_limits": ("meminfo",),
+    "migrated.probe.maps": ("maps", "smaps", "smaps_rollup", "timers"),
+    "migrated.probe.status": ("syscall", "limits", "children", "schedstat", "auxv", "locks"),
+    "migrated.probe.timed_waits": ("sched",),
+}
+"""The one module that may read each of these files of /proc."""
+FILE_READERS = {"open", "Path", "read_proc", "read_text", "read_own_text", "read_of_threads"}
+NOT_CONVERTED = ("migrated.criu.", "migrated.images.")
 
 
 def module_files() -> list[Path]:
@@ -130,6 +141,55 @@ def test_every_module_can_be_imported() -> None:
 def test_no_folder_of_migrated_is_crowded() -> None:
     sizes = Counter(path.parent for path in (ROOT / "migrated").rglob("*.py") if path.stem != "__init__")
     assert [str(folder) for folder, size in sizes.items() if size > FOLDER_FILES_MAX] == []
+
+
+def migrated_sources() -> dict[str, str]:
+    paths = {module_name(path): path for path in (ROOT / "migrated").rglob("*.py")}
+    return {name: path.read_text() for name, path in paths.items() if not name.startswith(NOT_CONVERTED)}
+
+
+def proc_files_named(tree: ast.AST) -> set[str]:
+    """Last components of the paths in the code: of literals with a slash, and of bare names that are opened."""
+    paths: list[ast.expr] = []
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] in FILE_READERS:
+            paths += node.args
+        elif isinstance(node, ast.BinOp) and isinstance(node.op, ast.Div):
+            paths.append(node.right)
+        elif isinstance(node, ast.Constant) and "/" in str(node.value):
+            paths.append(node)
+    texts = [node.value for node in paths if isinstance(node, ast.Constant) and isinstance(node.value, str)]
+    words = [text for text in texts if " " not in text and not text.startswith("/sys/") and text != "/proc/stat"]
+    return {match[0] for word in words if (match := re.search(r"fdinfo/|\w+$", word))}
+
+
+def test_libc_is_loaded_and_declared_in_one_place() -> None:
+    """libcriu.py loads another library."""
+    pattern = re.compile(r"\b(CDLL|PyDLL)\(|\b(cdll|pydll|pythonapi)\b|\.(argtypes|restype)\b")
+    found = {module for module, source in migrated_sources().items() if pattern.search(source)}
+    assert found - {"migrated.criu.libcriu"} == {"migrated.linux.libc"}
+
+
+def test_each_file_of_proc_is_parsed_in_one_place() -> None:
+    owners = {file: module for module, files in PROC_PARSERS.items() for file in files}
+    mention = re.compile(rf"""["'/]({"|".join(owners)})["'{{\d]""")  # parsing every module would take seconds
+    sources = {module: source for module, source in migrated_sources().items() if mention.search(source)}
+    named = [(module, file) for module, source in sources.items() for file in proc_files_named(ast.parse(source))]
+    assert ("migrated.linux.procfs", "fdinfo/") in named
+    assert [(module, file) for module, file in named if owners.get(file, module) != module] == []
+
+
+@pytest.mark.parametrize(
+    ("source", "file"),
+    [
+        ('path = f"/proc/{pid}/task/{tid}/status"', "status"),
+        ('read_text(pid, "maps")', "maps"),
+        ('base / "stat"', "stat"),
+        ('open(f"/proc/self/fdinfo/{fd}")', "fdinfo/"),
+    ],
+)
+def test_a_second_parser_would_be_seen(source: str, file: str) -> None:
+    assert file in proc_files_named(ast.parse(source))
 
 
 def test_import_contracts_hold() -> None:

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from migrated.core.refusals import advice, listed, split
 from migrated.probe.fds import read_descriptors
-from migrated.probe.status import ProcessVanished, descendants, read_facts, read_lines
+from migrated.probe.maps import maps_lines
+from migrated.probe.status import ProcessVanished, descendants, read_facts
 from omprotocol.errors import MosixError
 
 STAYS = "It keeps running at home."
@@ -37,7 +38,7 @@ def _named(root: int, reason: str) -> str:
             devices = (entry for entry in read_descriptors(pid) if entry.kind == "device")
             found = next((f"it has the device {one.target} open (descriptor {one.fd})" for one in devices), None)
         elif word == "mmap_dev":
-            names = (name for _, _, name in _mappings(pid) if name.startswith("/dev/"))
+            names = (line.name for line in maps_lines(pid) if line.name.startswith("/dev/"))
             found = next((f"it has the device {n} mapped" for n in names if not n.startswith(_HARMLESS_DEVICES)), None)
         elif word == "monkey":
             found = _shared_memory(pid, {root, *descendants(root)})
@@ -46,13 +47,14 @@ def _named(root: int, reason: str) -> str:
 
 def _shared_memory(pid: int, tree: set[int]) -> str | None:
     own = {
-        key: name
-        for key, mode, name in _mappings(pid)
-        if mode[3] == "s" and (mode[1] == "w" or name.startswith(("/SYSV", "/dev/", "/memfd:")))
+        (line.device, line.inode): line.name
+        for line in maps_lines(pid)
+        if line.name and line.is_shared and (line.is_writable or line.name.startswith(("/SYSV", "/dev/", "/memfd:")))
     }
     for other in (int(name) for name in os.listdir("/proc") if own and name.isdecimal() and int(name) not in tree):
         with contextlib.suppress(OSError, ProcessVanished):
-            if name := next((own[key] for key, _, _ in _mappings(other) if key in own), None):
+            keys = ((line.device, line.inode) for line in maps_lines(other) if line.name)
+            if name := next((own[key] for key in keys if key in own), None):
                 return f"it shares {_memory_called(name)} with process {other} ({read_facts(other).comm})"
     if any(name.startswith("/SYSV") and not name.startswith("/SYSV00000000") for name in own.values()):
         return "it has System V shared memory that other processes can attach by its key"
@@ -63,11 +65,3 @@ def _memory_called(name: str) -> str:
     if name.startswith("/SYSV"):
         return "System V memory"
     return "anonymous memory" if name.startswith("/dev/zero") else f"the memory of {name.removesuffix(' (deleted)')}"
-
-
-def _mappings(pid: int) -> Iterator[tuple[tuple[str, str], str, str]]:
-    """(Device, inode), permissions and name of each mapping that has a name."""
-    for line in read_lines(f"/proc/{pid}/maps"):
-        fields = line.split(None, 5)
-        if len(fields) == 6:
-            yield (fields[3], fields[4]), fields[1], fields[5]

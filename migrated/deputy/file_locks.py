@@ -6,7 +6,6 @@ import contextlib
 import fcntl
 import os
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
 from migrated.core.file_locks import (
@@ -17,7 +16,6 @@ from migrated.core.file_locks import (
     OPEN_FILE,
     POSIX,
     READ,
-    TO_THE_END,
     WRITE,
     FileLock,
     from_kernel,
@@ -26,9 +24,9 @@ from migrated.core.file_locks import (
 from migrated.core.x86 import Call
 from migrated.deputy.create import Hollow
 from migrated.deputy.remote_calls import order
+from migrated.probe.fdinfo import descriptor_locks
 from migrated.ptrace.tracee import Tracee
 
-_TYPES: Final = {"READ": READ, "WRITE": WRITE}
 _COMMANDS: Final = {POSIX: (fcntl.F_GETLK, fcntl.F_SETLK), OPEN_FILE: (OFD_GETLK, OFD_SETLK)}
 _FLOCK_WORDS: Final = {READ: fcntl.LOCK_SH, WRITE: fcntl.LOCK_EX, NONE: fcntl.LOCK_UN}
 _STRUCT_BYTES = 32
@@ -39,10 +37,7 @@ def read_file_locks(pid: int) -> Iterator[FileLock]:
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for number in os.listdir(f"/proc/{pid}/fdinfo"):
             with contextlib.suppress(FileNotFoundError):
-                for line in Path(f"/proc/{pid}/fdinfo/{number}").read_text().splitlines():
-                    if line.startswith("lock:") and (words := line.split())[2] in (*_COMMANDS, FLOCK):
-                        end = TO_THE_END if words[8] == "EOF" else int(words[8])
-                        yield FileLock(pid, int(number), words[2], _TYPES[words[4]], int(words[7]), end)
+                yield from descriptor_locks(pid, int(number))
 
 
 def change_lock(hollow: Hollow, wanted: FileLock) -> None:

@@ -21,12 +21,13 @@ from migrated.images.codec import read_images
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import fork_child
+from migrated.linux.procfs import file_position
 from migrated.probe.fds import external_name
 from migrated.probe.pending_connects import calls_itself
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.same_files import list_files
 from migrated.probe.sched_attributes import read_attributes
-from migrated.probe.status import companions, descendants, personality_of
+from migrated.probe.status import companions, descendants, personality_of, read_comm
 from migrated.probe.sysv_ipc import objects
 from migrated.probe.timed_waits import Wait, put_down, read_waits
 from migrated.ptrace.short_transfers import finish_transfers, go_on, make_ready
@@ -230,7 +231,7 @@ def _why_not_now(family: list[int], body: int) -> str:
     names = set()
     for pid in left:
         with contextlib.suppress(OSError):  # it has ended
-            names.add(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
+            names.add(read_comm(pid).decode(errors="replace").strip())
     return f"it has started {', '.join(sorted(names))} in the background, which cannot come along" if names else ""
 
 
@@ -251,5 +252,5 @@ def offsets_of(pid: int) -> dict[str, int]:
     offsets: dict[str, int] = {}
     for entry in Path(f"/proc/{pid}/fdinfo").iterdir():
         with contextlib.suppress(OSError, ValueError, IndexError):
-            offsets[entry.name] = int(entry.read_text().split("pos:")[1].split()[0])
+            offsets[entry.name] = file_position(pid, entry.name)
     return offsets

@@ -12,13 +12,13 @@ import errno
 import os
 import signal
 import struct
-from pathlib import Path
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.create import Hollow
 from migrated.linux.cached_stat import quiet_stat
 from migrated.probe.maps import Mapping, read_stat
+from migrated.probe.status import read_auxv
 from migrated.ptrace.process_state import BodyState, Program
 from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
 
@@ -40,14 +40,14 @@ def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
         for one in mappings
         if one.is_file and one.flags == "r-xp" and not one.name.endswith(DELETED)
     }
-    return Program(path, _bounds(pid), _vector(pid), versions)
+    return Program(path, _bounds(pid), read_auxv(pid), versions)
 
 
 def is_other_program(hollow: Hollow, program: Program) -> bool:
     """Whether the deputy is not, or no longer, laid out as this one.  Raises OSError, ProcessGone."""
     bounds = _bounds(hollow.pid)
     bounds[_ARGUMENTS] = hollow.arguments  # it may show another line
-    return bounds != program.bounds or _vector(hollow.pid) != program.vector
+    return bounds != program.bounds or read_auxv(hollow.pid) != program.vector
 
 
 def program_reasons(pid: int, program: Program) -> list[str]:
@@ -134,10 +134,6 @@ def _distance(present: list[Mapping], wanted: list[Mapping]) -> int:
 def _bounds(pid: int) -> list[int]:
     stat = read_stat(pid)
     return [int(stat[field]) for field in _BOUNDS]
-
-
-def _vector(pid: int) -> bytes:
-    return Path(f"/proc/{pid}/auxv").read_bytes()
 
 
 def _version(path: str) -> tuple[int, int]:

@@ -12,11 +12,11 @@ import fcntl
 import os
 import struct
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 
 from migrated.core.x86 import Call
 from migrated.inplace.fd_diff import SEEKABLE_KINDS, DescriptorPlan
 from migrated.probe.maps import read_status
+from migrated.probe.status import read_comm
 from migrated.ptrace.capabilities import assume_rights
 from migrated.ptrace.fd_state import CREATION_FLAGS, read_limits
 from migrated.ptrace.madvise import ask_again
@@ -40,7 +40,7 @@ def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
     tracee.call(Call.SIGALTSTACK, scratch, 0)
     tracee.call(Call.SET_ROBUST_LIST, thread.robust_list[0], thread.robust_list[1] or 24)
     tracee.call(Call.SET_TID_ADDRESS, thread.clear_tid)
-    if Path(f"/proc/{tracee.tid}/comm").read_bytes().rstrip(b"\n") != thread.name:
+    if read_comm(tracee.tid) != thread.name:
         tracee.write(scratch, thread.name[:15] + b"\0")
         tracee.call(Call.PRCTL, _PR_SET_NAME, scratch)
     # What the guest's node could not keep the same is not worth failing for.

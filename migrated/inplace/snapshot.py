@@ -12,7 +12,6 @@ import os
 import signal
 import struct
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 from migrated.core.errors import CaptureFailed, ProcessGone
 from migrated.core.x86 import Call
@@ -26,6 +25,7 @@ from migrated.linux.syscalls import user_siginfo
 from migrated.probe.maps import Mapping, read_locked, read_mappings, read_status
 from migrated.probe.pagemap import own_pages
 from migrated.probe.paths import read_own_links
+from migrated.probe.status import read_comm
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.capabilities import read_rights
 from migrated.ptrace.fd_state import read_limits, read_open_files
@@ -213,7 +213,7 @@ class BodySnapshot:
         (clear_tid,) = struct.unpack("Q", tracee.read(scratch, 8))
         return ThreadState(
             tid=self._inside(tracee.tid),
-            name=Path(f"/proc/{self.pid}/task/{tracee.tid}/comm").read_bytes().rstrip(b"\n"),
+            name=read_comm(f"{self.pid}/task/{tracee.tid}"),
             registers=bytes(registers),
             xstate=tracee.xstate(),
             mask=tracee.saved_mask,

@@ -32,6 +32,7 @@ from migrated.linux import seqpacket, syscalls
 from migrated.linux.cgroup_limits import GuestLimits
 from migrated.linux.guest_cgroup import GuestCgroup
 from migrated.linux.poll import readable
+from migrated.linux.procfs import innermost_id
 from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
@@ -225,11 +226,9 @@ class Jail:
             try:
                 if os.stat(f"/proc/{name}/ns/pid").st_ino != namespace:
                     continue
-                with open(f"/proc/{name}/status", encoding="utf-8", errors="replace") as file:
-                    numbers = next(line.split()[1:] for line in file if line.startswith("NSpid:"))
-            except (OSError, StopIteration):
+                found[innermost_id(name)] = int(name)
+            except OSError:
                 continue
-            found[int(numbers[-1])] = int(name)
         return found
 
     def host_pids_with_guest(self) -> dict[int, int]:

@@ -26,6 +26,7 @@ from migrated.jail.ancestors import Chain, hold_group, start_session
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.fork_with_pid import fork_as, fork_clear_of, keep_clear_of
 from migrated.linux.ipv6 import WITHOUT_IPV6
+from migrated.linux.procfs import read_stat_line
 from migrated.linux.seccomp_notify import filter_program, start_heard
 from omprotocol.timeouts import scaled
 
@@ -198,5 +199,5 @@ def _wait_for_end(fd: int) -> None:
 
 
 def _parent_of(pid: int) -> int:
-    with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-        return int(file.read().rpartition(")")[2].split()[1])
+    _, fields = read_stat_line(pid)
+    return int(fields[1])

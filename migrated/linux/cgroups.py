@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from migrated.linux import systemd_scopes
+from migrated.linux.procfs import cgroup_paths, read_mounts
 
 _RETRY_S = 0.01
 _SHIMS = "shims"
@@ -32,24 +33,14 @@ class Group(NamedTuple):
 
 def groups_of(pid: int | str = "self") -> list[Group]:
     """The groups of a process in the hierarchies that are mounted here, version 2 first.  Raises OSError."""
-    own: dict[str, str] = {}
-    with open(f"/proc/{pid}/cgroup", encoding="utf-8", errors="surrogateescape") as file:
-        for line in file:
-            _, controllers, path = line.rstrip("\n").split(":", 2)
-            own[controllers] = path
+    own = cgroup_paths(pid)
     found: list[Group] = []
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        for line in file:
-            before, _, after = line.partition(" - ")
-            if not after.startswith("cgroup"):
-                continue
-            kind, _, options = after.split()[:3]
-            top, point = before.split()[3:5]
-            if kind == "cgroup2" and "" in own:
-                found.append(Group(2, [], point, _below(point, top, own[""])))
-            elif kind == "cgroup":
-                names = [name for name in own if name and set(name.split(",")) <= set(options.split(","))]
-                found += [Group(1, name.split(","), point, _below(point, top, own[name])) for name in names]
+    for _, top, point, kind, options in read_mounts("self", "cgroup"):
+        if kind == "cgroup2" and "" in own:
+            found.append(Group(2, [], point, _below(point, top, own[""])))
+        elif kind == "cgroup":
+            names = [name for name in own if name and set(name.split(",")) <= set(options)]
+            found += [Group(1, name.split(","), point, _below(point, top, own[name])) for name in names]
     return sorted(found, key=lambda group: -group.version)
 
 

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from migrated.linux.libc import libc
+from migrated.linux.procfs import fdinfo_field
 from omprotocol.paths import Paths
 
 OLDEST_KERNEL: Final = (6, 1)
@@ -127,7 +128,7 @@ def _probed(feature: Feature) -> bool:
 def _eventfd_semaphore_info() -> bool:
     fd = os.eventfd(0, os.EFD_CLOEXEC)
     try:
-        return "eventfd-semaphore:" in Path(f"/proc/self/fdinfo/{fd}").read_text()
+        return bool(fdinfo_field("self", fd, "eventfd-semaphore"))
     finally:
         os.close(fd)
 

@@ -8,10 +8,10 @@ Source: get_mm_proctitle in fs/proc/base.c.
 from __future__ import annotations
 
 import ctypes
-from pathlib import Path
 from typing import Final
 
 from migrated.linux.libc import libc
+from migrated.linux.procfs import read_stat_line
 
 PREFIX: Final = "om-"
 NAMES: Final = frozenset(
@@ -30,7 +30,7 @@ _ARGUMENTS: Final = slice(45, 47)
 class _Title:
     """That of this process; a fork inherits it.  The place is read once: a jail's /proc does not show every helper."""
 
-    start, end = map(int, Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[_ARGUMENTS])
+    start, end = map(int, read_stat_line("self")[1][_ARGUMENTS])
     subject = ""
 
 

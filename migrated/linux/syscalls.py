@@ -13,6 +13,7 @@ import os
 import struct
 
 from migrated.linux.libc import libc
+from migrated.linux.procfs import status_field
 
 CAP_SYS_ADMIN = 21
 CAP_SYS_RESOURCE = 24
@@ -171,8 +172,7 @@ def raw_statx(fd: int, flags: int, mask: int, size: int) -> bytes:
 
 def has_capability(number: int, pid: int | None = None) -> bool:
     """Whether a process, else the caller, may do what capabilities(7) says of it; root may not everywhere."""
-    with open(f"/proc/{pid or 'self'}/status", encoding="ascii", errors="replace") as file:
-        effective = next((line.split()[1] for line in file if line.startswith("CapEff:")), "0")
+    effective = status_field(pid or "self", "CapEff") or "0"
     return bool(int(effective, 16) >> number & 1)
 
 

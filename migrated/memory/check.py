@@ -4,28 +4,26 @@ from __future__ import annotations
 
 import contextlib
 import os
-from pathlib import Path
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.probe.status import ProcessVanished, read_lines
+from migrated.probe.maps import maps_any_of, maps_lines
+from migrated.probe.status import ProcessVanished
 
 
 def mapping_reasons(pid: int, family: set[int]) -> list[str]:
     """In the words of `cantmove`; empty when there is none.  Raises ProcessVanished."""
     try:
-        lines = read_lines(f"/proc/{pid}/maps")
+        lines = maps_lines(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
     if not lines:
         return ["clone_vm"]
     reasons = []
-    own_memory: set[str] = set()
+    own_memory: set[tuple[str, str]] = set()
     for line in lines:
-        fields = line.split(None, 5)
-        name = fields[5] if len(fields) > 5 else ""
-        shared = fields[1][3] == "s"
-        if shared and _is_common(name, is_written=fields[1][1] == "w"):
-            own_memory.add(f" {fields[3]} {fields[4]} ")
+        name, shared = line.name, line.is_shared
+        if shared and _is_common(name, is_written=line.is_writable):
+            own_memory.add((line.device, line.inode))
         elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
             if name not in ("/dev/zero", "/dev/null"):
                 reasons.append("mmap_dev")
@@ -44,12 +42,11 @@ def _is_common(name: str, *, is_written: bool) -> bool:
     return name.startswith("/dev/shm/") or (is_file and is_written)
 
 
-def _mapped_elsewhere(family: set[int], wanted: set[str]) -> bool:
+def _mapped_elsewhere(family: set[int], wanted: set[tuple[str, str]]) -> bool:
     """Whether a process outside the family maps one of these, named by device and inode as in /proc/PID/maps."""
     for name in os.listdir("/proc"):
         if name.isdigit() and int(name) not in family:
             with contextlib.suppress(OSError):  # gone meanwhile
-                text = Path(f"/proc/{name}/maps").read_text(errors="replace")
-                if any(key in text for key in wanted):
+                if maps_any_of(int(name), wanted):
                     return True
     return False

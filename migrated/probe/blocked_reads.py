@@ -9,9 +9,11 @@ import contextlib
 import os
 import struct
 from collections.abc import Iterator
-from pathlib import Path
 
 from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.procfs import fdinfo_lines
+from migrated.probe.fdinfo import epoll_targets
+from migrated.probe.status import syscalls_of_threads
 
 _READ, _READV, _SENDFILE, _SPLICE = 0, 19, 40, 275
 _ACCEPTS = (43, 288)
@@ -33,15 +35,14 @@ OWN_TERMINAL = os.makedev(5, 0)
 def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = False) -> int:
     """The most that a thread of `pid` waits for at the pipe of this device and inode, or at /dev/tty; 0 for none."""
     most = 0
-    with contextlib.suppress(OSError):  # it has just ended
-        for name in os.listdir(f"/proc/{pid}/task"):
-            with contextlib.suppress(OSError, ValueError, struct.error):  # running, or not in a call
-                words = Path(f"/proc/{pid}/task/{name}/syscall").read_text().split()
-                number, *arguments = int(words[0]), *(int(word, 16) for word in words[1:7])
-                for descriptor, count in _asked(pid, number, arguments):
-                    status = quiet_stat(f"/proc/{pid}/fd/{descriptor}")
-                    if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
-                        most = max(most, min(count, _MOST_BYTES))
+    for _, call in syscalls_of_threads(pid):
+        if not call.is_in_call:
+            continue
+        with contextlib.suppress(OSError, ValueError, struct.error):  # it has left the call meanwhile
+            for descriptor, count in _asked(pid, call.number, call.arguments):
+                status = quiet_stat(f"/proc/{pid}/fd/{descriptor}")
+                if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
+                    most = max(most, min(count, _MOST_BYTES))
     return most
 
 
@@ -69,10 +70,9 @@ def _asked(pid: int, number: int, arguments: list[int]) -> Iterator[tuple[int, i
         bits = int.from_bytes(_memory(pid, second, (min(first, _LIMIT) + 7) // 8), "little")
         yield from ((descriptor, _ONCE_READABLE_BYTES) for descriptor in range(first) if bits >> descriptor & 1)
     elif number in _EPOLLS:
-        for line in Path(f"/proc/{pid}/fdinfo/{first}").read_text().splitlines():
-            words = line.split()
-            if words[0] == "tfd:" and int(words[3], 16) & _POLLIN:
-                yield int(words[1]), _ONCE_READABLE_BYTES
+        for descriptor, events, _ in epoll_targets(fdinfo_lines(pid, first)):
+            if events & _POLLIN:
+                yield descriptor, _ONCE_READABLE_BYTES
 
 
 def _memory(pid: int, address: int, count: int) -> bytes:

@@ -9,16 +9,17 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import stat
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Literal
 
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.linux.cached_stat import FileStatus, quiet_stat
-from migrated.probe.status import ProcessVanished, read_lines
+from migrated.linux.procfs import fdinfo_field, fdinfo_lines, fields_of, read_mount_ids
+from migrated.probe.status import ProcessVanished, read_rlimits
 
 Kind = Literal[
     "file", "directory", "pipe", "fifo", "tty", "master", "null", "device", "socket", "unix", "anon", "deleted"
@@ -96,10 +97,10 @@ def read_descriptors(pid: int) -> list[Descriptor]:
 
 def descriptor_limit(pid: int) -> int:
     """Its soft RLIMIT_NOFILE.  Raises OSError."""
-    limits = Path(f"/proc/{pid}/limits").read_text().partition("Max open files")[2].split()
+    limits = read_rlimits(pid, [resource.RLIMIT_NOFILE])
     if not limits:
         raise ProcessLookupError(pid)
-    return int(limits[0])
+    return limits[resource.RLIMIT_NOFILE][0]
 
 
 def spare_reason(pid: int) -> str:
@@ -125,8 +126,7 @@ def socket_links(pid: int) -> dict[str, int]:
 
 def open_flags(pid: int, number: int | str) -> int:
     """How a descriptor was opened, as open(2) has it.  Raises OSError."""
-    with open(f"/proc/{pid}/fdinfo/{number}", encoding="ascii") as info:
-        return int(info.read().split("flags:")[1].split()[0], 8)
+    return int(fdinfo_field(pid, number, "flags"), 8)
 
 
 def has_directory_open(pids: Iterable[int]) -> bool:
@@ -145,19 +145,18 @@ def external_name(key: str) -> str:
 
 def external_file(fd: int) -> str:
     """CRIU's name for a regular file that we have open, when that stays behind.  Raises OSError."""
-    mount_id = int(Path(f"/proc/self/fdinfo/{fd}").read_text().split("mnt_id:")[1].split()[0])
+    mount_id = int(fdinfo_field("self", fd, "mnt_id"))
     return f"file[{mount_id:x}:{os.stat(fd).st_ino:x}]"
 
 
 def mount_ids(pid: int) -> set[int]:
     """Mount ids visible in the process's mount namespace.  Raises ProcessVanished."""
     try:
-        lines = read_lines(f"/proc/{pid}/mountinfo")
+        return read_mount_ids(pid)
     except PermissionError:
         raise
     except OSError as gone:  # also EINVAL: it is ending, and has no mounts any more
         raise ProcessVanished(pid) from gone
-    return {int(line.split(" ", 1)[0]) for line in lines}
 
 
 def kernel_device(device: int) -> int:
@@ -171,10 +170,9 @@ def _describe(pid: int, number: int) -> Descriptor | None:
     try:
         target = os.readlink(path)
         info = quiet_stat(path)
-        text = Path(f"/proc/{pid}/fdinfo/{number}").read_text(errors="replace")
+        fields = fields_of(fdinfo_lines(pid, number))
     except OSError:
         return None  # closed between listing and looking: it is not part of the table any more
-    fields = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
     return Descriptor(
         fd=number,
         kind=_kind(target, info),
@@ -185,7 +183,7 @@ def _describe(pid: int, number: int) -> Descriptor | None:
         flags=int(fields.get("flags", "0"), 8),
         position=int(fields.get("pos", "0")),
         mount_id=int(fields.get("mnt_id", "0")),
-        terminal=f"/dev/pts/{fields['tty-index'].strip()}" if "tty-index" in fields else "",
+        terminal=f"/dev/pts/{fields['tty-index']}" if "tty-index" in fields else "",
     )
 
 

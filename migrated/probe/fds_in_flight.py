@@ -12,10 +12,10 @@ import os
 import socket
 import stat
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import Final
 
 from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.procfs import fdinfo_field
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.socket_state import copy_socket
@@ -40,8 +40,7 @@ def sockets_with_descriptors(pid: int) -> dict[int, int]:
     counts = {}
     for fd in socket_links(pid).values():
         with contextlib.suppress(OSError):  # closed meanwhile
-            _, found, rest = Path(f"/proc/{pid}/fdinfo/{fd}").read_bytes().partition(b"scm_fds:")
-            if found and (count := int(rest.split()[0])):
+            if count := int(fdinfo_field(pid, fd, "scm_fds") or 0):
                 counts[fd] = count
     return counts
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 
 from migrated.linux.cached_stat import quiet_stat
 from migrated.probe.fds import open_flags
-from migrated.probe.status import read_lines
+from migrated.probe.maps import maps_lines
 
 FileKey = tuple[int, int]
 """Device and inode."""
@@ -44,8 +44,6 @@ def _links(pid: int, inode: int) -> Iterator[str]:
     """Descriptors first: a process that maps a file and closes it meanwhile is then seen in one place or the other."""
     with contextlib.suppress(OSError):  # it has ended
         yield from (f"/proc/{pid}/fd/{fd}" for fd in os.listdir(f"/proc/{pid}/fd"))
-        mark = f" {inode} "
-        for line in read_lines(f"/proc/{pid}/maps"):
-            if mark in line and (fields := line.split())[1].endswith("s"):
-                start, end = (int(address, 16) for address in fields[0].split("-"))
-                yield f"/proc/{pid}/map_files/{start:x}-{end:x}"
+        for line in maps_lines(pid, f" {inode} "):
+            if line.is_shared:
+                yield f"/proc/{pid}/map_files/{line.map_file}"

@@ -7,10 +7,10 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import Final
 
 from migrated.probe.socket_state import CLOSED, CONNECTING, copy_socket, tcp_state
+from migrated.probe.status import read_syscall
 from migrated.probe.timed_waits import own_number
 
 CONNECT: Final = 42
@@ -30,7 +30,7 @@ def _connecting(pid: int) -> Iterator[tuple[str, int]]:
     """The threads in connect(2), by their directories, and the states of their TCP sockets."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for task in os.scandir(f"/proc/{pid}/task"):
-            words = Path(task.path, "syscall").read_text().split()
-            if words[0] == str(CONNECT):
-                with contextlib.suppress(OSError), copy_socket(pid, int(words[1], 16)) as sock:
+            call = read_syscall(f"{pid}/task/{task.name}")
+            if call.number == CONNECT:
+                with contextlib.suppress(OSError), copy_socket(pid, call.arguments[0]) as sock:
                     yield task.path, tcp_state(sock)

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from migrated.probe.maps import read_text
+from migrated.probe.maps import read_memory_totals
 
 _TOLERATED_BYTES: Final = 32 << 20
 _TOLERATED_SHARE: Final = 0.25
@@ -32,6 +32,6 @@ def read_forked_memory(pids: Collection[int]) -> ForkedMemory:
     """That of these stopped processes.  The kernel walks their page tables.  Raises ProcessGone."""
     if len(pids) < 2:
         return ForkedMemory()
-    rows = [line.split() for pid in pids for line in read_text(pid, "smaps_rollup").splitlines()]
-    used, unshared = (sum(int(row[1]) << 10 for row in rows if row[0] == key) for key in ("Pss_Anon:", "Anonymous:"))
+    totals = [read_memory_totals(pid) for pid in pids]
+    used, unshared = (sum(one.get(name, 0) for one in totals) for name in ("Pss_Anon", "Anonymous"))
     return ForkedMemory(used, unshared)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-from pathlib import Path
 from typing import NamedTuple
+
+from migrated.linux.procfs import fdinfo_lines
+from migrated.probe.fdinfo import inotify_watch
 
 _LINK = "anon_inode:inotify"
 
@@ -35,9 +37,9 @@ def read_marks(pid: int, number: int) -> set[Mark]:
     """What inotify descriptor `number` of `pid` watches; nothing when it is gone."""
     marks = set()
     with contextlib.suppress(OSError):
-        for line in Path(f"/proc/{pid}/fdinfo/{number}").read_text().splitlines():
+        for line in fdinfo_lines(pid, number):
             if line.startswith("inotify ") and "f_handle:" in line:
-                fields = dict(word.split(":", 1) for word in line.split()[1:])
+                fields = inotify_watch(line)
                 numbers = (int(fields[name], 16) for name in ("wd", "sdev", "ino", "fhandle-type"))
                 number, device, inode, handle_type = numbers
                 marks.add(Mark(number, device, inode, handle_type, bytes.fromhex(fields["f_handle"])))

@@ -1,19 +1,23 @@
 """Reading /proc/PID/maps and the threads of a process.
 
-Only reads; raises ProcessGone when the process has ended.
+Only reads; raises ProcessGone when the process has ended, unless a function says otherwise.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
-from collections.abc import Container
+from collections.abc import Container, Iterable, Iterator
+from typing import NamedTuple
 
 import msgspec
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import TASK_TOP
+from migrated.linux.procfs import fields_of, read_proc, read_stat_line, status_fields
 from migrated.probe.paths import read_own_text
+from migrated.probe.status import read_lines
 
 VDSO, VVAR = "[vdso]", "[vvar]"
 SPECIAL = frozenset({VDSO, VVAR, "[vvar_vclock]", "[vsyscall]", "[uprobes]"})
@@ -60,6 +64,54 @@ class Mapping(msgspec.Struct, frozen=True, array_like=True):
         return self.inode != 0
 
 
+class MapsLine(NamedTuple):
+    """The columns of one line of /proc/PID/maps as the kernel wrote them; cheaper to make than a Mapping."""
+
+    addresses: str
+    permissions: str
+    offset: str
+    device: str
+    inode: str
+    name: str = ""
+
+    @property
+    def bounds(self) -> tuple[int, int]:
+        """Start and end address."""
+        start, _, end = self.addresses.partition("-")
+        return int(start, 16), int(end, 16)
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether it was made with MAP_SHARED."""
+        return self.permissions[3] == "s"
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether it has PROT_WRITE."""
+        return self.permissions[1] == "w"
+
+    @property
+    def map_file(self) -> str:
+        """Its link in /proc/PID/map_files."""
+        start, end = self.bounds
+        return f"{start:x}-{end:x}"
+
+
+def maps_lines(pid: int, containing: str = "") -> list[MapsLine]:
+    """The lines of /proc/PID/maps; only those with this text in them are parsed.  Raises OSError."""
+    return [_maps_line(line) for line in read_lines(f"/proc/{pid}/maps") if containing in line]
+
+
+def maps_any_of(pid: int, files: Iterable[tuple[str, str]]) -> bool:
+    """Whether the process maps one of these (device, inode) of a MapsLine.  Parses no line.  Raises OSError."""
+    content = read_proc(pid, "maps")
+    return any(f" {device} {inode} ".encode() in content for device, inode in files)
+
+
+def _maps_line(line: str) -> MapsLine:
+    return MapsLine(*line.split(None, 5))
+
+
 def read_mappings(pid: int) -> list[Mapping]:
     """All mappings below the end of the user half, in address order."""
     return parse_mappings(read_own_text(pid, "maps"))
@@ -92,14 +144,19 @@ def parse_mappings(text: str) -> list[Mapping]:
     """Parse the text of /proc/PID/maps."""
     found = []
     for line in filter(None, text.split("\n")):  # a name may have what else ends a line for Python
-        fields = line.split(None, 5)
-        low, _, high = fields[0].partition("-")
-        start, end = int(low, 16), int(high, 16)
+        columns = _maps_line(line)
+        start, end = columns.bounds
         if start < TASK_TOP:
-            name = fields[5].replace("\\012", "\n") if len(fields) > 5 else ""
+            name = columns.name.replace("\\012", "\n")
             name = SHARED_ANONYMOUS if name == _AS_RESTORED else name
-            found.append(Mapping(start, end, fields[1], int(fields[2], 16), int(fields[4]), name))
+            found.append(Mapping(start, end, columns.permissions, int(columns.offset, 16), int(columns.inode), name))
     return found
+
+
+def read_memory_totals(pid: int) -> dict[str, int]:
+    """The sums of /proc/PID/smaps_rollup in bytes, by name.  The kernel walks all page tables for that."""
+    sums = fields_of(read_text(pid, "smaps_rollup").splitlines()[1:])
+    return {name: int(value.split()[0]) << 10 for name, value in sums.items()}
 
 
 def vdso_of(mappings: list[Mapping]) -> Mapping | None:
@@ -131,8 +188,8 @@ def read_threads(pid: int) -> list[int]:
 
 def read_status(pid: int) -> dict[str, str]:
     """The fields of /proc/PID/status."""
-    lines = (line.split(":", 1) for line in read_text(pid, "status").splitlines() if ":" in line)
-    return {name: value.strip() for name, value in lines}
+    with as_process_gone(pid):
+        return status_fields(pid)
 
 
 def own_id(status: dict[str, str], what: str) -> int:
@@ -142,7 +199,8 @@ def own_id(status: dict[str, str], what: str) -> int:
 
 def read_stat(pid: int, tid: int = 0) -> list[str]:
     """The fields of /proc/PID/stat, or those of one thread, after the name: 0 is the state (field 3 of proc(5))."""
-    return read_text(pid, f"task/{tid}/stat" if tid else "stat").rsplit(")", 1)[1].split()
+    with as_process_gone(pid):
+        return read_stat_line(f"{pid}/task/{tid}" if tid else pid)[1]
 
 
 def argument_range(pid: int) -> tuple[int, int]:
@@ -169,8 +227,14 @@ def read_timers(pid: int) -> list[dict[str, str]]:
 
 def read_text(pid: int, name: str) -> str:
     """A file of /proc/PID. Raises ProcessGone."""
+    with as_process_gone(pid):
+        return read_proc(pid, name).decode(errors="surrogateescape")
+
+
+@contextlib.contextmanager
+def as_process_gone(pid: int) -> Iterator[None]:
+    """Turn the errors by which /proc reports that a process has ended into ProcessGone."""
     try:
-        with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
-            return file.read().decode(errors="surrogateescape")
+        yield
     except (FileNotFoundError, ProcessLookupError) as error:
         raise ProcessGone(pid) from error

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import re
 from collections.abc import Iterable
-from pathlib import Path
 
 from migrated.core.devices import KnownDevices, mount_point
+from migrated.linux.procfs import read_mounts
+from migrated.probe.status import read_comm
 from migrated.probe.tree import Survey
 
-_ESCAPE = re.compile(rb"\\([0-7]{3})")
 _COMPARING_PROGRAMS = frozenset({"xz", "unxz", "lzma", "unlzma"})
 """Before they remove their input, they check that it still has the device number that it had when they opened it."""
 
@@ -20,7 +18,7 @@ def compares_devices(pids: Iterable[int]) -> bool:
     """Whether one of these processes is known to remember device numbers although it has no directory open."""
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
-            if Path(f"/proc/{pid}/comm").read_text(errors="replace").rstrip("\n") in _COMPARING_PROGRAMS:
+            if read_comm(pid).decode(errors="replace") in _COMPARING_PROGRAMS:
                 return True
     return False
 
@@ -46,14 +44,6 @@ def known_devices(found: Survey) -> KnownDevices | None:
 
 def _mounts(pid: int) -> dict[str, tuple[int, str]]:
     try:
-        lines = Path(f"/proc/{pid}/mountinfo").read_bytes().splitlines()
+        return {mount.point: (mount.device, mount.kind) for mount in read_mounts(pid)}
     except OSError:
         return {}
-    found = {}
-    for line in lines:
-        left, _, right = line.partition(b" - ")
-        words = left.split(b" ")
-        point = _ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), words[4])
-        major, minor = map(int, words[2].split(b":"))
-        found[os.fsdecode(point)] = os.makedev(major, minor), os.fsdecode(right.split(b" ")[0])
-    return found

@@ -6,10 +6,9 @@ import contextlib
 import os
 import signal
 from collections.abc import Container
-from pathlib import Path
 
 from migrated.linux.libc import libc
-from migrated.probe.status import EXIT_SIGNAL, ProcessFacts, ProcessVanished, children, stat_fields
+from migrated.probe.status import EXIT_SIGNAL, ProcessFacts, ProcessVanished, children, read_syscall, stat_fields
 
 IN_VFORK = "clone_vm"
 """openMosix's word: here, that a child has not yet begun its own program."""
@@ -19,7 +18,7 @@ _SYS_KCMP = 312
 _KCMP_VM = 1
 _KCMP_FILES, _KCMP_FS = 2, 3
 _TABLES = {_KCMP_FILES: "table of descriptors", _KCMP_FS: "working directory"}
-_WAITING = (["61"], ["130"], ["247"])
+_WAITING = ([61], [130], [247])
 """wait4, rt_sigsuspend or waitid, of an only thread."""
 
 
@@ -88,7 +87,7 @@ def _with_others(groups: set[int], family: set[int]) -> set[int]:
 def waits_for_end(pid: int, family: Container[int]) -> bool:
     """Whether the process does nothing but wait for its only child, which is one of `family` or does the same."""
     with contextlib.suppress(OSError, ProcessVanished):
-        while [path.read_text().split()[0] for path in Path(f"/proc/{pid}/task").glob("*/syscall")] in _WAITING:
+        while [read_syscall(f"{pid}/task/{tid}").number for tid in os.listdir(f"/proc/{pid}/task")] in _WAITING:
             if len(found := children(pid)) != 1:
                 break
             if (pid := found[0]) in family:

@@ -10,7 +10,8 @@ import contextlib
 from collections.abc import Iterable
 from typing import Final
 
-from migrated.probe.status import ProcessVanished, read_facts, read_lines
+from migrated.probe.maps import maps_lines
+from migrated.probe.status import ProcessVanished, read_facts
 
 DUMP_LIMIT_BYTES: Final = 128 << 30
 """With more, a dump would keep a process frozen for more than a few seconds."""
@@ -38,9 +39,8 @@ def _dumped_bytes(pid: int) -> int:
     """The size of all mappings but the shared ones of files with a name, which stay in their files."""
     total = 0
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        for line in read_lines(f"/proc/{pid}/maps"):
-            addresses, permissions, _ = line.split(None, 2)
-            if permissions[3] == "p" or line.endswith(" (deleted)"):
-                start, end = addresses.split("-")
-                total += int(end, 16) - int(start, 16)
+        for line in maps_lines(pid):
+            if not line.is_shared or line.name.endswith(" (deleted)"):
+                start, end = line.bounds
+                total += end - start
     return total

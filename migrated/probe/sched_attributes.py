@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.linux import syscalls
+from migrated.linux.procfs import innermost_id
 from migrated.probe.status import ProcessVanished, is_stop_told, personality_of, stat_fields
 
 _USUAL_SLACK_NS = 50_000
@@ -68,7 +69,7 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
                     one.oom_score_adj = int(Path(f"/proc/{pid}/oom_score_adj").read_text())
                     one.coredump_filter = int(Path(f"/proc/{pid}/coredump_filter").read_text(), 16)
                 if one != Attributes():
-                    found[_own_id(tid)] = one
+                    found[innermost_id(tid)] = one
     return found
 
 
@@ -117,8 +118,3 @@ def _change(tid: int, present: Attributes, wanted: Attributes) -> None:
     if wanted.coredump_filter != present.coredump_filter:
         with contextlib.suppress(OSError):
             Path(f"/proc/{tid}/coredump_filter").write_text(str(wanted.coredump_filter))
-
-
-def _own_id(tid: int) -> int:
-    lines = Path(f"/proc/{tid}/status").read_text(errors="replace").splitlines()
-    return int(next(line.split()[-1] for line in lines if line.startswith("NSpid:")))

@@ -1,7 +1,8 @@
 """Facts of one process, read from /proc without touching it.
 
-Owns the parsing of /proc/PID/{stat,status,limits,ns,cgroup}.  It never decides anything: `reasons.py` does.
-A process may vanish between two reads; every reader then raises ProcessVanished.
+Parses /proc/PID/{limits,syscall,schedstat,auxv,comm} and the lists of children; `migrated.linux.procfs` parses stat
+and status.  It decides nothing.
+A process may vanish between two reads; each reader says what it raises then.
 Source of the field numbers: proc_pid_stat(5).
 """
 
@@ -9,17 +10,41 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator
+import struct
+from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import Final, NamedTuple
 
 import msgspec
 
+from migrated.linux.procfs import Task, read_proc, read_stat_line, status_fields
 from omprotocol.errors import MosixError
 
-_STAT_BYTES = 4096
+_LINE_BYTES = 256
+_LIMITS = (
+    "Max cpu time",
+    "Max file size",
+    "Max data size",
+    "Max stack size",
+    "Max core file size",
+    "Max resident set",
+    "Max processes",
+    "Max open files",
+    "Max locked memory",
+    "Max address space",
+    "Max file locks",
+    "Max pending signals",
+    "Max msgqueue size",
+    "Max nice priority",
+    "Max realtime priority",
+    "Max realtime timeout",
+)
+_INFINITY = (1 << 64) - 1
 _NAMESPACES = ("pid", "mnt", "net", "ipc", "uts", "user")
 EXIT_SIGNAL, EXIT_CODE = 35, 49
 """Fields 38 and 52 of proc_pid_stat(5), counted from the state."""
+WORDS_IN_CALL: Final = 9
+"""Words in /proc/TID/syscall of a thread that is in a system call."""
 
 
 class ProcessVanished(MosixError):
@@ -71,20 +96,54 @@ class ProcessFacts(msgspec.Struct, frozen=True):
         return self.gids[0]
 
 
+class SyscallState(NamedTuple):
+    """What /proc/TID/syscall says of a thread.
+
+    `number`: of the system call it is in, or -1.  `registers`, in hexadecimal: the six arguments if it is in a call,
+    then the stack pointer and the instruction pointer; none while it runs.
+    """
+
+    text: str
+    number: int
+    registers: tuple[str, ...]
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it is on a processor, so that nothing else is known."""
+        return not self.registers
+
+    @property
+    def is_in_call(self) -> bool:
+        """Whether it is blocked or stopped in a system call."""
+        return 1 + len(self.registers) == WORDS_IN_CALL
+
+    @property
+    def arguments(self) -> list[int]:
+        """The six arguments of the call; none outside a call."""
+        return [int(word, 16) for word in self.registers[:-2]]
+
+    @property
+    def stack_pointer(self) -> int:
+        """Of a thread that is not running."""
+        return int(self.registers[-2], 16)
+
+    @property
+    def instruction_pointer(self) -> int:
+        """Of a thread that is not running."""
+        return int(self.registers[-1], 16)
+
+
 def read_facts(pid: int) -> ProcessFacts:
     """Read the facts of `pid`.  Raises ProcessVanished."""
-    base = Path(f"/proc/{pid}")
     try:
-        stat = (base / "stat").read_text(errors="replace")
-        status = _status_fields((base / "status").read_text(errors="replace"))
+        name, fields = read_stat_line(pid)
+        status = status_fields(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
-    comm = stat[stat.index("(") + 1 : stat.rindex(")")]
-    fields = stat[stat.rindex(")") + 2 :].split()
     return ProcessFacts(
         pid=pid,
         start_ticks=int(fields[19]),
-        comm=comm,
+        comm=name.decode(errors="replace"),
         state=fields[0],
         ppid=int(fields[1]),
         pgid=int(fields[2]),
@@ -188,8 +247,53 @@ def personality_of(pid: int) -> int:
 
 def is_32_bit(pid: int) -> bool:
     """In the auxiliary vector of such a program two small numbers stand where others have one.  Raises OSError."""
-    with open(f"/proc/{pid}/auxv", "rb") as vector:
-        return bool(int.from_bytes(vector.read(8), "little") >> 32)
+    return bool(int.from_bytes(read_auxv(pid)[:8], "little") >> 32)
+
+
+def read_auxv(pid: int) -> bytes:
+    """The auxiliary vector that the process got at execve(2).  Raises OSError."""
+    return read_proc(pid, "auxv")
+
+
+def auxv_value(pid: int, kind: int) -> int:
+    """One AT_ entry of a 64-bit process's auxiliary vector; 0 if there is none.  Raises OSError."""
+    entries: dict[int, int] = dict(struct.iter_unpack("=QQ", read_auxv(pid)))
+    return entries.get(kind, 0)
+
+
+def read_comm(task: Task) -> bytes:
+    """The name of a process or thread.  Raises OSError."""
+    return read_proc(task, "comm", _LINE_BYTES).rstrip(b"\n")
+
+
+def read_schedstat(task: Task) -> tuple[int, ...]:
+    """Nanoseconds on a processor, nanoseconds in a run queue, and time slices; 0 if not counted.  Raises OSError."""
+    return tuple(map(int, read_proc(task, "schedstat", _LINE_BYTES).split()))
+
+
+def read_syscall(task: Task) -> SyscallState:
+    """The system call that a thread is in.  Raises OSError."""
+    text = read_proc(task, "syscall", _LINE_BYTES).decode()
+    words = text.split()
+    return SyscallState(text, int(words[0]) if len(words) > 1 else -1, tuple(words[1:]))
+
+
+def syscalls_of_threads(pid: int) -> Iterator[tuple[int, SyscallState]]:
+    """Thread id and `read_syscall` of each thread of the process; those that cannot be read are left out."""
+    with contextlib.suppress(OSError):
+        for tid in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(OSError):
+                yield int(tid), read_syscall(f"{pid}/task/{tid}")
+
+
+def read_rlimits(pid: int, numbers: Iterable[int] = range(len(_LIMITS))) -> dict[int, tuple[int, int]]:
+    """RLIMIT_ number -> (soft, hard), for these numbers; empty for a process that is exiting.  Raises OSError."""
+    text, found = read_proc(pid, "limits").decode(), {}
+    for number in numbers:
+        if words := text.partition(f"\n{_LIMITS[number]} ")[2].split(None, 2)[:2]:
+            soft, hard = (_INFINITY if word == "unlimited" else int(word) for word in words)
+            found[number] = soft, hard
+    return found
 
 
 def read_lines(path: str) -> list[str]:
@@ -208,15 +312,9 @@ def stat_fields(pid: int) -> list[str]:
     Shims ask several times a second for as long as a process is away.
     """
     try:
-        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            return file.read(_STAT_BYTES).decode(errors="replace").rpartition(")")[2].split()
+        return read_stat_line(pid)[1]
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
-
-
-def _status_fields(text: str) -> dict[str, str]:
-    pairs = (line.split(":", 1) for line in text.splitlines() if ":" in line)
-    return {key: value.strip() for key, value in pairs}
 
 
 def _four(text: str) -> tuple[int, int, int, int]:

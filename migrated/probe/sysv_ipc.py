@@ -21,7 +21,8 @@ import msgspec
 
 from migrated.linux import syscalls
 from migrated.linux.libc import libc
-from migrated.probe.status import ProcessFacts, ProcessVanished, layout_of, read_facts, read_lines
+from migrated.probe.maps import maps_lines
+from migrated.probe.status import ProcessFacts, ProcessVanished, layout_of, read_facts
 
 KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
 """Tables of proc_sysvipc(5), and what an id is called there."""
@@ -103,10 +104,7 @@ def attached_segments(pids: Iterable[int]) -> Counter[int]:
     found: Counter[int] = Counter()
     for pid in pids:
         with contextlib.suppress(OSError):
-            for line in read_lines(f"/proc/{pid}/maps"):
-                fields = line.split(None, 5)
-                if len(fields) > 5 and fields[5].startswith("/SYSV"):
-                    found[int(fields[4])] += 1
+            found.update(int(line.inode) for line in maps_lines(pid, "/SYSV") if line.name.startswith("/SYSV"))
     return found
 
 

@@ -10,16 +10,14 @@ import contextlib
 import os
 from collections.abc import Iterable
 
-from migrated.probe.status import is_computing
-
-_BYTES = 128
+from migrated.probe.status import is_computing, read_schedstat
 
 
 class Activity:
     """Remembers how long each thread had run."""
 
     def __init__(self) -> None:
-        self._ran: dict[str, bytes] = {}
+        self._ran: dict[str, tuple[int, ...]] = {}
 
     def has_come_to_rest(self, pids: Iterable[int]) -> bool:
         """Whether a thread of these processes may have begun to wait for something since this was asked last."""
@@ -31,8 +29,9 @@ class Activity:
         return any(not time_run or before.get(thread) != time_run for thread, time_run in self._ran.items())
 
 
-def _time_run(pid: int, thread: str) -> bytes:
+def _time_run(pid: int, thread: str) -> tuple[int, ...]:
     """Empty where the kernel does not tell."""
-    with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{thread}/schedstat", "rb", buffering=0) as file:
-        return file.read(_BYTES).removeprefix(b"0 0 0\n")
-    return b""
+    with contextlib.suppress(OSError):
+        counts = read_schedstat(f"{pid}/task/{thread}")
+        return counts if any(counts) else ()
+    return ()

@@ -16,13 +16,12 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
-from migrated.probe.status import ProcessVanished
+from migrated.linux.procfs import innermost_id, read_stat_line
+from migrated.probe.status import ProcessVanished, read_syscall
 
 Register = Literal["rdi", "rdx", "r10"]
 RESTARTED: Final = 219
 """restart_syscall: what a call is called after its thread was stopped and went on."""
-WORDS_IN_CALL: Final = 9
-"""Of proc_pid_syscall(5); fewer for who runs, or is in none."""
 _MILLISECONDS: Final[dict[int, Register]] = {7: "rdx", 232: "r10", 281: "r10"}
 """poll, epoll_wait, epoll_pwait: the argument is the time."""
 _TIMESPECS: Final[dict[int, Register]] = {35: "rdi", 128: "rdx", 202: "r10", 230: "rdx", 441: "r10"}
@@ -65,7 +64,7 @@ class Wait(NamedTuple):
         """Whether the thread, which is stopped, is still in this very call: what lies below its stack was free then."""
         if self.over_ns is not None and time.monotonic_ns() >= self.over_ns:
             return False
-        if tuple(_read(f"/proc/{self.pid}/task/{self.tid}/syscall").split()[1:]) != self.place:
+        if read_syscall(f"{self.pid}/task/{self.tid}").registers != self.place:
             return False
         # Whoever waits for something in a loop does it at the same place each time, but perhaps not for as long.
         return (
@@ -124,16 +123,16 @@ def _read_undisturbed(pid: int, tid: int, clocks: dict[int, int | None]) -> list
 
 
 def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None]) -> list[Wait]:
-    task = f"/proc/{pid}/task/{tid}"
-    words = _read(f"{task}/syscall").split()
-    if len(words) != WORDS_IN_CALL:
+    task = f"{pid}/task/{tid}"
+    state = read_syscall(task)
+    if not state.is_in_call:
         return []  # it runs, or is in no call
-    call = int(words[0])
+    call = state.number
     if call != RESTARTED and call not in _MILLISECONDS and call not in _TIMESPECS:
         return []
-    values: dict[str, int] = dict(zip(_ARGUMENTS, (int(word, 16) for word in words[1:7]), strict=True))
-    place = tuple(words[1:])
-    stack, after = int(words[7], 16), int(words[8], 16)
+    values: dict[str, int] = dict(zip(_ARGUMENTS, state.arguments, strict=True))
+    place = state.registers
+    stack, after = state.stack_pointer, state.instruction_pointer
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         if call == RESTARTED:
             call = _called_by(os.pread(memory.fileno(), _CODE_BYTES, after - _CODE_BYTES))
@@ -141,16 +140,18 @@ def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None])
             register = _MILLISECONDS[call]
             time_ns = (values[register] & 0xFFFF_FFFF) * 10**6
             if time_ns >= (1 << 31) * 10**6:  # for ever, but to be begun again like the others
-                return [Wait(pid, own_number(task), call, register, values[register], None, tid, place, time_ns, None)]
+                return [
+                    Wait(pid, innermost_id(task), call, register, values[register], None, tid, place, time_ns, None)
+                ]
         elif call in _TIMESPECS and _needs_time_left(call, values):
             register = _TIMESPECS[call]
             time_ns = _time_ns(pid, values[register])
-        elif call in _TIMESPECS and int(words[0]) == RESTARTED:  # only its number is needed
-            return [Wait(pid, own_number(task), call, "rdi", values["rdi"], None, tid, place, 0, None)]
+        elif call in _TIMESPECS and state.number == RESTARTED:  # only its number is needed
+            return [Wait(pid, innermost_id(task), call, "rdi", values["rdi"], None, tid, place, 0, None)]
         else:
             return []
     waited_ns = _waited_ns(task, slept_at, clocks)
-    own_tid = own_number(task)
+    own_tid = innermost_id(task)
     left_ns = min(max(0, time_ns - waited_ns), time_ns)
     here = tid, place, time_ns, time.monotonic_ns() + left_ns
     if call in _MILLISECONDS:
@@ -167,7 +168,7 @@ def _time_ns(pid: int, address: int) -> int:
 
 def own_number(task: str) -> int:
     """A thread id as the thread itself knows it."""
-    return int(_read(f"{task}/status").split("NSpid:")[1].split("\n")[0].split()[-1])
+    return innermost_id(task.removeprefix("/proc/"))
 
 
 def _needs_time_left(call: int, values: Mapping[str, int]) -> bool:
@@ -191,7 +192,7 @@ def _called_by(code: bytes) -> int:
 
 def _waited_ns(task: str, slept_at: int, clocks: dict[int, int | None]) -> int:
     """Since the thread last ran; 0 when its processor's clock cannot be read."""
-    processor = int(_read(f"{task}/stat").rpartition(")")[2].split()[_PROCESSOR])
+    processor = int(read_stat_line(task)[1][_PROCESSOR])
     if processor not in clocks:
         clocks[processor] = _clock_ns(processor)
     now = clocks[processor]

@@ -12,9 +12,12 @@ from collections.abc import Mapping
 from migrated.core.errors import ProcessGone
 from migrated.images.eventfd import counts_as_semaphore
 from migrated.images.timerfd import SAME_CLOCKS
+from migrated.linux.procfs import fdinfo_lines, fields_of
+from migrated.probe.fdinfo import inotify_watch
 from migrated.probe.fds import COUNTER, PTY_MAJORS
-from migrated.probe.maps import read_text
+from migrated.probe.maps import as_process_gone
 from migrated.probe.paths import read_own_links
+from migrated.probe.status import read_rlimits
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.timerfd_state import read_timer_descriptor
 from migrated.ptrace.tracee import own_call
@@ -22,25 +25,6 @@ from migrated.ptrace.tracee import own_call
 _SYS_KCMP = 312
 _KCMP_FILE, _LESS = 0, 1
 _TTY_MAJORS = frozenset({4, 5, 204, *PTY_MAJORS})
-_LIMITS = (
-    "Max cpu time",
-    "Max file size",
-    "Max data size",
-    "Max stack size",
-    "Max core file size",
-    "Max resident set",
-    "Max processes",
-    "Max open files",
-    "Max locked memory",
-    "Max address space",
-    "Max file locks",
-    "Max pending signals",
-    "Max msgqueue size",
-    "Max nice priority",
-    "Max realtime priority",
-    "Max realtime timeout",
-)
-_INFINITY = (1 << 64) - 1
 _DETAILS = ("tfd:", "eventfd-count:", "sigmask:", "inotify ", "clockid:", "NSpid:")
 _INOTIFY_EVENTS = 0xFFF
 CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
@@ -62,10 +46,11 @@ def read_open_files(pid: int) -> list[OpenFile]:
             mode = os.stat(f"/proc/{pid}/fd/{fd}")
         except FileNotFoundError as error:
             raise ProcessGone(pid) from error
-        info = read_text(pid, f"fdinfo/{fd}")
-        fields = dict(line.split(":", 1) for line in info.splitlines() if ":" in line)
+        with as_process_gone(pid):
+            info = fdinfo_lines(pid, fd)
+        fields = fields_of(info)
         _, twin = first_of((pid, fd), firsts.setdefault(link, []))
-        details = sorted(detail_of(line) for line in info.splitlines() if line.startswith(_DETAILS))
+        details = sorted(detail_of(line) for line in info if line.startswith(_DETAILS))
         if link == COUNTER:
             details.append(f"eventfd-semaphore: {counts_as_semaphore(pid, fd):d}")
         flags, offset = int(fields["flags"], 8), int(fields["pos"])
@@ -92,7 +77,7 @@ def detail_of(line: str) -> str:
         return f"process {words[-1]}"
     if words[0] != "inotify":
         return " ".join(words[:6])
-    fields = dict(word.split(":", 1) for word in words[1:])
+    fields = inotify_watch(line)
     return f"inotify {fields['wd']} {int(fields['mask'], 16) & _INOTIFY_EVENTS:x}"
 
 
@@ -138,14 +123,5 @@ def _kind(mode: os.stat_result, link: str) -> str:
 
 def read_limits(pid: int) -> dict[int, tuple[int, int]]:
     """RLIMIT_ number -> (soft, hard)."""
-    found: dict[int, tuple[int, int]] = {}
-    for line in read_text(pid, "limits").splitlines():
-        for number, name in enumerate(_LIMITS):
-            if line.startswith(name + " "):
-                soft, hard = line[len(name) :].split()[:2]
-                found[number] = (_limit(soft), _limit(hard))
-    return found
-
-
-def _limit(text: str) -> int:
-    return _INFINITY if text == "unlimited" else int(text)
+    with as_process_gone(pid):
+        return read_rlimits(pid)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from migrated.core.errors import FreezeFailed, ProcessGone
-from migrated.probe.status import read_lines
+from migrated.linux.procfs import cgroup_paths, read_mounts
 from omprotocol.timeouts import scaled
 
 _RMDIR_TIMEOUT_S = scaled(5.0)
@@ -207,14 +207,11 @@ class Freezer:
 def hierarchies() -> list[tuple[Path, bool]]:
     """Mount points of the v2 hierarchy and of the v1 freezer, v2 first. Source: /proc/self/mountinfo, proc(5)."""
     found: list[tuple[Path, bool]] = []
-    for line in read_lines("/proc/self/mountinfo"):
-        before, _, after = line.partition(" - ")
-        kind, _, options = after.split(" ")[:3]
-        mount_point = Path(before.split(" ")[4].replace("\\040", " "))
-        if kind == "cgroup2":
-            found.append((mount_point, True))
-        elif kind == "cgroup" and "freezer" in options.split(","):
-            found.append((mount_point, False))
+    for mount in read_mounts("self", "cgroup"):
+        if mount.kind == "cgroup2":
+            found.append((Path(mount.point), True))
+        elif mount.kind == "cgroup" and "freezer" in mount.options:
+            found.append((Path(mount.point), False))
     return sorted(found, key=lambda entry: not entry[1])
 
 
@@ -224,11 +221,10 @@ def _home_of(pid: int, root: Path, is_v2: bool) -> str:
 
 def _group_of(pid: int, is_v2: bool) -> str:
     try:
-        lines = Path(f"/proc/{pid}/cgroup").read_text().splitlines()
+        groups = cgroup_paths(pid)
     except (FileNotFoundError, ProcessLookupError) as error:
         raise ProcessGone(pid) from error
-    for line in lines:
-        hierarchy, controllers, group = line.split(":", 2)
-        if (hierarchy == "0" and not controllers) if is_v2 else ("freezer" in controllers.split(",")):
+    for controllers, group in groups.items():
+        if not controllers if is_v2 else "freezer" in controllers.split(","):
             return group
     return "/"

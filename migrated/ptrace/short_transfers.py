@@ -18,9 +18,10 @@ from migrated.core.errors import ProcessGone
 from migrated.core.x86 import PAGE_BYTES, Registers
 from migrated.linux.cached_stat import FileStatus, quiet_stat
 from migrated.probe.fds import PTY_MAJORS, open_flags
-from migrated.probe.maps import read_text, read_threads
+from migrated.probe.maps import read_threads
 from migrated.probe.relatives import waits_in_vfork
-from migrated.probe.timed_waits import WORDS_IN_CALL, Wait
+from migrated.probe.status import read_syscall
+from migrated.probe.timed_waits import Wait
 from migrated.ptrace.resume_syscall import take_up_call
 from migrated.ptrace.seize import Freezing, release_all, seize_all, seize_family
 from migrated.ptrace.syscall_trampoline import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, Part, continue_call
@@ -116,14 +117,14 @@ def _finish_vdso_calls(tracees: Sequence[Tracee]) -> None:
 
 
 def _is_in_vdso(pid: int) -> bool:
-    """Whether a thread of the frozen process is.  Its instruction pointer is the last word of /proc/TID/syscall."""
+    """Whether a thread of the frozen process is."""
     with contextlib.suppress(ProcessGone):
         ranges = vdso_ranges(pid)
         for tid in read_threads(pid):
-            with contextlib.suppress(ProcessGone):
-                last = read_text(tid, "syscall").split()[-1]
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                state = read_syscall(tid)
                 # One that has only just been frozen may not have left its processor yet.
-                if last == "running" or any(start <= int(last, 16) < end for start, end in ranges):
+                if state.is_running or any(start <= state.instruction_pointer < end for start, end in ranges):
                     return True
     return False
 
@@ -134,9 +135,8 @@ def _calls(pids: Sequence[int]) -> Iterator[tuple[int, list[int]]]:
         with contextlib.suppress(ProcessGone, OSError):
             for tid in read_threads(pid):
                 with contextlib.suppress(ProcessGone, OSError):
-                    words = read_text(tid, "syscall").split()
-                    if len(words) == WORDS_IN_CALL:
-                        yield pid, [int(words[0]), *(int(word, 16) for word in words[1:7])]
+                    if (state := read_syscall(tid)).is_in_call:
+                        yield pid, [state.number, *state.arguments]
 
 
 def _may_be_cut(pid: int, call: Sequence[int]) -> bool:

@@ -7,14 +7,13 @@ Every function raises OSError or ProcessGone.
 from __future__ import annotations
 
 import os
-import struct
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.core.vdso_image import CLOCK_GETRES, CLOCK_GETRES_BY_SYSCALL, MARK_BYTES, entry_points, proxy_behind
 from migrated.probe.maps import VDSO, VVAR, Mapping, read_layout, vdso_of, without
+from migrated.probe.status import auxv_value
 from migrated.ptrace.tracee import Tracee
 
 _AT_SYSINFO_EHDR: Final = 33
@@ -30,7 +29,7 @@ def read_vdso(pid: int, mappings: list[Mapping]) -> bytes:
 
 def linked_vdso(pid: int, mappings: list[Mapping]) -> tuple[int, bytes]:
     """Address and content of the vdso that the program was given at execve(2); 0 and nothing if that is gone."""
-    address = dict(struct.iter_unpack("=QQ", Path(f"/proc/{pid}/auxv").read_bytes())).get(_AT_SYSINFO_EHDR, 0)
+    address = auxv_value(pid, _AT_SYSINFO_EHDR)
     end = next((one.end for one in mappings if one.start <= address < one.end), 0)
     return (address, _read(pid, address, end - address)) if end else (0, b"")
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-from pathlib import Path
 
 from migrated.core.refusals import NOT_MOUNTED
 from migrated.linux import syscalls
+from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
 from migrated.probe.fds import Descriptor, kernel_device, mount_ids, read_descriptors, spare_reason
 from migrated.probe.inet_diag import listening_sockets
@@ -177,7 +177,7 @@ def _root_reasons(pid: int) -> list[str]:
     try:
         if os.readlink(f"/proc/{pid}/root") == "/":
             return []
-        has_more = len(Path(f"/proc/{pid}/mountinfo").read_text(errors="replace").splitlines()) > 1
+        has_more = len(read_mount_ids(pid)) > 1
     except OSError as gone:
         raise ProcessVanished(pid) from gone
     if has_more or os.path.exists(f"/proc/{pid}/root/dev/null"):

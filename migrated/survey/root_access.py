@@ -12,8 +12,8 @@ from collections.abc import Iterator
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import mount_point
+from migrated.probe.maps import maps_lines
 from migrated.probe.mounts import kinds_of_mounts
-from migrated.probe.status import read_lines
 from migrated.probe.tree import Survey
 
 _SERVED_ELSEWHERE = ("nfs", "fuse", "cifs", "smb3", "ceph", "lustre", "gpfs", "beegfs", "afs", "9p")
@@ -50,10 +50,9 @@ def denied_reasons(paths: dict[str, tuple[str, bool]]) -> list[str]:
 def _paths(one: Survey) -> Iterator[tuple[str, bool]]:
     with contextlib.suppress(OSError):  # it has ended
         yield os.readlink(f"/proc/{one.facts.pid}/cwd").removesuffix(DELETED), False
-        for line in read_lines(f"/proc/{one.facts.pid}/maps"):
-            name = "".join(line.split(None, 5)[5:])
-            if name.startswith("/"):
-                yield name.removesuffix(DELETED), True
+        for line in maps_lines(one.facts.pid):
+            if line.name.startswith("/"):
+                yield line.name.removesuffix(DELETED), True
     for entry in one.descriptors:
         if entry.kind in _BY_PATH and entry.target.startswith("/"):
             yield entry.target.removesuffix(DELETED), False

@@ -8,21 +8,28 @@ import signal
 from collections.abc import Collection, Iterable
 
 from migrated.core.refusals import listed
+from migrated.linux.procfs import status_field
 from migrated.probe.fds import spare_reason
 from migrated.probe.fds_in_flight import in_flight_reason
 from migrated.probe.finished_connects import is_refused
 from migrated.probe.relatives import exit_signal_reason, thread_reason
 from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.socket_state import CALLS
-from migrated.probe.status import EXIT_CODE, ProcessVanished, read_facts, read_of_threads, stat_fields
+from migrated.probe.status import (
+    EXIT_CODE,
+    ProcessVanished,
+    read_facts,
+    stat_fields,
+    syscalls_of_threads,
+)
 from migrated.resources.anonfd.check import acquired_kinds
 from migrated.resources.unix.classify import lost_name_reasons
 
 COMPARING_LOOKS = 10
 """So often a family is let go on for a moment because it `may_compare_files`: some always may."""
-_CALLS_BY_NAME = frozenset(map(str, (2, 4, 6)))
+_CALLS_BY_NAME = frozenset({2, 4, 6})
 """open, stat and lstat of x86-64."""
-_CALLS_AT = frozenset(map(str, (257, 262, 332)))
+_CALLS_AT = frozenset({257, 262, 332})
 """openat, newfstatat and statx."""
 _INT = 0xFFFF_FFFF
 _AT_FDCWD = -100 & _INT
@@ -92,9 +99,8 @@ def may_compare_files(pids: Iterable[int]) -> bool:
     up in a directory that he has open walks a tree, and goes on seeing the numbers that he knows (mount_kinds.py).
     """
     for pid in pids:
-        for call in read_of_threads(pid, "syscall"):
-            number, *arguments = call.split() or [""]
-            if number in _CALLS_BY_NAME or (number in _CALLS_AT and int(arguments[0], 16) & _INT == _AT_FDCWD):
+        for _, call in syscalls_of_threads(pid):
+            if call.number in _CALLS_BY_NAME or (call.number in _CALLS_AT and call.arguments[0] & _INT == _AT_FDCWD):
                 return True
     return False
 
@@ -105,7 +111,7 @@ def _fault_under_way(pid: int) -> str:
     """
     with contextlib.suppress(OSError):
         for tid in os.listdir(f"/proc/{pid}/task"):
-            with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{tid}/status", "rb") as status:
-                if int(status.read().partition(b"\nSigPnd:")[2].split(None, 1)[0], 16) & _FAULTS:
+            with contextlib.suppress(OSError):
+                if int(status_field(f"{pid}/task/{tid}", "SigPnd"), 16) & _FAULTS:
                     return f"its thread {tid} is about to handle a fault"
     return ""

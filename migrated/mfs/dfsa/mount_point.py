@@ -9,8 +9,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from migrated.linux.procfs import read_mounts
 from migrated.mfs.protocol.mount import detach
-from migrated.probe.status import read_lines
 
 KIND: Final = "fuse.mfs"
 _STACKED_MOUNTS: Final = 64
@@ -39,9 +39,4 @@ def detach_ours(mount_point: str) -> None:
 
 def _kind_at(mount_point: str) -> str:
     """Type of the uppermost file system mounted there, "" for none."""
-    kind = ""
-    for line in read_lines("/proc/self/mounts"):
-        _, point, found, *_ = line.split(" ")
-        if point == mount_point:
-            kind = found
-    return kind
+    return next((mount.kind for mount in reversed(read_mounts("self")) if mount.point == mount_point), "")

@@ -13,6 +13,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.fs_syscalls import WISHES
+from migrated.linux.procfs import open_own_mountinfo, parse_mounts
 
 _SELF: Final = 0xC00
 """The directory itself is moved or deleted."""
@@ -27,7 +28,7 @@ class TreeChanges:
         self._unheeded = os.fsencode(unheeded)
         self._fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
         self._tops: dict[int, str] = {}
-        self._mounts_file = open("/proc/self/mountinfo", "rb")  # noqa: SIM115 - open as long as we are
+        self._mounts_file = open_own_mountinfo()
         self._mounts = self._mounts_file.read()
 
     def close(self) -> None:
@@ -75,7 +76,8 @@ class TreeChanges:
         """Those with another mount in them, or on them, than before."""
         self._mounts_file.seek(0)
         before, self._mounts = self._mounts, self._mounts_file.read()
-        points = {line.split()[4] for line in set(before.splitlines()) ^ set(self._mounts.splitlines())}
+        changed = set(before.split(b"\n")) ^ set(self._mounts.split(b"\n"))
+        points = {os.fsencode(mount.point) for mount in parse_mounts(b"\n".join(changed))}
         tops = {top: os.fsencode(top) for top in self._tops.values()}
         return {
             top

@@ -8,7 +8,6 @@ It is one way: the process that enters stays there. It must be single-threaded t
 from __future__ import annotations
 
 import os
-import re
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -16,6 +15,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.linux.procfs import open_own_mountinfo, parse_mounts
 
 HIDDEN_TYPES: Final = frozenset(
     {
@@ -48,7 +48,6 @@ NETWORK_TYPES: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "afs", 
 """File systems that report errors of earlier writes when a file is closed."""
 SHARED_MEMORY: Final = "/dev/shm"
 """Where POSIX shared memory has its names: the one part of /dev that is exported."""
-_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
 _FOR_EVERYBODY: Final = 0b11011111
 """CHOWN, DAC_OVERRIDE, DAC_READ_SEARCH, FOWNER, FSETID (which setfsuid(2) takes and gives back), SETGID, SETUID."""
 _NO_ACCOUNT: Final = 65535
@@ -167,15 +166,8 @@ def _take_away(point: str) -> None:
 
 def _mounts(proc_fd: int) -> list[tuple[str, str]]:
     """(mount point, type) of every mount reachable from our root, in order of mounting."""
-    fd = os.open("mountinfo", os.O_RDONLY | os.O_CLOEXEC, dir_fd=proc_fd)
-    with open(fd, "rb") as file:
-        lines = file.read().splitlines()
-    found = []
-    for line in lines:
-        left, _, right = line.partition(b" - ")
-        point = _ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), left.split(b" ")[4])
-        found.append((os.fsdecode(point), os.fsdecode(right.split(b" ")[0])))
-    return found
+    with open_own_mountinfo(proc_fd) as file:
+        return [(mount.point, mount.kind) for mount in parse_mounts(file.read())]
 
 
 def _become(credentials: Credentials | None) -> None:

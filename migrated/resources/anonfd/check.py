@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-from pathlib import Path
 
+from migrated.linux.procfs import fdinfo_lines, fields_of
 from migrated.probe.status import ProcessVanished, children, parent_of, read_facts
 
 _COUNTER, _PROCESS = "[eventfd]", "[pidfd]"
@@ -71,7 +71,6 @@ def _sharer(pid: int, counter: dict[str, str], family: set[int]) -> int:
 
 def _fields(pid: int, fd: int) -> dict[str, str]:
     try:
-        text = Path(f"/proc/{pid}/fdinfo/{fd}").read_text(errors="replace")
+        return fields_of(fdinfo_lines(pid, fd))
     except OSError:
         return {}  # closed meanwhile
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)

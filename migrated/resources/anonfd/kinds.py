@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from migrated.probe.fdinfo import epoll_targets
 from migrated.probe.fds import COUNTER, SET, SIGNALS, TIMER
 from migrated.ptrace.process_state import OpenFile
 
@@ -46,5 +47,4 @@ def value_of(file: OpenFile) -> int:
 
 def watches(details: Iterable[str]) -> dict[int, Watch]:
     """What an epoll set watches, by descriptor."""
-    words = [detail.split() for detail in details]
-    return {int(one[1]): (int(one[3], 16), int(one[5], 16)) for one in words if one and one[0] == "tfd:"}
+    return {fd: (events, data) for fd, events, data in epoll_targets(details)}

@@ -16,10 +16,10 @@ from collections.abc import Collection, Iterable
 
 from migrated.core.x86 import Call
 from migrated.linux.poll import readable
+from migrated.linux.procfs import fdinfo_field, fdinfo_lines
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import COUNTER, SET, SIGNALS
-from migrated.probe.maps import read_text
-from migrated.ptrace.fd_state import detail_of
+from migrated.probe.maps import as_process_gone
 from migrated.ptrace.process_state import OpenFile
 from migrated.ptrace.tracee import Tracee, own_call
 from migrated.resources.anonfd.kinds import is_semaphore, value_of, watches
@@ -74,7 +74,8 @@ def join_sets(main: Tracee, pid: int, files: Iterable[OpenFile], scratch: int) -
         if file.link != SET or file.twin != file.fd:
             continue
         wanted = watches(file.details)
-        present = watches(detail_of(line) for line in read_text(pid, f"fdinfo/{file.fd}").splitlines())
+        with as_process_gone(pid):
+            present = watches(fdinfo_lines(pid, file.fd))
         for number in present.keys() - wanted.keys():
             main.call(Call.EPOLL_CTL, file.fd, _REMOVE, number, 0)
         for number, watch in wanted.items():
@@ -90,8 +91,7 @@ def _count(counter: int, value: int, *, is_semaphore: bool) -> None:
             os.eventfd_read(counter)
         os.eventfd_write(counter, value)
         return
-    lines = read_text(os.getpid(), f"fdinfo/{counter}").splitlines()
-    present = next(int(line.split()[1], 16) for line in lines if line.startswith("eventfd-count:"))
+    present = int(fdinfo_field("self", counter, "eventfd-count"), 16)
     for _ in range(present - value):
         os.eventfd_read(counter)  # one at a time
     os.eventfd_write(counter, max(value - present, 0))

@@ -15,8 +15,8 @@ from typing import Final
 
 from migrated.core.cpu_time import NO_TIME, Account, Times, Used
 from migrated.core.errors import ProcessGone
-from migrated.probe.maps import read_stat, read_text, read_threads
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.maps import read_stat, read_threads
+from migrated.probe.status import ProcessVanished, descendants, read_schedstat
 from migrated.probe.timed_waits import own_number
 from migrated.resources.cputime.account import read_account
 
@@ -77,7 +77,7 @@ def _counted(pid: int, *, rounded_up: bool) -> Used:
     threads = {}
     for tid in read_threads(pid):
         with contextlib.suppress(*_GONE):
-            clock_ns = int(read_text(tid, "schedstat").split()[0])
+            clock_ns = read_schedstat(tid)[0]
             threads[own_number(f"/proc/{tid}")] = times(read_stat(pid, tid)[_OWN], clock_ns)
     fields = read_stat(pid)
     own = times(fields[_OWN], time.clock_gettime_ns(~pid << 3 | _RUN_TIME_CLOCK))

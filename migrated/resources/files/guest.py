@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import Child
+from migrated.linux.procfs import status_fields
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.resources.files.shared_offsets import GuestOffsets
@@ -109,8 +110,7 @@ class Files:
 def _cannot_die(pid: int) -> bool:
     """Whether a SIGKILL has reached the process and it is still there: it waits for home, or its cgroup is frozen."""
     try:
-        with open(f"/proc/{pid}/status", encoding="ascii", errors="replace") as status:
-            fields = dict(line.split(":", 1) for line in status)
+        fields = status_fields(pid)
     except OSError:
         return False
     pending = int(fields["SigPnd"], 16) | int(fields["ShdPnd"], 16)

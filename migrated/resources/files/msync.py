@@ -10,7 +10,7 @@ import stat
 from collections.abc import Iterable
 from pathlib import Path
 
-from migrated.probe.status import read_lines
+from migrated.probe.maps import maps_lines
 
 
 def write_back(pids: Iterable[int]) -> None:
@@ -29,11 +29,9 @@ def write_back(pids: Iterable[int]) -> None:
 
 def shared_for_writing(pid: int) -> Iterable[Path]:
     """Links in /proc to what the process has mapped shared and may write to.  Raises OSError."""
-    for line in read_lines(f"/proc/{pid}/maps"):
-        where, permissions, _, _, inode = line.split(maxsplit=5)[:5]
-        if permissions[3] == "s" and inode != "0":
-            start, _, end = where.partition("-")
-            path = Path(f"/proc/{pid}/map_files/{int(start, 16):x}-{int(end, 16):x}")
+    for line in maps_lines(pid):
+        if line.is_shared and line.inode != "0":
+            path = Path(f"/proc/{pid}/map_files/{line.map_file}")
             if path.lstat().st_mode & stat.S_IWUSR:  # how the file was opened: other mappings cannot change it
                 yield path
 

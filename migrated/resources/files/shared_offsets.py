@@ -2,7 +2,8 @@
 
 Each kernel has one of its own.  Whoever takes turns tells the other somehow, by a pipe, a socket or a signal: a new
 offset goes ahead of that.  Once both sides have moved one without a word between, each keeps its own; they may be
-seeking under a lock, in the middle of which nobody must seek for them.  For logs see migrated.mfs.server.shared_descriptions.
+seeking under a lock, in the middle of which nobody must seek for them.  For logs see
+migrated.mfs.server.shared_descriptions.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
 from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.procfs import file_position
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.ptrace.fd_state import is_same_open_file
@@ -34,8 +36,7 @@ class _Followed:
 
     def offset(self) -> int:
         """Not by lseek(2), which waits for a read in progress."""
-        with open(f"/proc/self/fdinfo/{self.fd}", "rb", buffering=0) as info:
-            return int(info.read(64).split()[1])
+        return file_position("self", self.fd)
 
     def follow(self, offset: int) -> bool:
         """Seek, unless this side has moved it as well; whether that was done."""

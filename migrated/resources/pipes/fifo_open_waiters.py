@@ -18,10 +18,10 @@ from migrated.linux.cached_stat import quiet_stat
 from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import OPEN, OPENAT
 from migrated.probe.fds import open_flags
+from migrated.probe.status import syscalls_of_threads
 
 AT_FDCWD = -100
 _PATH_BYTES = 4096
-_CALL_BYTES = 256
 _SYS_OPENAT2 = 437
 _RESOLVE_IN_ROOT = 0x10
 
@@ -67,20 +67,16 @@ def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tupl
     """By thread and call; None for a call that is `known` and still waits."""
     found: dict[tuple[int, str], FifoOpening | None] = {}
     for pid in pids:
-        with contextlib.suppress(OSError):
-            for name in os.listdir(f"/proc/{pid}/task"):
-                with contextlib.suppress(OSError, ValueError):
-                    with open(f"/proc/{pid}/task/{name}/syscall", "rb", buffering=0) as file:
-                        call = file.read(_CALL_BYTES).decode()
-                    if not call.startswith((f"{OPEN} ", f"{OPENAT} ")):
-                        continue
-                    key = int(name), call
-                    if key in known:
-                        found[key] = None
-                        continue
-                    number, *words = (int(word, 0) for word in call.split()[:4])
-                    if (opening := opening_in(pid, number, words, is_waiting=True)) is not None:
-                        found[key] = opening
+        for tid, call in syscalls_of_threads(pid):
+            if call.number not in (OPEN, OPENAT):
+                continue
+            key = tid, call.text
+            if key in known:
+                found[key] = None
+                continue
+            with contextlib.suppress(OSError, ValueError):
+                if (opening := opening_in(pid, call.number, call.arguments[:3], is_waiting=True)) is not None:
+                    found[key] = opening
     return found
 
 

@@ -12,7 +12,8 @@ import msgspec
 from migrated.core.errors import ProcessGone
 from migrated.deputy.cmdline import Names, read_names, show_names
 from migrated.deputy.create import Hollow
-from migrated.probe.maps import read_text
+from migrated.linux.procfs import read_stat_line
+from migrated.probe.maps import as_process_gone
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import BEAT_S, next_beat
 
@@ -35,13 +36,14 @@ async def tell_names(
     """At the guest, until cancelled.  `bodies`: PIDs at home -> those on this machine; `family`: the latter of all who
     live in the jail.
     """
-    told: dict[int, tuple[str, ...]] = {}
+    told: dict[int, tuple[bytes, list[str]]] = {}
     while True:
         await next_beat(_LOOK_S)
         for pid, host_pid in bodies().items():
             with contextlib.suppress(ProcessGone):  # its end is told by others
-                name, _, rest = read_text(host_pid, "stat").rpartition(")")
-                signs = (name, *rest.split()[_ARGUMENTS])
+                with as_process_gone(host_pid):
+                    name, fields = read_stat_line(host_pid)
+                signs = name, fields[_ARGUMENTS]
                 if told.get(pid) != signs and host_pid in family():  # a stranger may have got its number
                     # In a thread: the body may hold its memory while it waits for home's files.
                     post(Named(pid=pid, names=await asyncio.to_thread(read_names, host_pid)))

@@ -5,9 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Mapping
-from pathlib import Path
 
-from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.probe.status import ProcessVanished, read_schedstat, stat_fields
 from migrated.wire.messages import Usage
 
 _CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
@@ -34,5 +33,5 @@ def _use(pid: int) -> tuple[float, int]:
 def _run_delay_s(pid: int) -> float:
     """Time its main thread stood in a run queue (Documentation/scheduler/sched-stats.rst); 0 where that is not told."""
     with contextlib.suppress(OSError, ValueError, IndexError):
-        return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) * 1e-9
+        return read_schedstat(pid)[1] * 1e-9
     return 0.0

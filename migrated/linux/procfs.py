@@ -1,0 +1,126 @@
+"""Parsers for the files of /proc/PID that this layer needs too: stat, status, fdinfo, mountinfo and cgroup.
+
+The other files are parsed in `migrated.probe`.  Every reader raises OSError, and its caller decides what that means.
+Source: proc_pid_stat(5) and the pages beside it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from typing import BinaryIO, NamedTuple
+
+Task = int | str
+"""A directory below /proc: a process or thread id, "self", or "PID/task/TID"."""
+
+_STAT_BYTES = 4096
+_POSITION_BYTES = 64
+_OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")
+
+
+class Mount(NamedTuple):
+    """One line of mountinfo.  `root`: the directory of the file system that is mounted; `options`: the superblock's."""
+
+    device: int
+    root: str
+    point: str
+    kind: str
+    options: list[str]
+
+
+def read_proc(task: Task, name: str, limit: int = -1) -> bytes:
+    """The content of /proc/`task`/`name`.  With a `limit` in bytes it takes a single read(2)."""
+    with open(f"/proc/{task}/{name}", "rb", buffering=0) as file:
+        return file.read(limit)
+
+
+def read_stat_line(task: Task) -> tuple[bytes, list[str]]:
+    """The command name, and the fields after it: index 0 is the state, field 3 of proc_pid_stat(5)."""
+    head, _, rest = read_proc(task, "stat", _STAT_BYTES).rpartition(b")")
+    return head.partition(b"(")[2], rest.decode().split()
+
+
+def status_fields(task: Task) -> dict[str, str]:
+    """All fields of the status file, by name."""
+    return fields_of(_lines(read_proc(task, "status")))
+
+
+def status_field(task: Task, name: str) -> str:
+    """One field of the status file, without parsing the others; empty if there is none."""
+    return _field(read_proc(task, "status"), name)
+
+
+def innermost_id(task: Task) -> int:
+    """The id that a thread has in its own PID namespace."""
+    return int(status_field(task, "NSpid").split()[-1])
+
+
+def fdinfo_lines(task: Task, fd: int | str) -> list[str]:
+    """The lines of a descriptor's fdinfo.  `migrated.probe.fdinfo` parses those that are lists of records."""
+    return _lines(read_proc(task, f"fdinfo/{fd}"))
+
+
+def fdinfo_field(task: Task, fd: int | str, name: str) -> str:
+    """One field of a descriptor's fdinfo, without parsing the others; empty if there is none."""
+    return _field(read_proc(task, f"fdinfo/{fd}"), name)
+
+
+def file_position(task: Task, fd: int | str) -> int:
+    """A descriptor's file offset.  Reads the first line of its fdinfo only."""
+    return int(_field(read_proc(task, f"fdinfo/{fd}", _POSITION_BYTES), "pos"))
+
+
+def fields_of(lines: Iterable[str]) -> dict[str, str]:
+    """Lines of the form "name: value", by name.  Of several with one name the last counts."""
+    pairs = (line.split(":", 1) for line in lines if ":" in line)
+    return {name: value.strip() for name, value in pairs}
+
+
+def cgroup_paths(task: Task) -> dict[str, str]:
+    """The task's control group in each hierarchy, by that hierarchy's comma-separated controllers; "" is version 2."""
+    rows = (line.split(":", 2) for line in _lines(read_proc(task, "cgroup")))
+    return {controllers: path for _, controllers, path in rows}
+
+
+def read_mounts(task: Task, kind_prefix: str = "") -> list[Mount]:
+    """The task's mounts in the order of mounting; only those whose file system type starts with `kind_prefix`."""
+    return parse_mounts(read_proc(task, "mountinfo"), kind_prefix)
+
+
+def read_mount_ids(task: Task) -> set[int]:
+    """The ids of the task's mounts, without parsing the rest."""
+    return {int(line.partition(" ")[0]) for line in _lines(read_proc(task, "mountinfo"))}
+
+
+def open_own_mountinfo(proc_fd: int | None = None) -> BinaryIO:
+    """The caller's mountinfo, to poll or to read.  `proc_fd`: its directory in /proc, if /proc is out of reach."""
+    path = "/proc/self/mountinfo" if proc_fd is None else "mountinfo"
+    return open(os.open(path, os.O_RDONLY | os.O_CLOEXEC, dir_fd=proc_fd), "rb")
+
+
+def parse_mounts(mountinfo: bytes, kind_prefix: str = "") -> list[Mount]:
+    """Like `read_mounts`, for lines of mountinfo that have been read already."""
+    found = []
+    for line in _lines(mountinfo):
+        before, _, after = line.partition(" - ")
+        if after.startswith(kind_prefix):
+            _, _, device, root, point = before.split(" ")[:5]
+            kind, _, options = after.split(" ")[:3]
+            major, minor = map(int, device.split(":"))
+            found.append(Mount(os.makedev(major, minor), _unescape(root), _unescape(point), kind, options.split(",")))
+    return found
+
+
+def _lines(content: bytes) -> list[str]:
+    """Split at newlines only: a name may contain the other characters at which str.splitlines() splits."""
+    return [line for line in os.fsdecode(content).split("\n") if line]
+
+
+def _field(content: bytes, name: str) -> str:
+    rest = (b"\n" + content).partition(f"\n{name}:".encode())[2]
+    return os.fsdecode(rest.partition(b"\n")[0]).strip()
+
+
+def _unescape(path: str) -> str:
+    return _OCTAL_ESCAPE.sub(lambda match: chr(int(match[1], 8)), path) if "\\" in path else path
