@@ -27,11 +27,11 @@ from omdiscd.balancing.sampler import Sampler
 
 BUSY = 4
 SWEEPS = 16
-WARM_UP = 20  # until it knows who sleeps
+WARM_UP = 20  # sweeps until the sampler has learned which processes sleep
 
 
 def _sweep_s(count: int) -> float:
-    """CPU seconds a second of what the daemon reads about this machine with `count` processes more."""
+    """Return the CPU seconds per second that the daemon's /proc sweep takes with `count` extra processes."""
     busy = [sys.executable, "-c", "while True: pass"]
     with contextlib.ExitStack() as ends:
         for number in range(count):

@@ -1,9 +1,9 @@
-"""What the collector costs, by itself and in the daemon it asks: processor time, writing, traffic.
+"""Benchmark of the collector's CPU time, disk writes and network traffic, including the load it puts on the daemon.
 
     python bench/collector_cost.py [NODES] [SECONDS]
 
-First in a cluster of virtual nodes, as the difference that the collector makes on its node; then one sample of 64
-nodes by itself, from a daemon that only answers.  Needs root.
+The first measurement compares a node of a virtual cluster with and without the collector. The second times the
+collector alone, sampling 64 nodes from a fake daemon. Needs root.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ SAMPLES = 60
 
 
 def processor_s(pids: list[int]) -> float:
-    """Processor time of processes so far, finer than a tick."""
+    """Return the total CPU time of the processes. Uses schedstat, which is finer than clock ticks."""
     tasks = [task for pid in pids for task in Path(f"/proc/{pid}/task").iterdir()]
     return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
 
 
 def cable_bytes(node: Node) -> int:
-    """Bytes over the cable of a node, both ways."""
+    """Return the bytes received plus the bytes sent on the node's network interface."""
     for line in Path(f"/proc/{node.init_pid}/net/dev").read_text().splitlines():
         name, _, counters = line.partition(":")
         if name.strip() == CABLE:
@@ -49,12 +49,12 @@ def cable_bytes(node: Node) -> int:
 
 
 def written_bytes(pid: int) -> int:
-    """Bytes a process has written into files."""
+    """Return the bytes that a process has written (wchar in /proc/PID/io)."""
     return int(Path(f"/proc/{pid}/io").read_text().split("wchar: ")[1].split()[0])
 
 
 def in_a_cluster(count: int, seconds: float) -> dict[str, float]:
-    """What is different on node 1 while it collects."""
+    """Measure the extra CPU time, traffic and writes on node 1 while the collector runs."""
     with Cluster(count) as cluster:
         node = cluster.nodes[1]
         wait_for_map(node, count)
@@ -88,7 +88,7 @@ def in_a_cluster(count: int, seconds: float) -> dict[str, float]:
 
 
 async def one_sample_of_many() -> float:
-    """Processor time of one sample of MANY nodes in the collector, in per cent of the time between two."""
+    """Return the collector's CPU time for one sample of MANY nodes, in percent of the sampling interval."""
     now = 1_700_000_000.0
     with tempfile.TemporaryDirectory() as base:
         control = FakeControl()
@@ -109,7 +109,7 @@ async def one_sample_of_many() -> float:
 
 
 def main() -> int:
-    """Measure both, print one JSON object."""
+    """Run both measurements and print one JSON object."""
     count = int(sys.argv[1]) if len(sys.argv) > 1 else 4
     seconds = float(sys.argv[2]) if len(sys.argv) > 2 else 60.0
     if os.geteuid() != 0:

@@ -1,9 +1,9 @@
-"""What an idle daemon costs: processor time, memory and traffic of each of N daemons on one machine.
+"""Benchmark of idle daemons: CPU time, memory and traffic of each of N daemons on one machine.
 
     python bench/daemon_idle.py [N] [SECONDS]
 
-Every daemon has a loopback address of its own and finds the others by seeds, which is the dearer way: with
-multicast there is less to send.
+Each daemon has its own loopback address and discovers the others through seeds. That is the more expensive case:
+multicast discovery sends less.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def processor_s(pid: int) -> float:
 
 
 def memory_kb(pid: int) -> dict[str, int]:
-    """Resident, proportional and unique memory."""
+    """Return the resident, proportional and unique set sizes of a process."""
     sizes = {"Rss": 0, "Pss": 0, "Private_Clean": 0, "Private_Dirty": 0}
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
         name, _, rest = line.partition(":")

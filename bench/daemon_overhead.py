@@ -1,9 +1,9 @@
-"""What an idle daemon costs in a cluster of N virtual nodes, each in namespaces of its own, with everything running.
+"""Benchmark of idle daemons, with all services enabled, in a cluster of N virtual nodes.
 
     python bench/daemon_overhead.py [N] [SECONDS]
 
-CPU of the daemon and all it starts per node, bytes its cable carries, memory of its own.  What is done once, the first
-look at /usr, is over by then.  Needs root.
+Reports per node the CPU time of the daemon and its helpers, the bytes sent and the private memory. The measurement
+starts after the one-time fingerprinting of /usr. Needs root.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ BOUNDS = {"cpu_percent_each": 0.5, "sent_bytes_per_s_each": 2500, "uss_kb": 40 <
 
 
 def family(pid: int) -> list[int]:
-    """A process and all its descendants."""
+    """Return the PIDs of a process and all its descendants."""
     found = [pid]
     for parent in found:
         for task in Path(f"/proc/{parent}/task").iterdir():
@@ -36,7 +36,7 @@ def family(pid: int) -> list[int]:
 
 
 def sent_bytes(node: Node) -> int:
-    """Bytes that have left the node on its cable."""
+    """Return the bytes sent on the node's network interface."""
     for line in Path(f"/proc/{node.init_pid}/net/dev").read_text().splitlines():
         name, _, counters = line.partition(":")
         if name.strip() == CABLE:
@@ -45,7 +45,7 @@ def sent_bytes(node: Node) -> int:
 
 
 def wait_for_map(node: Node, count: int) -> None:
-    """Until it knows all nodes."""
+    """Wait until the node's map lists `count` nodes."""
 
     def known() -> bool:
         return len(json.loads(node.run(["showmap", "--json"]).stdout)["data"]["entries"]) == count
@@ -54,7 +54,7 @@ def wait_for_map(node: Node, count: int) -> None:
 
 
 def wait_for_fingerprints(node: Node) -> None:
-    """Until it knows what its directories are like, which it looks up once."""
+    """Wait until the node has fingerprinted its system directories, which it does once."""
 
     told = node.path_of("/run/openmosix/mfs/identical.json")
 

@@ -1,15 +1,16 @@
-"""MFS beside the native file system and beside sshfs over the same link.
+"""Benchmark of MFS against the native file system, and against sshfs over the same link.
 
     python -m bench.mfs [--rounds N] [--row TEXT] [--no-sshfs] [--bytes N]
 
-"away" is home's files as a process has them that has moved, "/mfs" another node's as every user has them.
+Column "away" is a migrated process accessing its home node's files. Column "/mfs" is any user accessing another node's
+files through /mfs. Needs root, /dev/fuse and, for the comparison, the Debian packages sshfs and openssh-server.
 
-Needs root, /dev/fuse and, for the comparison, Debian's packages sshfs and openssh-server. Everything happens in a
-mount and a network namespace of its own: the "link" is that namespace's loopback, MFS goes over TLS 1.3, sshfs over
-its default cipher. "cold" means a fresh mount (the guest's kernel knows nothing), home's cache is warm in every
-column. Work and file servers are an ordinary user's: the kernel spares the owner of / checks that others pay for. Each
-figure is the median of the rounds, each of which begins with another contestant. A ratio is the median of the rounds'
-own ratios, since a machine's speed drifts; above 1 MFS is faster.
+Everything runs in private mount and network namespaces, over loopback. MFS uses TLS 1.3, sshfs its default cipher.
+"cold" means a fresh mount with empty client caches; the server's cache is always warm. The workload and the file
+servers run as an ordinary user, because the kernel skips some checks for the owner of /.
+
+Each figure is the median over the rounds, and each round starts with a different file system. Since machine speed
+drifts, a ratio is the median of the per-round ratios. Above 1, MFS is faster.
 """
 
 from __future__ import annotations
@@ -36,15 +37,15 @@ CLONE_NEWNET = 0x40000000
 FILES = 2000
 PASSES = 50
 LATER_S = 1.1
-"""Longer than the kernel believes either; sshfs itself believes what it has heard for 20 s."""
+"""Longer than the kernel's cache timeout for both MFS and sshfs. sshfs also has its own cache of 20 s."""
 HELLO = '#include <stdio.h>\nint main(void) { puts("hello"); return 0; }\n'
 
 
 @dataclass(frozen=True)
 class Row:
-    """One line of the table: `run(root, dir)` returns seconds; `amount` per second is shown unless it is 0 (then ms).
+    """One benchmark. `run(root, dir)` returns seconds; the table shows `amount` per second, or ms if `amount` is 0.
 
-    root is where the whole home tree is seen, dir the working directory of the benchmark below it.
+    `root` is where the server's whole tree is mounted, and `dir` is the benchmark's working directory below it.
     """
 
     name: str
@@ -75,7 +76,7 @@ def again(run: Callable[[Path, Path], float], after_s: float = 0.0) -> Callable[
 
 
 def stat_again(root: Path, where: Path) -> float:
-    """A pass is over in 10 ms, and whatever else the machine does meanwhile can double that: the fastest counts."""
+    """Time the fastest of many warm passes. A pass takes 10 ms, which other load on the machine can double."""
     stat_all(root, where)
     return min(stat_all(root, where) for _ in range(PASSES))
 
@@ -128,7 +129,7 @@ def unlink(root: Path, where: Path) -> float:
 
 
 def list_long(root: Path, where: Path) -> float:
-    """ls asks for the label and the access list of each file, too, which sshfs does not have."""
+    """Time `ls -lR`. It also reads each file's security label and ACL, which sshfs does not support."""
     return timed(lambda: subprocess.run(["ls", "-lR", where / "tree"], check=True, stdout=subprocess.DEVNULL))
 
 
@@ -206,7 +207,7 @@ def command(*words: str, warm: bool) -> Callable[[Path, Path], float]:
 
 @contextlib.contextmanager
 def acting_as(user: int) -> Iterator[None]:
-    """Be `user`, also to the programs that are started; the saved user id stays root's, for the way back."""
+    """Switch to `user`, for child processes too. The saved user ID stays 0 so that we can switch back."""
 
     def become(number: int) -> None:
         os.seteuid(0)
@@ -298,9 +299,9 @@ def main() -> None:
     parser.add_argument("--row", default="", help="only rows whose name contains this")
     parser.add_argument("--bytes", type=int, default=128 << 20, help="size of the large file")
     parser.add_argument("--no-sshfs", action="store_true")
-    wish = parser.parse_args()
-    with_sshfs = not wish.no_sshfs and shutil.which("sshfs") is not None
-    if not wish.no_sshfs and not with_sshfs:
+    options = parser.parse_args()
+    with_sshfs = not options.no_sshfs and shutil.which("sshfs") is not None
+    if not options.no_sshfs and not with_sshfs:
         print("sshfs is not installed: its column is left out", file=sys.stderr)
     fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS | CLONE_NEWNET)
     fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_PRIVATE)
@@ -308,7 +309,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="bench-mfs-", dir="/var/tmp") as name, contextlib.ExitStack() as stack:
         base = Path(name)
         base.chmod(0o755)
-        prepare(base, wish.bytes)
+        prepare(base, options.bytes)
         stack.enter_context(cluster_server(base))
         systems = {"native": native, "away": away, "/mfs": cluster}
         if with_sshfs:
@@ -317,12 +318,12 @@ def main() -> None:
         pairs = [(ours, other) for other in ("native", "sshfs") if other in systems for ours in ("away", "/mfs")]
         heads = "".join(f"{ours + ':' + other:>13}" for ours, other in pairs)
         print(f"{'':26} {'unit':>9} " + " ".join(f"{name:>9}" for name in systems) + heads)
-        for row in rows(wish.bytes):
-            if wish.row not in row.name:
+        for row in rows(options.bytes):
+            if options.row not in row.name:
                 continue
             taken: dict[str, list[float]] = {name: [] for name in systems}
             turns = deque(systems)
-            for _ in range(wish.rounds):
+            for _ in range(options.rounds):
                 for label in turns:
                     taken[label].append(measure(row, systems[label], base))
                 turns.rotate()

@@ -1,4 +1,4 @@
-"""The file systems that `bench.mfs` compares: each shows this machine's whole tree, freshly mounted below `base`."""
+"""The file systems that `bench.mfs` compares. Each exposes this machine's whole tree, on a fresh mount below `base`."""
 
 from __future__ import annotations
 
@@ -54,7 +54,8 @@ def cluster(base: Path) -> Iterator[Path]:
     spec.nodes_file.parent.mkdir(exist_ok=True)
     spec.nodes_file.write_text('{"2": "127.0.0.1"}')
     with _running("client_main", spec):
-        eventually((base / "cluster/2").exists, "no connection")  # the others have made theirs by now, too
+        # the other file systems are also connected before timing starts
+        eventually((base / "cluster/2").exists, "no connection")
         yield base / "cluster/2"
 
 

@@ -2,12 +2,13 @@
 
     python bench/migration.py [--sizes 16,64,512,2048] [--rounds N] [--json]
 
-By hand is `criu dump` to a page server at the other node and `criu restore` there: plain TCP, the page server already
-waiting, the small images copied for nothing, no home left behind.  Ours is asked of the daemon as `migrate` asks, and
-ends when the process runs at the other node and its original is hollow.  Both move a process of the same size, in
-turns; figures are medians.  CPU time is that of all processes of a node, bytes are those on home's cable, memory is how
-much more than before home's control group held at its peak.  The nodes have compared their directories before, as
-nodes do that have exchanged a process once.  Needs root.
+"by hand" is `criu dump` to a page server on the other node, then `criu restore` there. It uses plain TCP, the page
+server is already listening, the small images are copied locally, and no deputy stays at home. "ours" sends the same
+request as `migrate`, and ends when the process runs on the other node and the original has become the deputy.
+
+The two methods alternate on processes of the same size, and the figures are medians. CPU time covers all processes of a
+node, bytes are those sent by the home node, and memory is the peak increase in the home node's cgroup. The nodes have
+already fingerprinted their directories, as they would have after any earlier migration. Needs root.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ PYTHON = "/usr/bin/python3"
 IMAGES, PAGE_PORT = "/dev/shm/by-hand", 7000
 TIMEOUT_S = 300.0
 FIRST_PID, PID_STEP = 20_000, 1000
-"""By hand the PID must be free at the other node too."""
+"""Plain CRIU needs the PID to be free on the other node, so each round uses a new high PID."""
 JOB = """\
 import os, sys, time
 os.setsid() if os.getpid() != os.getsid(0) else None
@@ -57,7 +58,7 @@ while True:
 
 @dataclass
 class Move:
-    """What one move took.  By hand a process is frozen for the whole of it."""
+    """The cost of one move. With plain CRIU the process is frozen for the whole move."""
 
     total_ms: float
     frozen_ms: float
@@ -68,14 +69,14 @@ class Move:
 
 
 class Meter:
-    """Readings of the control groups and the cable of the two nodes."""
+    """Measures a move by the cgroup and network counters of the two nodes."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._home = cluster.nodes[1]
         self._groups = [group / f"node{number}" for group in cgroups.lab_groups(cluster.name) for number in (1, 2)]
 
     def measure(self, move: Callable[[], float | None]) -> Move:
-        """Run `move`, which returns for how many milliseconds the process was frozen, None for all the time."""
+        """Measure `move`, which returns the frozen time in milliseconds, or None if frozen throughout."""
         memory, cpu_s, sent = self._memory(), [self._cpu_s(node) for node in (1, 2)], self._sent_bytes()
         began = time.monotonic()
         frozen_ms = move()
@@ -103,7 +104,7 @@ class Meter:
         return sum(int(stat[stat.index("usage_usec") + 1]) for stat in stats if "usage_usec" in stat) / 1e6
 
     def _memory(self) -> int:
-        """Held by home now; its peak is counted from here where the kernel lets it be reset."""
+        """Return the home node's memory usage, and reset its peak counter where the kernel allows that."""
         for group in self._groups:
             if group.name == "node1" and (group / "memory.max_usage_in_bytes").exists():
                 (group / "memory.max_usage_in_bytes").write_text("0")
@@ -118,7 +119,7 @@ class Meter:
 
 
 def start(node: Node, megabytes: int, number: int) -> NodeProcess:
-    """A process that holds so much memory and does next to nothing."""
+    """Start a nearly idle process that holds `megabytes` of memory."""
     first = FIRST_PID + number * PID_STEP
     node.run(["/bin/sh", "-c", f"echo {first} > /proc/sys/kernel/ns_last_pid"])
     process = node.popen([PYTHON, "-c", JOB, str(megabytes)], stdout=PIPE, directory="/")
@@ -131,7 +132,7 @@ def start(node: Node, megabytes: int, number: int) -> NodeProcess:
 
 
 def by_hand(cluster: Cluster, process: NodeProcess) -> Callable[[], None]:
-    """Prepare a move with CRIU alone; what is returned does it, and leaves the process running at node 2."""
+    """Prepare a move with plain CRIU. The returned function performs it and leaves the process running on node 2."""
     home, host = cluster.nodes[1], cluster.nodes[2]
     criu = find_criu().command()
     for node in (home, host):
@@ -153,7 +154,7 @@ def by_hand(cluster: Cluster, process: NodeProcess) -> Callable[[], None]:
 
 
 def compare(cluster: Cluster, megabytes: int, rounds: int) -> tuple[Move, Move]:
-    """Medians of so many moves by hand and as many of ours."""
+    """Return the medians of `rounds` moves with plain CRIU and of `rounds` moves with openMosix."""
     home, host = cluster.nodes[1], cluster.nodes[2]
     meter = Meter(cluster)
     paths = Paths(run_dir=home.path_of("/run/openmosix"))
@@ -175,7 +176,7 @@ def compare(cluster: Cluster, megabytes: int, rounds: int) -> tuple[Move, Move]:
 
 
 def acquaint(cluster: Cluster) -> None:
-    """Have the nodes find out which directories they have in common: that begins with the first process away."""
+    """Migrate one process, which makes the nodes fingerprint their directories, and wait for the fingerprints."""
     home = cluster.nodes[1]
     with start(home, 1, 0) as process:
         home.run(["migrate", str(process.pid), "2"])
@@ -184,12 +185,12 @@ def acquaint(cluster: Cluster) -> None:
 
 
 def median(moves: list[Move]) -> Move:
-    """Field by field."""
+    """Return the median of each field."""
     return Move(**{name: statistics.median(asdict(move)[name] for move in moves) for name in asdict(moves[0])})
 
 
 def show(megabytes: int, hand: Move, ours: Move) -> None:
-    """Three lines of the table."""
+    """Print the table's three lines for one process size."""
     for name, move in (("by hand", hand), ("ours", ours)):
         print(
             f"{megabytes:>5} MB  {name:<8}{move.total_ms:>9.0f}{move.frozen_ms:>10.0f}{move.home_cpu_s:>8.3f}"
@@ -205,7 +206,7 @@ def show(megabytes: int, hand: Move, ours: Move) -> None:
 
 
 def main() -> int:
-    """Move processes of every size both ways; one line each, and their ratios."""
+    """Benchmark each process size with both methods, and print the results and their ratios."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--sizes", default="16,64,512,2048", help="megabytes of the processes")
     parser.add_argument("--rounds", type=int, default=7)

@@ -54,7 +54,7 @@ print(sum(block.count(b"x") for block in blocks))
 
 
 def jobs_of(scenario: str, work_s: float, quota: float) -> list[Job]:
-    """The same jobs each time."""
+    """Return the jobs of a scenario. The random sizes use a fixed seed."""
     rounds = max(1, round(work_s / round_s()))
     if scenario != "stream":
         return [Job(0.0, rounds)] * (12 if scenario == "equal" else 8)
@@ -65,7 +65,7 @@ def jobs_of(scenario: str, work_s: float, quota: float) -> list[Job]:
 
 
 def row(outcome: Outcome, first: Outcome) -> str:
-    """A line of the table; `first` is what the others are measured by."""
+    """Format one table row, with ratios relative to `first`."""
     settled = "" if outcome.settled_s is None else f"{outcome.settled_s:.1f} s"
     jain = "" if outcome.jain is None else f"{outcome.jain:.3f}"
     return (
@@ -76,7 +76,7 @@ def row(outcome: Outcome, first: Outcome) -> str:
 
 
 def run_jobs(scenario: str, work_s: float, quota_percent: int, ways: list[str]) -> tuple[list[str], int]:
-    """One cluster, the same jobs every way: the table's lines, printed as they come, and how many jobs went wrong."""
+    """Run a scenario in each of `ways` on one cluster. Returns the rows, also printed, and the count of failed jobs."""
     shares = SHARES[scenario]
     jobs = jobs_of(scenario, work_s, quota_percent / 100)
     lines = [
@@ -98,7 +98,7 @@ def run_jobs(scenario: str, work_s: float, quota_percent: int, ways: list[str]) 
 
 
 def run_memory() -> tuple[list[str], int]:
-    """A job that needs half as much again as its node may use, with and without balancing."""
+    """Run a job that needs 1.5 times its node's memory limit, with and without balancing."""
     said = {}
     with Cluster(2, quota_percent=100, cores=one_core_each(2)) as cluster:
         Bench(cluster, [1, 1], 50)
@@ -122,7 +122,7 @@ def run_memory() -> tuple[list[str], int]:
 
 
 def main() -> int:
-    """Run what was asked for; exit status 1 when a job was lost or a result is wrong."""
+    """Run the selected scenarios. The exit status is 1 if a job was lost or gave a wrong result."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--quota", type=int, default=40, help="CPU of a share in percent of a core (40)")
     parser.add_argument("--work", type=float, default=10.0, help="CPU seconds of a job (10, as in omsim's burst)")

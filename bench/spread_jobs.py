@@ -1,6 +1,6 @@
-"""Jobs on a small cluster for `bench/spread.py`: started, watched, checked, and judged.
+"""Runs a set of jobs on a small virtual cluster for `bench/spread.py`.
 
-Owns the cluster's quotas and one run of a set of jobs.  Knows nothing of tables.
+Sets the nodes' CPU quotas, tracks where the jobs run, verifies their output and computes the metrics.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ print(sys.argv[1], seed.hex())
 
 @dataclass(frozen=True)
 class Job:
-    """One loop: when it starts, in seconds, and its length in rounds."""
+    """One CPU-bound job: its start time in seconds and its length in rounds."""
 
     at_s: float
     rounds: int
@@ -50,7 +50,7 @@ class Job:
 
 @dataclass
 class Outcome:
-    """One way of running the jobs.  Times in seconds from the start of the first job."""
+    """The metrics of one run. Times are in seconds since the first job started."""
 
     way: str
     makespan_s: float = 0.0
@@ -72,13 +72,13 @@ class _Run:
 
 
 @dataclass
-class _Seen:
+class _Sample:
     at_s: float
     counts: list[int]
 
 
 class Bench:
-    """A cluster with a share of the CPU for each node, and ways to run jobs that all start on node 1."""
+    """A cluster in which each node has a given share of the CPU, and the ways to run jobs on it."""
 
     def __init__(self, cluster: Cluster, shares: list[int], quota_percent: int) -> None:
         self.cluster = cluster
@@ -88,30 +88,31 @@ class Bench:
         self._paths = Paths(run_dir=cluster.nodes[1].path_of("/run/openmosix"))
         _set_shares(cluster, shares, quota_percent)
         for node in cluster.nodes.values():
-            node.wait_for(lambda node=node: _known(node) == len(shares), "the map")
-            node.run(["mosctl", "setspeed", SPEED])  # they are the same processor, whatever the first start measured
+            node.wait_for(lambda node=node: _nodes_in_map(node) == len(shares), "the map")
+            # all nodes use the same CPU, whatever speed each measured at startup
+            node.run(["mosctl", "setspeed", SPEED])
         for node in cluster.nodes.values():
             fingerprints = node.path_of("/run/openmosix/mfs/identical.json")
             node.wait_for(lambda known=fingerprints: "/usr" in known.read_text(), "its fingerprint of /usr", 120)
 
     def run(self, way: str, jobs: list[Job]) -> Outcome:
-        """Run all jobs one `way`: even, none, by hand, automatic.  Blocks until they have ended."""
+        """Run the jobs to completion. `way` is the placement: "even", "none", "by hand" or "automatic"."""
         for node in self.cluster.nodes.values():
             node.run(["mosctl", "nostay" if way == "automatic" else "stay"])
         self._turn += 1
         outcome = Outcome(way, load_average=os.getloadavg()[0])
         began = time.monotonic()
         runs: list[_Run] = []
-        seen: list[_Seen] = []
+        seen: list[_Sample] = []
         moves: dict[int, int] = {}
-        hands: list[threading.Thread] = []
+        movers: list[threading.Thread] = []
 
         def start(number: int) -> _Run:
             place = self._place(number, len(jobs))
             home = place if way == "even" else 1
             process = self._start(number, home, jobs[number].rounds)
             if way == "by hand" and place != 1:
-                hands.append(hand := threading.Thread(target=self._move, args=(process.pid, place)))
+                movers.append(hand := threading.Thread(target=self._move, args=(process.pid, place)))
                 hand.start()
             return _Run(jobs[number], home, process)
 
@@ -120,22 +121,22 @@ class Bench:
             if elapsed > TIMEOUT_S:
                 raise TimeoutError(f"the jobs took longer than {TIMEOUT_S:g} s")
             due = [number for number in range(len(runs), len(jobs)) if jobs[number].at_s <= elapsed]
-            # Together, as from a shell's loop: one by one, each start would queue behind the jobs before it.
+            # Start them in parallel, like a shell loop. Otherwise each start would queue behind the running jobs.
             with ThreadPoolExecutor(len(jobs)) as starting:
                 runs += starting.map(start, due)
-            self._look(runs, moves, seen, began)
+            self._poll(runs, moves, seen, began)
             time.sleep(LOOK_EVERY_S)
-        for hand in hands:
+        for hand in movers:
             hand.join()
         outcome.makespan_s = max(run.ended_s for run in runs)
         outcome.slowdown = sum(self._slowdown(run) for run in runs) / len(runs)
         outcome.moves = sum(moves.values())
         outcome.failed = sum(not self._is_right(number, run) for number, run in enumerate(runs))
-        self._judge(outcome, seen, len(jobs))
+        self._compute_metrics(outcome, seen, len(jobs))
         return outcome
 
     def _place(self, number: int, jobs: int) -> int:
-        """The node of a job when they are dealt out in proportion to the shares, round robin."""
+        """Return the node of job `number` under round robin weighted by the shares."""
         placed = [0] * len(self.shares)
         node = 0
         for _ in range(number + 1):
@@ -153,14 +154,14 @@ class Bench:
         )
 
     def _move(self, pid: int, to: int) -> None:
-        # One that has ended meanwhile needs no move.
+        # Failure is ignored: the job may have ended already.
         self.cluster.nodes[1].run(["migrate", str(pid), str(to)], check=False, timeout_s=120)
 
-    def _look(self, runs: list[_Run], moves: dict[int, int], seen: list[_Seen], began: float) -> None:
+    def _poll(self, runs: list[_Run], moves: dict[int, int], seen: list[_Sample], began: float) -> None:
         try:
             answer = request("away", {}, timeout_s=5, paths=self._paths)
         except MosixError:
-            return  # a busy daemon: the next look is soon
+            return  # the daemon is busy; the next poll follows soon
         away = {int(entry["pid"]): entry for entry in answer["away"]}
         counts, now = [0] * len(self.shares), time.monotonic() - began
         for run in runs:
@@ -171,26 +172,29 @@ class Bench:
                 counts[(int(entry["node"]) if entry else run.home) - 1] += 1
                 if entry:
                     moves[run.process.pid] = max(moves.get(run.process.pid, 0), int(entry["moves"]))
-        seen.append(_Seen(now, counts))
+        seen.append(_Sample(now, counts))
 
     def _slowdown(self, run: _Run) -> float:
-        """Time in the system over the time alone on a node of one share."""
+        """Return the job's turnaround time divided by the time it would take alone on a node with one share."""
         return (run.ended_s - run.job.at_s) / (run.job.rounds * round_s() / self.quota)
 
     def _is_right(self, number: int, run: _Run) -> bool:
         node = self.cluster.nodes[run.home]
-        said = node.path_of(f"/tmp/{self._turn}-{number}.out").read_text().strip()
+        printed = node.path_of(f"/tmp/{self._turn}-{number}.out").read_text().strip()
         run.process.close()
-        if run.process.returncode == 0 and said == f"{number} {expected(run.job.rounds)}":
+        if run.process.returncode == 0 and printed == f"{number} {expected(run.job.rounds)}":
             return True
-        complaint = node.path_of(f"/tmp/{self._turn}-{number}.err").read_text().strip()[-500:]
+        stderr_tail = node.path_of(f"/tmp/{self._turn}-{number}.err").read_text().strip()[-500:]
         print(
-            f"job {number} (PID {run.process.pid}): status {run.process.returncode}, {said!r} {complaint}", flush=True
+            f"job {number} (PID {run.process.pid}): status {run.process.returncode}, {printed!r} {stderr_tail}", flush=True
         )
         return False
 
-    def _judge(self, outcome: Outcome, seen: list[_Seen], jobs: int) -> None:
-        """Settled: from then on no node has a whole job more than its share, as long as all jobs run."""
+    def _compute_metrics(self, outcome: Outcome, seen: list[_Sample], jobs: int) -> None:
+        """Compute the settling time, the fairness and the idle share.
+
+        The cluster has settled once no node has a whole job more than its share, for as long as all jobs are running.
+        """
         total = sum(self.shares)
         settled = None
         for look in seen:
@@ -218,7 +222,7 @@ def _jain(counts: list[int], shares: list[int]) -> float:
 
 @functools.cache
 def expected(rounds: int) -> str:
-    """What a job of so many rounds has to print."""
+    """Return the digest that a job of `rounds` rounds must print."""
     seed = b"spread"
     for _ in range(rounds * HASHES_PER_ROUND):
         seed = hashlib.sha256(seed).digest()
@@ -234,13 +238,13 @@ def round_s() -> float:
 
 
 def one_core_each(nodes: int) -> list[str]:
-    """A node is a machine of one CPU: on two it would use its quota up twice as fast and stand still in between."""
+    """Pin each node to one core. On two cores a node would use up its quota twice as fast and then be throttled."""
     there = sorted(os.sched_getaffinity(0))
     return [str(there[node % len(there)]) for node in range(nodes)]
 
 
 def _set_shares(cluster: Cluster, shares: list[int], quota_percent: int) -> None:
-    """Give every node its quota, and the cluster precedence: its quotas are to be the limit, not other work here."""
+    """Set each node's CPU quota. Also raise the cluster's CPU weight, so that other load does not limit the nodes."""
     for group in cgroups.lab_groups(cluster.name):
         for name, weight in (("cpu.shares", 1024 * PRECEDENCE), ("cpu.weight", 100 * PRECEDENCE)):
             if (group / name).exists():
@@ -249,5 +253,5 @@ def _set_shares(cluster: Cluster, shares: list[int], quota_percent: int) -> None
             cgroups.set_quota(group / f"node{number}", share * quota_percent)
 
 
-def _known(node: Node) -> int:
+def _nodes_in_map(node: Node) -> int:
     return len(json.loads(node.run(["showmap", "--json"]).stdout)["data"]["entries"])

@@ -1,1 +1,1 @@
-"""The command-line tools. They know only the control socket."""
+"""The command-line tools. They talk to the daemon only through its control socket."""

@@ -1,7 +1,7 @@
-"""The frame every command runs in.
+"""Code shared by all commands: argument parsing, output and error handling.
 
-Owns what all commands have in common: help that begins with an example, --version, --json, one line instead
-of a traceback, exit statuses, a closed pipe at the output. Standard library only, and quick to import.
+Provides --help with examples first, --version, --json, one-line errors instead of tracebacks, exit statuses and
+handling of a closed output pipe. Needs no third-party library, so that commands start quickly.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 VERSION = "0.2.0"
 JSON_VERSION = 1
 EXIT_CLOSED_PIPE = 141
-"""128 + SIGPIPE, as of a program that the signal ended."""
+"""128 + SIGPIPE, the status a shell reports for a program killed by that signal."""
 EXIT_INTERRUPTED = 130
 """128 + SIGINT."""
 
@@ -50,7 +50,7 @@ class CommandParser(argparse.ArgumentParser):
         return f"{summary}\n\nExamples:\n{lines}\n{rest}"
 
     def error(self, message: str) -> NoReturn:
-        """Say what is wrong with the arguments, and end with exit status 2."""
+        """Raise a usage error, which ends the command with exit status 2."""
         raise MosixError("usage", f"{message} (see {self.prog} --help)", EXIT_USAGE)
 
 
@@ -62,18 +62,18 @@ def run(prog: str, body: Body, arguments: Sequence[str] | None = None) -> int:
     own errors through. If a migrated process has started the command, both are brought home first.
     """
     given = sys.argv[1:] if arguments is None else arguments
-    # Started with a closed output there is nobody to print for, and no object to print with.
+    # Python sets these to None if the descriptor was closed at startup.
     sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115
     sys.stderr = sys.stderr or open(os.devnull, "w")  # noqa: SIM115
     try:
         status = _guarded(prog, body, given)
         sys.stdout.flush()
     except BrokenPipeError:
-        _silence(sys.stdout.fileno())
+        _discard_output(sys.stdout.fileno())
         return EXIT_CLOSED_PIPE
     except OSError as error:
-        _silence(sys.stdout.fileno())
-        _complain(prog, f"cannot write the output: {error.strerror}")
+        _discard_output(sys.stdout.fileno())
+        _print_error(prog, f"cannot write the output: {error.strerror}")
         return EXIT_FAILED
     return status
 
@@ -84,7 +84,7 @@ def print_json(kind: str, data: Any) -> None:
 
 
 def printable(text: str) -> str:
-    """Return `text` with everything escaped that could play with a terminal. For names other nodes sent."""
+    """Escape the characters that could control a terminal. Use it for text that comes from other nodes."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in text)
 
 
@@ -95,7 +95,7 @@ def _guarded(prog: str, body: Body, arguments: Sequence[str]) -> int:
     except MosixError as error:
         if "--json" in arguments:
             print_json("error", error.to_wire())
-        _complain(prog, error.message)
+        _print_error(prog, error.message)
         return error.exit_status
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else EXIT_OK
@@ -105,16 +105,16 @@ def _guarded(prog: str, body: Body, arguments: Sequence[str]) -> int:
         raise
     except OSError as error:
         where = f" ({error.filename})" if error.filename else ""
-        _complain(prog, f"{error.strerror or error}{where}")
+        _print_error(prog, f"{error.strerror or error}{where}")
         return EXIT_FAILED
     except Exception as error:
         if os.environ.get("OPENMOSIX_DEBUG"):
             raise
-        _complain(prog, f"internal error (OPENMOSIX_DEBUG=1 shows where): {type(error).__name__}: {error}")
+        _print_error(prog, f"internal error (OPENMOSIX_DEBUG=1 shows where): {type(error).__name__}: {error}")
         return EXIT_FAILED
 
 
-def _complain(prog: str, text: str) -> None:
+def _print_error(prog: str, text: str) -> None:
     try:
         sys.stderr.write(f"{prog}: {printable(text)}\n")
         sys.stderr.flush()
@@ -122,8 +122,8 @@ def _complain(prog: str, text: str) -> None:
         pass
 
 
-def _silence(fd: int) -> None:
-    """Let what is still buffered for `fd` go nowhere when the interpreter ends."""
+def _discard_output(fd: int) -> None:
+    """Redirect `fd` to /dev/null, so that flushing its buffer at interpreter exit cannot fail."""
     null = os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, fd)
     os.close(null)

@@ -20,7 +20,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def key_command(arguments: Sequence[str]) -> int:
-    """Do what `mosctl key ARGUMENTS` asks for. Raises MosixError."""
+    """Parse the arguments of `mosctl key` and create or show the key. Raises MosixError."""
     parser = CommandParser(
         "mosctl key",
         "Make or show the cluster key. All nodes with the same key are one cluster.",

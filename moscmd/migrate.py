@@ -1,7 +1,7 @@
-"""The command `migrate`: sends one process to a node, home, or wherever the balancer wants it.
+"""The command `migrate`: moves one process to a given node, home, or to the node the balancer picks.
 
-Owns its arguments, texts and exit statuses, which are the original's (openmosix.md section 6): 255 for every
-refusal. Unlike the original it returns when the process runs there, so that its status says what happened.
+Arguments, messages and exit statuses follow the original openMosix command: every refusal exits with 255. Unlike the
+original, it waits until the process runs at the destination, so the exit status reports the result.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 from omprotocol.timeouts import scaled
 
 EXIT_REFUSED_MOVE = 255
-"""Whatever went wrong with the move; -1 in the original."""
+"""Exit status of any failed move; the original exits with -1."""
 SILENCE_S = scaled(600.0)
-"""Longest time without a word from the daemon, which has its own deadlines for every step."""
+"""Timeout between two messages from the daemon, which has its own deadline for every step."""
 MAX_PID = 2**22
 USAGE = "Usage: migrate pid {OpenMosix-ID|home|balance}"
 
@@ -31,18 +31,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> CommandParser:
-    """The options of migrate."""
-    made = CommandParser(
+    """Build the argument parser of migrate."""
+    arg_parser = CommandParser(
         "migrate",
         "Move a process to another node of the cluster, or bring it home.",
         """migrate 4711 3          to node 3
            migrate 4711 home       back to the node where it was started
            migrate 4711 balance    wherever the balancer finds best""",
     )
-    made.add_argument("pid", help="the process, by its PID on this node, its home")
-    made.add_argument("to", metavar="{NODE|home|balance}", help=f"where to; NODE is a {FORMS}")
-    made.add_argument("--stats", action="store_true", help="print how long it was frozen, bytes sent, and total time")
-    return made
+    arg_parser.add_argument("pid", help="the process, by its PID on this node, its home")
+    arg_parser.add_argument("to", metavar="{NODE|home|balance}", help=f"where to; NODE is a {FORMS}")
+    arg_parser.add_argument("--stats", action="store_true", help="print how long it was frozen, bytes sent, and total time")
+    return arg_parser
 
 
 def _migrate(arguments: Sequence[str]) -> int:
@@ -123,7 +123,7 @@ class _Progress:
         self._is_shown = True
 
     def clear(self) -> None:
-        """Leave nothing of the progress on the terminal."""
+        """Erase the progress line."""
         if self._is_shown:
             sys.stderr.write("\r\x1b[K")
             sys.stderr.flush()

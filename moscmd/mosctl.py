@@ -1,6 +1,6 @@
 """The command `mosctl`: shows and changes the settings of a node.
 
-Owns which words it knows and how many arguments each takes; what they do stands in the modules beside it.
+This module has the table of subcommands and the dispatch. The `mosctl_*` modules implement the subcommands.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_USAGE, MosixError
 
 @dataclass(frozen=True)
 class Invocation:
-    """What was asked for, parsed."""
+    """The parsed command line. `words` are the subcommand's arguments; `node` is 0 for this node."""
 
     words: list[str]
     node: int
@@ -32,7 +32,7 @@ class Invocation:
 
 @dataclass(frozen=True)
 class Subcommand:
-    """One word of mosctl: how many arguments it takes, how it is described, what it does."""
+    """One subcommand: its argument synopsis, minimum and maximum argument count, help text and handler."""
 
     arguments: str
     least: int
@@ -163,8 +163,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> CommandParser:
-    """The options of mosctl; its words are in SUBCOMMANDS."""
-    made = _MosctlParser(
+    """Build the argument parser of mosctl. The subcommands are listed in SUBCOMMANDS."""
+    arg_parser = _MosctlParser(
         "mosctl",
         "Show and change the settings of openMosix.",
         """mosctl status            up, and which switches are on
@@ -175,19 +175,19 @@ def parser() -> CommandParser:
            mosctl explain 4711      why that process is where it is
            mosctl whois             the number of this node""",
     )
-    made.usage = "mosctl [--json] [--node NODE] COMMAND [ARGUMENT ...]"
-    made.add_argument("command", help="one of the commands below")
-    made.add_argument("arguments", nargs="*", help="its arguments")
-    made.add_argument("--node", metavar="NODE", help=f"act on another node, given by {FORMS}")
-    made.add_argument("--origin", action="store_true", help="with config show: where each value comes from")
-    return made
+    arg_parser.usage = "mosctl [--json] [--node NODE] COMMAND [ARGUMENT ...]"
+    arg_parser.add_argument("command", help="one of the commands below")
+    arg_parser.add_argument("arguments", nargs="*", help="its arguments")
+    arg_parser.add_argument("--node", metavar="NODE", help=f"act on another node, given by {FORMS}")
+    arg_parser.add_argument("--origin", action="store_true", help="with config show: where each value comes from")
+    return arg_parser
 
 
 def _mosctl(arguments: Sequence[str]) -> int:
     if not arguments:
         sys.stderr.write(parser().format_help())
         return EXIT_USAGE
-    options = parser().parse_intermixed_args(_without_dashed_words(arguments))
+    options = parser().parse_intermixed_args(_resolve_dashed_aliases(arguments))
     name = options.command.lower()
     subcommand = SUBCOMMANDS.get(ALIASES.get(name, name))
     if subcommand is None:
@@ -200,8 +200,8 @@ def _mosctl(arguments: Sequence[str]) -> int:
     return subcommand.act(Invocation(words, node, options.json, options.origin))
 
 
-def _without_dashed_words(arguments: Sequence[str]) -> list[str]:
-    # "-stay" and its like are words of openMosix, not options.
+def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
+    # In openMosix, "-stay" and the like are subcommands. Replace them before argparse takes them for options.
     return [ALIASES.get(word.lower(), word) if word.startswith("-") else word for word in arguments]
 
 

@@ -1,7 +1,7 @@
-"""`mosctl doctor`: what is wrong with this node, and between it and the others.
+"""`mosctl doctor`: diagnoses this node and its connections to the other nodes.
 
-The checks are the daemon's (`omdiscd/doctor`); without one, those of the machine run in a process of their own. This
-module adds the test move, and prints.
+The daemon runs the checks (`omdiscd/doctor`). If it is not available, the local checks run in a subprocess. This module
+adds a test migration and prints the findings.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ ANSWER_S = scaled(120.0)
 ECHO_S = scaled(20.0)
 NOBODY = 65534
 _LABELS = {"ok": "ok", "failed": "FAILED", "skipped": "skipped"}
-_BY_CHOICE = ("blocked", "stopped")
-"""Refusals of a move that an administrator has asked for."""
+_DELIBERATE_REFUSALS = ("blocked", "stopped")
+"""Error codes of a move that was refused because of an administrator's setting, not a fault."""
 Finding = dict[str, str]
 
 
 def doctor(node: int, as_json: bool) -> int:
-    """Check this node, against `node` or all others (0). Exit status 0 when nothing failed. Raises MosixError."""
+    """Check this node against `node` (0: all others). Returns 0 if no check failed. Raises MosixError."""
     try:
         answer = request("doctor", {"node": node}, timeout_s=ANSWER_S)
     except MosixError as error:
@@ -67,8 +67,8 @@ def _daemon_finding(error: MosixError) -> Finding:
 
 
 def _test_move(node: int) -> tuple[str, str]:
-    """Move a `cat` there and back, and have it echo a line in each place. Returns state and text."""
-    # Root's test process is an ordinary user's, since a node may refuse those of root.
+    """Move a `cat` to `node` and back, and have it echo a line on each node. Returns the finding's state and text."""
+    # Root runs the test process as an ordinary user, since a node may refuse root's processes.
     user: dict[str, Any] = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
     pipe, environment = subprocess.PIPE, {"PATH": "/usr/bin:/bin"}
     with subprocess.Popen(
@@ -83,7 +83,7 @@ def _test_move(node: int) -> tuple[str, str]:
                 _echo(process)
             return "ok", f"a test process went there and back in {time.monotonic() - began:.1f} s"
         except MosixError as error:
-            if error.code in _BY_CHOICE:
+            if error.code in _DELIBERATE_REFUSALS:
                 return "skipped", error.message
             return "failed", f"a test process failed in {step}: {error.message} The logs of both daemons say more."
         finally:

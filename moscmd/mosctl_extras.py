@@ -1,6 +1,6 @@
-"""What `mosctl` has beyond openMosix: reasons for decisions, and the configuration in force.
+"""`mosctl explain`, `decisions` and `config show`, which the original openMosix does not have.
 
-Owns how these answers look. The reasons are the balancer's own; nothing is computed here.
+This module only formats the daemon's answers.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
 
 def explain(words: list[str], as_json: bool) -> int:
-    """Why a process is where it is. Raises MosixError."""
+    """Print the balancer's explanation of a process's placement. Raises MosixError."""
     args: dict[str, Any] = {"pid": whole_number(words[0], "the PID")}
     if len(words) > 1:
         args["node"] = node_number(words[1])
@@ -30,7 +30,7 @@ def explain(words: list[str], as_json: bool) -> int:
 
 
 def decisions(as_json: bool) -> int:
-    """The balancer's last decisions, oldest first. Raises MosixError."""
+    """Print the balancer's recent decisions, oldest first. Raises MosixError."""
     answer = _ask_balancer("balancing.decisions", {})
     if as_json:
         print_json("decisions", answer)
@@ -55,7 +55,7 @@ def _ask_balancer(verb: str, args: dict[str, Any]) -> dict[str, Any]:
 
 
 def config_show(action: str, with_origin: bool, as_json: bool) -> int:
-    """The configuration in force, one `key = value` a line. Raises MosixError."""
+    """Print the effective configuration, one `key = value` per line. Raises MosixError."""
     if action != "show":
         raise MosixError("usage", "Usage: mosctl config show [--origin]", EXIT_USAGE)
     answer = request("config.get", timeout_s=QUERY_S)

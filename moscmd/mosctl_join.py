@@ -1,7 +1,7 @@
-"""`mosctl invite` and `mosctl join`.
+"""`mosctl invite` and `mosctl join`: add a machine to the cluster.
 
-The daemons do the exchange (`omdiscd/joining`). This module starts one where none runs, and waits until the new node
-hears the cluster.
+The daemons perform the exchange (`omdiscd/joining`). This module starts the local daemon if necessary, and waits until
+the new node sees the inviting node.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from omprotocol.timeouts import scaled
 
 DEFAULT_VALIDITY = "15m"
 MEETING_S = scaled(8.0)
-"""How long a daemon that has started anew may take to hear the inviter."""
+"""How long the restarted daemon may take to see the inviting node."""
 LOOK_S = 0.1
 _UNITS_S = {"s": 1, "m": 60, "h": 3600}
 
 
 def invite(validity: str, as_json: bool) -> int:
-    """Print the command for a new machine. Raises MosixError."""
+    """Print the `mosctl join` command to run on a new machine. Raises MosixError."""
     given = re.fullmatch(r"([0-9]{1,6})([smh])", validity)
     if given is None:
         raise MosixError("usage", f"'{validity[:40]}' is not a duration such as 90s, 15m or 2h.", EXIT_USAGE)
@@ -47,20 +47,23 @@ def invite(validity: str, as_json: bool) -> int:
 
 
 def join(words: list[str], as_json: bool) -> int:
-    """Make this machine a member. `words`: the token, the whole line of `invite`, or "-". Raises MosixError."""
+    """Join this machine to a cluster. Raises MosixError.
+
+    `words` is the token, the whole line printed by `invite`, or "-" to read either from standard input.
+    """
     line = sys.stdin.readline(1024) if words == ["-"] else " ".join(words)
     token = JoinToken.parse(line.strip().removeprefix("mosctl join").strip())
     if os.geteuid() != 0:
         raise MosixError("permission", "Permission denied: only root may invite and join.", EXIT_REFUSED)
-    is_by_hand = not is_running() and _start_daemon(token)
-    joined = request("cluster.join", {"token": token.text(), "keep_interface": is_by_hand}, timeout_s=STARTING_S)
+    started_directly = not is_running() and _start_daemon(token)
+    joined = request("cluster.join", {"token": token.text(), "keep_interface": started_directly}, timeout_s=STARTING_S)
     changed: list[str] = joined["changed"]
-    status, has_met = _meet(joined["inviter"], joined["boot_id"])
-    seeded = [] if has_met else request("cluster.seed", {"address": token.address})["changed"]
+    status, sees_inviter = _wait_for_inviter(joined["inviter"], joined["boot_id"])
+    seeded = [] if sees_inviter else request("cluster.seed", {"address": token.address})["changed"]
     if seeded:
         changed += [path for path in seeded if path not in changed]
-        status, has_met = _meet(joined["inviter"], status["boot_id"])
-    if not has_met:
+        status, sees_inviter = _wait_for_inviter(joined["inviter"], status["boot_id"])
+    if not sees_inviter:
         message = (
             f"This machine has the cluster key now, but does not hear {token.address}: probably a firewall drops UDP. "
             "'mosctl doctor' says which port to open; no new token is needed."
@@ -79,11 +82,11 @@ def join(words: list[str], as_json: bool) -> int:
 
 
 def _start_daemon(token: JoinToken) -> bool:
-    """Start omdiscd as a service of systemd, or else by hand with option -i; True for the latter."""
+    """Start omdiscd through systemd if possible, otherwise directly with -i. Returns True if started directly."""
     paths = Paths.from_environment()
     interface, _ = route_to(token.address)
     if not os.path.lexists(paths.cluster_key):
-        cluster_key.make(paths.cluster_key)  # else omdiscd would, and advise copying it to the other nodes
+        cluster_key.make(paths.cluster_key)  # otherwise omdiscd creates a key and advises copying it to the other nodes
     if paths == Paths() and Path("/run/systemd/system").is_dir() and _systemctl("cat"):
         if not _systemctl("start"):
             message = f"omdiscd did not start: see 'journalctl -u omdiscd'. The cluster is reached through {interface}."
@@ -97,8 +100,8 @@ def _systemctl(verb: str) -> bool:
     return subprocess.run(["systemctl", verb, "omdiscd.service"], capture_output=True, check=False).returncode == 0
 
 
-def _meet(inviter: int, old_boot_id: str) -> tuple[dict[str, Any], bool]:
-    """Wait for the daemon to start anew: its status, and whether it has heard the inviter within MEETING_S."""
+def _wait_for_inviter(inviter: int, old_boot_id: str) -> tuple[dict[str, Any], bool]:
+    """Wait for the daemon to restart. Returns its status and whether it saw the inviting node within MEETING_S."""
     deadline, status = time.monotonic() + STARTING_S, None
     while time.monotonic() < deadline:
         time.sleep(LOOK_S)

@@ -1,6 +1,7 @@
-"""The questions of `mosctl`: load, speed, status, memory, decay, tuning, names.
+"""The queries of `mosctl`: load, speed, status, memory, decay, tuning and node names.
 
-Owns the texts of openmosix.md 5.3. Answers about another node come from that node, or "no response".
+The output follows the original mosctl. A query about another node is answered by that node, or fails with "no
+response".
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ OVERHEAD_LABELS = (
 
 
 def query(name: str, node: int, as_json: bool) -> int:
-    """One of the questions about a node. Raises MosixError."""
+    """Run the query subcommand `name` for a node and print the answer. Raises MosixError."""
     if name in ("status", "isup"):
-        return _standing(name, node, as_json)
+        return _print_status(name, node, as_json)
     facts = facts_of(node)
     if as_json:
         print_json(name, facts | {"node": node})
@@ -57,7 +58,7 @@ def query(name: str, node: int, as_json: bool) -> int:
 
 
 def getyard(node: int, as_json: bool) -> int:
-    """The yardstick. Raises MosixError."""
+    """Print the yardstick, the processor speed to which loads are normalised. Raises MosixError."""
     speed = admin_request("admin.get", node)["settings"]["sspeed"]
     if as_json:
         print_json("getyard", {"yardstick": speed})
@@ -67,13 +68,13 @@ def getyard(node: int, as_json: bool) -> int:
 
 
 def yardstick_guess(speed: int) -> str:
-    """The words about which processor that may be; empty when no one is close."""
+    """Return a remark that names the processor closest to `speed`, or "" if none is close."""
     named = nearest(speed)
     return f" ({'matching' if named[1] else 'probably'} a {named[0]} processor)" if named else ""
 
 
 def getdecay(node: int, as_json: bool) -> int:
-    """How statistics decay. Raises MosixError."""
+    """Print the decay settings for process statistics. Raises MosixError."""
     settings = admin_request("admin.get", node)["settings"]
     interval, slow, fast = (settings[name] for name in ("decayinterval", "slowdecay", "fastdecay"))
     if as_json:
@@ -87,7 +88,7 @@ def getdecay(node: int, as_json: bool) -> int:
 
 
 def gettune(node: int, as_json: bool) -> int:
-    """The overhead parameters in microseconds. Raises MosixError."""
+    """Print openMosix's overhead parameters, in microseconds. Raises MosixError."""
     overheads = admin_request("admin.get", node)["settings"]["overheads"]
     if as_json:
         print_json("gettune", {"overheads_us": overheads})
@@ -101,7 +102,7 @@ def gettune(node: int, as_json: bool) -> int:
 
 
 def whois(who: str | None, as_json: bool) -> int:
-    """Number of this node, address of a node, or number at an address or host. Raises MosixError."""
+    """Print this node's number, a node's address, or the node number of an address or host. Raises MosixError."""
     if who is None:
         answer = request("node.whois", {})
         text = f"This is openMosix #{answer['node']}"
@@ -127,19 +128,19 @@ def _whois_host(who: str) -> dict[str, Any]:
         raise MosixError("no-such-host", f"{who}: No Such Host-Name", EXIT_FAILED) from None
 
 
-def _standing(name: str, node: int, as_json: bool) -> int:
-    status, silence = 0, None
+def _print_status(name: str, node: int, as_json: bool) -> int:
+    status, no_response = 0, None
     try:
         status = facts_of(node)["status"]
     except MosixError as error:
         if error.code != "no-response":
             raise
-        silence = error
+        no_response = error
     is_up = bool(status & UP)
     words = [flag for flag, bit in FLAGS if status & bit]
     shown = list(words)
     if name == "status" and "block" in words:
-        # A draining node sets the status bit of block, too; its settings tell the two apart.
+        # A draining node also sets the "block" status bit. Only its settings tell the two apart.
         settings = admin_request("admin.get", node)["settings"]
         if settings["drain"]:
             words.append("drain")
@@ -147,7 +148,7 @@ def _standing(name: str, node: int, as_json: bool) -> int:
     problem = problems_of_nodes().get(node, "") if name == "status" and is_up else ""
     owner_active = name == "status" and node == 0 and _is_owner_active()
     if as_json:
-        data: dict[str, Any] = {"node": node, "up": is_up, "answered": silence is None, "flags": words}
+        data: dict[str, Any] = {"node": node, "up": is_up, "answered": no_response is None, "flags": words}
         if name == "status":
             data["problem"] = problem
         if name == "status" and node == 0:
@@ -158,16 +159,16 @@ def _standing(name: str, node: int, as_json: bool) -> int:
         print(",".join(["up" if is_up else "down", *shown]) + unable + ".")
         if owner_active:
             print("Takes no guests now: its owner is using it ([balancing] lend).")
-    elif silence is None:
+    elif no_response is None:
         print("yes" if is_up else "no")
     else:
         sys.stderr.write("no (it seems)\n")
-        return silence.exit_status
+        return no_response.exit_status
     return EXIT_OK
 
 
 def _is_owner_active() -> bool:
-    """Whether this node is a lent workstation that its owner is using."""
+    """Whether this node is a workstation lent to the cluster (`[balancing] lend`) that its owner is using now."""
     try:
         return bool(request("balancing.lending")["owner_active"])
     except MosixError as error:

@@ -30,7 +30,7 @@ _CAUSES = {
 
 
 def report(node: int, as_json: bool) -> int:
-    """Print the report of the cluster, or of what `node` has counted. Raises MosixError."""
+    """Print the report for the whole cluster, or only the counters kept by `node`. Raises MosixError."""
     totals = add_up(request("report", {"node": node}, timeout_s=6 * QUERY_S))
     if as_json:
         print_json("report", totals)
@@ -40,7 +40,7 @@ def report(node: int, as_json: bool) -> int:
 
 
 def add_up(answer: Mapping[str, Any]) -> dict[str, Any]:
-    """The totals in an answer to the verb `report`; `rows` keeps every combination of user, home and node."""
+    """Sum up the daemon's answer to `report`. `rows` in the result has every combination of user, home and node."""
     rows = [row for counts in answer["nodes"].values() for row in counts["rows"]]
     by_user: defaultdict[int, list[Any]] = defaultdict(list)
     by_home: defaultdict[int, list[Any]] = defaultdict(list)
@@ -62,7 +62,7 @@ def add_up(answer: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def as_text(totals: Mapping[str, Any]) -> list[str]:
-    """The lines of the report for the result of `add_up`."""
+    """Format the result of `add_up` as lines of text."""
     moves, failed, hours = _cells(totals["total"])
     since = time.strftime("%Y-%m-%d %H:%M", time.localtime(totals["since"]))
     lines = [f"Since {since}: {moves} moves, {failed} failed, {hours} CPU hours run away from home."]

@@ -1,6 +1,6 @@
-"""Requests of `mosctl` to the daemon, their deadlines, and progress on a terminal.
+"""Helpers for the requests that `mosctl` sends to the daemon: timeouts, argument checks and progress display.
 
-Owns how long is waited for what. Everything is said by the daemon; nothing is read from its files.
+All information comes through the control socket. The daemon's files are never read.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from omprotocol.timeouts import scaled
 
 QUERY_S = scaled(10.0)
 EVACUATION_S = 3600.0
-"""Longest silence while a node is emptied: one large process may take long and says nothing meanwhile."""
+"""Timeout between progress messages while a node is evacuated. One large process can take long to move."""
 
 
 def admin_request(
     verb: str, node: int, on_progress: Callable[[dict[str, Any]], None] | None = None, **args: Any
 ) -> dict[str, Any]:
-    """Say a verb of administration for this node (0) or another. Raises MosixError."""
+    """Send an `admin.*` request for `node` (0: this node). Raises MosixError."""
     waits = verb in ("admin.expel", "admin.bring", "admin.drain", "admin.stop")
     return request(verb, args | {"node": node}, on_progress, EVACUATION_S if waits else 2 * QUERY_S)
 
 
 def set_value(node: int, name: str, value: int) -> dict[str, Any]:
-    """Set a number; one outside its range is refused in the original's words. Raises MosixError."""
+    """Change a numeric setting. Raises MosixError, with the original mosctl's message if it is out of range."""
     try:
         return admin_request("admin.set", node, name=name, value=value)
     except MosixError as error:
@@ -39,12 +39,12 @@ def set_value(node: int, name: str, value: int) -> dict[str, Any]:
 
 
 def facts_of(node: int) -> dict[str, Any]:
-    """Facts of a node, from that node. Raises MosixError."""
+    """Ask a node for its load, speed, memory and status. Raises MosixError."""
     return request("node.facts", {"node": node}, timeout_s=QUERY_S)
 
 
 def problems_of_nodes() -> dict[int, str]:
-    """Why nodes cannot take guests of this one, by number; this node is 0 as well. Raises MosixError."""
+    """Return, by node number, why a node cannot take guests from this one. Key 0 is this node. Raises MosixError."""
     try:
         answer = request("node.problems", timeout_s=QUERY_S)
     except MosixError as error:
@@ -56,14 +56,14 @@ def problems_of_nodes() -> dict[int, str]:
 
 
 def whole_number(text: str, what: str) -> int:
-    """A whole number from the command line; its range is the daemon's matter. Raises MosixError."""
+    """Parse a non-negative integer argument. The daemon checks its range. Raises MosixError."""
     if not text.isascii() or not text.isdecimal() or len(text) > 10:
         raise MosixError("improper-value", f"Error: Improper value '{text[:40]}' for {what}", EXIT_USAGE)
     return int(text)
 
 
 def show_progress(body: dict[str, Any]) -> None:
-    """Show how many have moved, on a terminal only."""
+    """Show how many processes have moved so far, if standard error is a terminal."""
     if not sys.stderr.isatty():
         return
     done, total = body.get("done"), body.get("total")

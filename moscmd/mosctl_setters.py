@@ -1,6 +1,6 @@
-"""The setters of `mosctl`: speed, yardstick, decay.
+"""`mosctl setspeed`, `setyard` and `setdecay`.
 
-Owns reading their arguments and their texts (openmosix.md 5.5); ranges are checked by the daemon.
+Arguments and messages follow the original mosctl. The daemon checks the ranges.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
 
 def setspeed(text: str, node: int, as_json: bool) -> int:
-    """Override the node's idea of its speed; "auto" returns to the measured one. Raises MosixError."""
+    """Override the node's speed; "auto" restores the measured speed. Raises MosixError."""
     if text.lower() == "auto":
         return _measured_speed(node, as_json)
     speed = whole_number(text, "the speed (1-65535, or auto)")
@@ -64,7 +64,7 @@ def setyard(text: str | None, node: int, as_json: bool) -> int:
 
 
 def setdecay(words: list[str], node: int, as_json: bool) -> int:
-    """Interval in seconds and what slow and fast decay leave of 1000. Raises MosixError."""
+    """Set the decay interval in seconds, and the thousandths that slow and fast decay keep. Raises MosixError."""
     names = ("the interval (1-65535)", "slow (1-1000)", "fast (1-1000)")
     interval, slow, fast = (whole_number(word, name) for word, name in zip(words, names, strict=True))
     try:

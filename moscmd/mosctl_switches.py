@@ -1,6 +1,6 @@
-"""The switches of `mosctl`: what is written and what is said, also when it was so already.
+"""The subcommands of `mosctl` that turn a setting on or off (stay, block, ...) or evacuate a node.
 
-Owns the texts of openmosix.md 5.2. The daemon decides whether something changed.
+The messages follow the original mosctl. The daemon reports whether the setting actually changed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from moscmd.mosctl_request import admin_request, show_progress
 
 @dataclass(frozen=True)
 class Switch:
-    """One position of a switch."""
+    """An on/off subcommand: the setting, its new value, and the messages for "changed" and "already set"."""
 
     setting: str
     value: int
@@ -70,36 +70,36 @@ EVACUATIONS = {
 
 
 def switch(name: str, node: int, as_json: bool) -> int:
-    """Put a switch into a position. Raises MosixError."""
+    """Run the on/off subcommand `name`. Raises MosixError."""
     chosen = SWITCHES[name]
     answer = admin_request("admin.set", node, name=chosen.setting, value=chosen.value)
-    _say(name, node, answer, chosen.already if answer["already"] else chosen.changed, as_json)
+    _print_result(name, node, answer, chosen.already if answer["already"] else chosen.changed, as_json)
     return 0
 
 
 def evacuate(name: str, node: int, as_json: bool) -> int:
-    """expel, bring, drain or stop; returns when done. Raises MosixError that names who did not move."""
+    """Run expel, bring, drain or stop to completion. Raises MosixError naming the processes that did not move."""
     answer = admin_request(f"admin.{name}", node, on_progress=None if as_json else show_progress)
-    _say(name, node, answer, EVACUATIONS[name], as_json)
+    _print_result(name, node, answer, EVACUATIONS[name], as_json)
     return 0
 
 
 def undrain(node: int, as_json: bool) -> int:
-    """Take guests again. Raises MosixError."""
+    """End draining, so that the node accepts guests again. Raises MosixError."""
     answer = admin_request("admin.set", node, name="drain", value=0)
     text = "This node was not draining." if answer["already"] else "This node is no longer draining."
-    _say("undrain", node, answer, text, as_json)
+    _print_result("undrain", node, answer, text, as_json)
     return 0
 
 
 def start(node: int, as_json: bool) -> int:
-    """Take part in the cluster again. Raises MosixError."""
+    """Undo `mosctl stop`, so that the node takes part in the cluster again. Raises MosixError."""
     answer = admin_request("admin.set", node, name="stopped", value=0)
-    _say("start", node, answer, "openMosix was not stopped." if answer["already"] else "openMosix is started.", as_json)
+    _print_result("start", node, answer, "openMosix was not stopped." if answer["already"] else "openMosix is started.", as_json)
     return 0
 
 
-def _say(name: str, node: int, answer: dict[str, Any], text: str, as_json: bool) -> None:
+def _print_result(name: str, node: int, answer: dict[str, Any], text: str, as_json: bool) -> None:
     if as_json:
         print_json(name, answer | {"node": node})
     else:

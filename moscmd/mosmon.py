@@ -1,7 +1,7 @@
 """The command `mosmon`: a live bar chart of the nodes.
 
-Owns the terminal: keys, colours, resizing, one request a second. What the chart looks like stands in
-mosmon_chart. Curses is imported only when the screen is used.
+This module handles the terminal (keys, colours, resizing) and polls the daemon once a second. `mosmon_chart` renders
+the chart. curses is imported only in interactive mode.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ HELP_TEXT = """mosmon: keys
 A load of 1.00 is one process on one standard processor.
 Esc leaves this help; any other key goes on."""
 QUANTITY_KEYS = {"s": "speed", "m": "memory", "r": "raw", "u": "util", "l": "load"}
-# Distinguishable without telling red from green: blue bars, yellow totals, magenta for the dead.
+# Safe for red-green colour blindness: blue bars, yellow totals, magenta for dead nodes.
 COLOURS = {"bar": 4, "total": 3, "dead": 5, "dim": -1, "title": 6, "plain": -1}
 
 
@@ -49,8 +49,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> CommandParser:
-    """The options of mosmon."""
-    made = CommandParser(
+    """Build the argument parser of mosmon."""
+    arg_parser = CommandParser(
         "mosmon",
         "Show the load of the nodes as bars; h explains the keys, q quits.",
         """mosmon                 loads, live
@@ -58,7 +58,7 @@ def parser() -> CommandParser:
            mosmon --once          the chart once, as text
            mosmon --once --json   the facts behind it""",
     )
-    what = made.add_argument_group("what to show")
+    what = arg_parser.add_argument_group("what to show")
     what.add_argument("-l", dest="quantity", action="store_const", const="load", help="load (the default)")
     what.add_argument("-L", dest="quantity", action="store_const", const="log", help="load, logarithmic")
     what.add_argument("-s", dest="quantity", action="store_const", const="speed", help="speed")
@@ -75,7 +75,7 @@ def parser() -> CommandParser:
     )
     what.add_argument("-d", dest="dead", action="store_true", help="dead nodes, too")
     what.add_argument("-t", dest="total", action="store_true", help="the total of all nodes")
-    how = made.add_argument_group("how to show it")
+    how = arg_parser.add_argument_group("how to show it")
     how.add_argument("-w", dest="numbering", action="store_const", const="w", help="node numbers horizontally")
     how.add_argument("-v", dest="numbering", action="store_const", const="v", help="node numbers vertically")
     how.add_argument("-V", dest="numbering", action="store_const", const="V", help="vertically and tight")
@@ -83,7 +83,7 @@ def parser() -> CommandParser:
     how.add_argument("--first", metavar="NODE", default="0", help="begin with this node (also +NODE)")
     how.add_argument("--once", action="store_true", help="print the chart once and exit; no screen is used")
     how.add_argument("-H", action="help", help="the same as --help")
-    return made
+    return arg_parser
 
 
 def _mosmon(arguments: Sequence[str]) -> int:
@@ -123,7 +123,7 @@ def _size() -> tuple[int, int]:
 
 
 class _Screen:
-    """The live screen."""
+    """The interactive curses screen."""
 
     def __init__(self, screen: curses.window, view: View, table: dict[str, Any]) -> None:
         import curses
@@ -138,7 +138,7 @@ class _Screen:
         screen.keypad(True)
 
     def loop(self) -> int:
-        """Draw, wait for a key or the next second, until q."""
+        """Redraw after every key and once a second, until the user presses q."""
         next_at = time.monotonic() + PERIOD_S
         self._draw()
         while True:
@@ -209,7 +209,7 @@ class _Screen:
         try:
             self._screen.addstr(row, column, text, attribute)
         except self._curses.error:
-            pass  # the last cell of the screen, or a resize between measuring and drawing
+            pass  # curses fails on the bottom right cell, and if the terminal shrank since we read its size
 
     def _help(self) -> None:
         self._screen.erase()

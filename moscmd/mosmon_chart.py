@@ -1,7 +1,7 @@
-"""The bar chart of `mosmon` as text: which nodes fit, how high each bar is, what stands around it.
+"""Renders the bar chart of `mosmon` as text, in the layout of the original mosmon, for any screen size.
 
-Owns the picture of openmosix.md 8.2 for any size of the screen. Pure: facts come in, lines come out, each made
-of pieces with a style name that the screen turns into colours.
+No I/O: node rows go in and lines come out. A line is a list of pieces, each with a style name that the caller maps to
+colours.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 MIN_WIDTH, MIN_HEIGHT = 20, 10
 LEFT = 9
-"""Columns for the title down the edge and the numbers of the scale."""
+"""Width of the left margin, which holds the vertical title and the scale."""
 SCALE_STEPS = 4
 LOG_OFFSET = 2.0
-"""On the logarithmic scale 2.0 is 100 per cent of a standard processor."""
+"""Added to log2(load), so that a load of one process on a standard processor is drawn at 2.0."""
 TITLES = {
     "load": "LOAD", "log": "LOG LOAD", "speed": "SPEED", "memory": "Memory (MB)",
     "raw": "Raw Used Memory (MB)", "util": "Utilizability",
@@ -25,7 +25,7 @@ MB = 1 << 20
 
 
 class Piece(NamedTuple):
-    """Text of one style: plain, bar, total, dead, dim, title."""
+    """A run of text in one style: plain, bar, total, dead, dim or title."""
 
     text: str
     style: str = "plain"
@@ -36,7 +36,7 @@ Line = list[Piece]
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What is shown and how. `numbering`: a (automatic), w (wide), v (vertical), V (tight vertical)."""
+    """Display options. `numbering` of nodes: a (automatic), w (wide), v (vertical), V (tight vertical)."""
 
     quantity: str = "load"
     with_dead: bool = False
@@ -48,7 +48,7 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """One node: the height of its bar and, for memory, up to where the total reaches. None: dead."""
+    """The bar of one node. `value` is None for a dead node. `total` is set only for memory charts."""
 
     node: int
     value: float | None
@@ -57,7 +57,7 @@ class Bar:
 
 
 def bars(rows: Sequence[dict[str, Any]], view: View) -> list[Bar]:
-    """Bars of the nodes that are shown, by number."""
+    """Return the bars of the nodes to show, sorted by node number."""
     shown = sorted((row for row in rows if row["up"] or view.with_dead), key=lambda row: row["node"])
     return [_bar(row, view.quantity) for row in shown]
 
@@ -83,7 +83,7 @@ def _bar(row: dict[str, Any], quantity: str) -> Bar:
 
 
 def column_width(count: int, numbers: Sequence[int], view: View, width: int) -> tuple[int, bool]:
-    """Columns per node, and whether the numbers stand upright below the bars."""
+    """Return the columns per node, and whether the node numbers are written vertically."""
     digits = max((len(str(number)) for number in numbers), default=1)
     room = max(1, width - LEFT - 1)
     match view.numbering:
@@ -106,13 +106,13 @@ def per_screen(rows: Sequence[dict[str, Any]], view: View, width: int) -> int:
 
 
 def scrolled(view: View, rows: Sequence[dict[str, Any]], width: int, by: int) -> View:
-    """The view moved by so many nodes, kept within the nodes there are."""
+    """Return the view scrolled by `by` nodes, clamped to the list of nodes."""
     count = len(bars(rows, view))
     return replace(view, first=max(0, min(view.first + by, count - per_screen(rows, view, width))))
 
 
 def chart(rows: Sequence[dict[str, Any]], view: View, width: int, height: int, yardstick: int = 0) -> list[Line]:
-    """The whole screen, exactly `height` lines of at most `width` columns."""
+    """Render the whole screen: exactly `height` lines of at most `width` columns."""
     if width < MIN_WIDTH or height < MIN_HEIGHT:
         return ([[Piece("screen too small"[:width])]] + [[]] * height)[:height]
     if not rows:

@@ -1,8 +1,7 @@
-"""The command `mosrun`: runs a program with openMosix settings, on a chosen node.
+"""The command `mosrun`: runs a program with openMosix settings, optionally on a chosen node.
 
-Owns turning wishes into settings of its own process and becoming the program. Settings are kept by the daemon
-under the PID, which exec does not change; the move follows once the program has started. Where no openMosix
-runs the program just runs.
+mosrun applies the settings to its own process and then execs the program. The daemon stores settings by PID, which exec
+preserves. Any move happens after the program has started. Without a daemon, the program simply runs locally.
 """
 
 from __future__ import annotations
@@ -37,8 +36,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> CommandParser:
-    """The options, for help and manual; mosrun reads them by rules of its own."""
-    made = CommandParser(
+    """Build the parser for --help and the man page. The arguments are actually parsed by `mosrun_options`."""
+    arg_parser = CommandParser(
         "mosrun",
         "Run a program with openMosix settings. Its exit status is the program's; 125 to 127 are mosrun's own.",
         """mosrun -l make -j8         free to migrate
@@ -48,14 +47,14 @@ def parser() -> CommandParser:
            mosrun -h ./daemon         at home, locked""",
         has_json=False,
     )
-    made.usage = "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] PROGRAM [ARG ...]"
-    made.conflict_handler = "resolve"  # -h is openMosix's "home" here, not help
-    place = made.add_argument_group("where (at most one)")
+    arg_parser.usage = "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] PROGRAM [ARG ...]"
+    arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
+    place = arg_parser.add_argument_group("where (at most one)")
     place.add_argument("-h", action="store_true", help="start on the home node")
     place.add_argument("-NODE", action="store_true", help="start on this node; fails when it is down, unless -F")
     place.add_argument("--node", metavar="NODE", help=f"the same; NODE is a {FORMS}")
     place.add_argument("-j", metavar="LIST", help="start on one of a list such as -j1-3,7,alpha, chosen at random")
-    other = made.add_argument_group("settings")
+    other = arg_parser.add_argument_group("settings")
     other.add_argument("-F", action="store_true", help="when the node is unavailable, warn and run at home")
     other.add_argument("-l", action="store_true", help="unlock: may migrate automatically")
     other.add_argument("-L", action="store_true", help="lock: does not migrate automatically")
@@ -72,48 +71,48 @@ def parser() -> CommandParser:
     other.add_argument("-r", action="store_true", help="children do not inherit the decay setting")
     other.add_argument("-R", action="store_true", help="children inherit the decay setting")
     other.add_argument("-z", action="store_true", help="the argument after program becomes its argv[0]")
-    return made
+    return arg_parser
 
 
 def _mosrun(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in ("--help", "--version"):
         parser().parse_args(arguments)
         return EXIT_OWN_FAULT
-    wishes = parse_wishes(list(arguments))
+    options = parse_wishes(list(arguments))
     try:
         require_home()
-        _prepare(wishes)
+        _prepare(options)
     except NotAtHome as error:
         warn(f"the program runs where its caller is, without these settings. {error.message}")
     except MosixError as error:
         if error.exit_status != EXIT_NO_DAEMON:
             raise MosixError(error.code, error.message, EXIT_OWN_FAULT) from None
-        if wishes.names_a_node:
+        if options.names_a_node:
             warn(f"the program runs at home. {error.message}")
-    return _become(wishes)
+    return _exec_program(options)
 
 
-def _prepare(wishes: Wishes) -> None:
-    node = _choose(wishes)
-    settings = _settings(wishes)
+def _prepare(options: Wishes) -> None:
+    node = _choose(options)
+    settings = _settings(options)
     if settings:
         request("process.set", {"set": settings}, timeout_s=ANSWER_S)
         os.environ[JOB_VARIABLE] = str(os.getpid())
     if node is not None:
         request("process.place", {"to": node}, timeout_s=ANSWER_S)
         watch_placement(node)
-    elif wishes.lock is False and not wishes.is_home:
+    elif options.lock is False and not options.is_home:
         request("process.place", {"to": "balance"}, timeout_s=ANSWER_S)
 
 
-def _choose(wishes: Wishes) -> int | None:
-    """The other node to start on; None for this one."""
-    if not wishes.names_a_node:
+def _choose(options: Wishes) -> int | None:
+    """Pick the node to start on. Returns None for this node."""
+    if not options.names_a_node:
         return None
     table = request("node.table", timeout_s=ANSWER_S)
     rows = {row["node"]: row for row in table["nodes"]}
-    nodes, refusals = list(wishes.nodes), []
-    for host in wishes.hosts:
+    nodes, refusals = list(options.nodes), []
+    for host in options.hosts:
         try:
             nodes.append(node_number(host))
         except MosixError as error:
@@ -128,7 +127,7 @@ def _choose(wishes: Wishes) -> int | None:
         chosen = candidates[int.from_bytes(os.urandom(4)) % len(candidates)]
         return chosen if chosen != table["node"] else None
     why = "; ".join(refusals[:4]) + ("; ..." if len(refusals) > 4 else "")
-    if not wishes.is_forced:
+    if not options.is_forced:
         raise MosixError("no-node", f"Migration Failed: {why}. The program was not started; -F runs it here.")
     warn(f"the program runs at home: {why}.")
     return None
@@ -144,35 +143,35 @@ def _unavailable(row: dict[str, Any] | None, problem: str) -> str:
     return "accepts no guests" if row["status"] & BLOCK else ""
 
 
-def _settings(wishes: Wishes) -> dict[str, Any]:
+def _settings(options: Wishes) -> dict[str, Any]:
     settings: dict[str, Any] = {}
-    if wishes.decay == "own":
+    if options.decay == "own":
         now = {"own_rate": 975, "own_interval_s": 2}
-        if wishes.rate is None or wishes.interval_s is None:
+        if options.rate is None or options.interval_s is None:
             now = request("process.get", {"pid": os.getpid()}, timeout_s=ANSWER_S)
-        rate = now["own_rate"] if wishes.rate is None else wishes.rate
-        interval_s = now["own_interval_s"] if wishes.interval_s is None else wishes.interval_s
+        rate = now["own_rate"] if options.rate is None else options.rate
+        interval_s = now["own_interval_s"] if options.interval_s is None else options.interval_s
         settings["own"] = [rate, interval_s]
-    elif wishes.decay == "none":
+    elif options.decay == "none":
         settings["own"] = [1000, 1]
-    elif wishes.decay is not None:
-        settings[wishes.decay] = 1
-    if settings or wishes.survives_exec is not None or wishes.is_inherited is not None:
-        narrow = wishes.survives_exec is not None or wishes.is_inherited is not None
-        settings["exec"] = int(wishes.survives_exec is not False)
-        settings["inherit"] = int(wishes.is_inherited is not False)
+    elif options.decay is not None:
+        settings[options.decay] = 1
+    if settings or options.survives_exec is not None or options.is_inherited is not None:
+        narrow = options.survives_exec is not None or options.is_inherited is not None
+        settings["exec"] = int(options.survives_exec is not False)
+        settings["inherit"] = int(options.is_inherited is not False)
         settings["execonce"] = int(narrow)
-    if wishes.lock is not None:
-        settings["lock"] = int(wishes.lock)
+    if options.lock is not None:
+        settings["lock"] = int(options.lock)
     return settings
 
 
-def _become(wishes: Wishes) -> int:
-    # The interpreter ignores these two; the program must find them as it would without us.
+def _exec_program(options: Wishes) -> int:
+    # Python ignores these two signals, and exec would pass that on to the program.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
-    program = wishes.program[0]
-    argv = [wishes.argv0 if wishes.argv0 is not None else program, *wishes.program[1:]]
+    program = options.program[0]
+    argv = [options.argv0 if options.argv0 is not None else program, *options.program[1:]]
     sys.stdout.flush()
     try:
         os.execvp(program, argv)

@@ -1,7 +1,7 @@
-"""The options of `mosrun`, which are older than getopt's rules: parsing them, and nothing else.
+"""Parser for the options of `mosrun`, whose openMosix syntax does not fit getopt.
 
-Owns openmosix.md 7.1 and 7.2: one option per argument, some letters in either case, `-3` for a node, `-d900` or
-`-d 900`, everything from the first word that is no option is the program.
+Each argument holds one option, and some letters are accepted in either case. `-3` selects a node, and a value may be
+attached or separate (`-d900`, `-d 900`). The program begins at the first argument that is not an option.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ _RANGE = re.compile(r"(?:[0-9]+|0[xX][0-9a-fA-F]+)-(?:[0-9]*|0[xX][0-9a-fA-F]+)"
 
 @dataclass
 class Wishes:
-    """What mosrun was asked for.
+    """The parsed options of mosrun.
 
-    `nodes` were given by number, `hosts` by address or name. `lock` None: keep the caller's.
+    `nodes` were given by number, `hosts` by address or name. If `lock` is None, the caller's lock setting is kept.
     """
 
     program: list[str]
@@ -46,8 +46,8 @@ class Wishes:
 
 
 def parse_wishes(arguments: list[str]) -> Wishes:
-    """Read the arguments. Raises MosixError `usage`, exit status 125."""
-    wishes = Wishes([])
+    """Parse mosrun's arguments. Raises MosixError `usage` with exit status 125."""
+    result = Wishes([])
     lock: str | None = None
     takes_argv0 = False
     position = 0
@@ -60,55 +60,55 @@ def parse_wishes(arguments: list[str]) -> Wishes:
         if word == "--node":
             if position >= len(arguments):
                 raise usage("--node needs a node")
-            _place_on(wishes, arguments[position])
+            _place_on(result, arguments[position])
             position += 1
         elif word.startswith("--node="):
-            _place_on(wishes, word.removeprefix("--node="))
+            _place_on(result, word.removeprefix("--node="))
         elif letter == "j":
-            _place_among(wishes, rest)
+            _place_among(result, rest)
         elif letter.isdecimal() or _is_host_option(word[1:]):
-            _place_on(wishes, word[1:])
+            _place_on(result, word[1:])
         elif letter in "dDtT":
             if not rest:
                 if position >= len(arguments):
                     raise usage(f"-{letter} needs a number")
                 rest = arguments[position]
                 position += 1
-            _own(wishes, letter.lower(), rest)
+            _custom_decay(result, letter.lower(), rest)
         elif rest:
             raise usage(f"unknown option {word}; give one option per argument, and --node before a name like this")
         elif letter in "hH":
-            _place(wishes)
-            wishes.is_home = True
+            _require_no_placement(result)
+            result.is_home = True
         elif letter == "F":
-            wishes.is_forced = True
+            result.is_forced = True
         elif letter in "lLk":
             if lock is not None:
                 raise usage("only one of -l, -L and -k is possible")
             lock = letter
         elif letter in "cCiInNsSf":
-            _decay(wishes, letter.lower())
+            _decay(result, letter.lower())
         elif letter in "eE":
-            wishes.survives_exec = letter == "E"
+            result.survives_exec = letter == "E"
         elif letter in "rR":
-            wishes.is_inherited = letter == "R"
+            result.is_inherited = letter == "R"
         elif letter in "zZ":
             takes_argv0 = True
         else:
             raise usage(f"unknown option {word}")
-    wishes.program = arguments[position:]
-    if not wishes.program:
+    result.program = arguments[position:]
+    if not result.program:
         raise usage("no program is named")
     if takes_argv0:
-        if len(wishes.program) < 2:
+        if len(result.program) < 2:
             raise usage("-z needs the program and its argv[0]")
-        wishes.argv0 = wishes.program.pop(1)
-    wishes.lock = _lock(wishes, lock)
-    return wishes
+        result.argv0 = result.program.pop(1)
+    result.lock = _lock(result, lock)
+    return result
 
 
 def node_list(text: str) -> list[int]:
-    """Nodes of a list such as 1-3,7. Raises MosixError `usage`."""
+    """Expand a node list such as "1-3,7". Raises MosixError `usage`."""
     nodes: list[int] = []
     for part in text.split(","):
         first, dash, last = part.partition("-")
@@ -121,34 +121,34 @@ def node_list(text: str) -> list[int]:
 
 
 def usage(why: str) -> MosixError:
-    """The error for arguments that make no sense."""
+    """Build the error for invalid arguments."""
     return MosixError("usage", f"{why} (see mosrun --help)", EXIT_OWN_FAULT)
 
 
 def _is_host_option(text: str) -> bool:
-    """Whether -TEXT names a host: it is neither option letters run together nor -d or -t with its number."""
+    """Whether -TEXT names a host, as opposed to several option letters or -d or -t with its number."""
     return len(text) > 1 and is_host(text) and not _OPTIONS.fullmatch(text)
 
 
-def _place(wishes: Wishes) -> None:
-    if wishes.is_home or wishes.names_a_node:
+def _require_no_placement(result: Wishes) -> None:
+    if result.is_home or result.names_a_node:
         raise usage("only one of -h, -NODE, --node and -j is possible")
 
 
-def _place_on(wishes: Wishes, text: str) -> None:
-    _place(wishes)
+def _place_on(result: Wishes, text: str) -> None:
+    _require_no_placement(result)
     if is_host(text):
-        wishes.hosts = [text]
+        result.hosts = [text]
     else:
-        wishes.nodes = [_node(text)]
+        result.nodes = [_node(text)]
 
 
-def _place_among(wishes: Wishes, text: str) -> None:
-    _place(wishes)
+def _place_among(result: Wishes, text: str) -> None:
+    _require_no_placement(result)
     parts = text.split(",")
-    wishes.hosts = [part for part in parts if is_host(part) and not _RANGE.fullmatch(part)]
-    if numbered := [part for part in parts if part not in wishes.hosts]:
-        wishes.nodes = node_list(",".join(numbered))
+    result.hosts = [part for part in parts if is_host(part) and not _RANGE.fullmatch(part)]
+    if numbered := [part for part in parts if part not in result.hosts]:
+        result.nodes = node_list(",".join(numbered))
 
 
 def _node(text: str) -> int:
@@ -158,27 +158,27 @@ def _node(text: str) -> int:
     return number
 
 
-def _decay(wishes: Wishes, letter: str) -> None:
-    if wishes.decay is not None:
+def _decay(result: Wishes, letter: str) -> None:
+    if result.decay is not None:
         raise usage("only one of -c, -i, -n, -s, -f and -t/-d is possible")
-    wishes.decay = {"c": "cpujob", "i": "iojob", "n": "none", "s": "slow", "f": "fast"}[letter]
+    result.decay = {"c": "cpujob", "i": "iojob", "n": "none", "s": "slow", "f": "fast"}[letter]
 
 
-def _own(wishes: Wishes, letter: str, text: str) -> None:
-    if wishes.decay not in (None, "own"):
+def _custom_decay(result: Wishes, letter: str, text: str) -> None:
+    if result.decay not in (None, "own"):
         raise usage("only one of -c, -i, -n, -s, -f and -t/-d is possible")
-    wishes.decay = "own"
+    result.decay = "own"
     if letter == "d":
-        wishes.rate = _number(text, "-d", 0, 1000)
+        result.rate = _number(text, "-d", 0, 1000)
     else:
-        wishes.interval_s = _number(text, "-t", 1, 65535)
+        result.interval_s = _number(text, "-t", 1, 65535)
 
 
-def _lock(wishes: Wishes, letter: str | None) -> bool | None:
+def _lock(result: Wishes, letter: str | None) -> bool | None:
     if letter is not None:
         return None if letter == "k" else letter == "L"
-    # openMosix's rule: a placement locks, and so does asking for nothing about decay.
-    return True if wishes.is_home or wishes.names_a_node or wishes.decay is None else None
+    # As in openMosix: lock the process if a placement is given, or if no decay option is given.
+    return True if result.is_home or result.names_a_node or result.decay is None else None
 
 
 def _number(text: str, what: str, low: int, high: int) -> int:

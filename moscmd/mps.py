@@ -1,7 +1,7 @@
-"""The command `mps`: the system's own ps with one more column, the node on which a process runs.
+"""The command `mps`: the system's ps with an extra column for the node on which each process runs.
 
-Owns the column and the two formats of openMosix. Everything else is ps: options are passed through as they are,
-so whatever the installed ps can do, mps can do.
+This module adds that column and openMosix's --ominfo and --ominfol formats. All other options are passed to ps
+unchanged, so mps supports whatever the installed ps does.
 """
 
 from __future__ import annotations
@@ -75,10 +75,9 @@ def _mps(arguments: Sequence[str]) -> int:
 
 
 def with_column(text: str, places: Places, order: str = "") -> str:
-    """The output of ps with the node of each process behind its TTY, or its PID where there is no TTY.
-    Guests are left out.
+    """Insert the node column into the output of ps, after TTY or else after PID, and leave out guests.
 
-    `order`: one of SORT_KEYS, with "-" before it for descending; empty leaves the order of ps.
+    `order` is one of SORT_KEYS, prefixed with "-" for descending order. If it is empty, ps's order is kept.
     """
     lines = text.splitlines()
     header = lines[0].split() if lines else []
@@ -121,7 +120,7 @@ def _end_of_column(header: str, index: int) -> int:
 
 
 def _insert(line: str, column: int, index: int, text: str) -> str:
-    # A field wider than its column pushes the rest of its line to the right: then count fields.
+    # A field wider than its column shifts the rest of the line. In that case find the position by counting fields.
     is_aligned = line[column : column + 1] == " " and len(line[:column].split()) == index + 1
     if not is_aligned:
         column = 0
@@ -159,7 +158,7 @@ _TRUE_USE = {"time": "TIME", "pcpu": "%CPU", "rss": "RSS", "pmem": "%MEM"}
 
 
 def _own_sort(arguments: list[str]) -> tuple[str, list[str]]:
-    """The order that ps does not know (the last one asked for, empty for none), and the arguments without it."""
+    """Split off the --sort options that only mps knows. Returns the last such key (or "") and the other arguments."""
     require_home()
     own = [word for word in arguments if word.startswith("--sort=") and word[7:].lstrip("+-") in SORT_KEYS]
     return own[-1][7:] if own else "", [word for word in arguments if word not in own]

@@ -1,6 +1,6 @@
-"""The command `mtop`: top with a column that says on which node a process runs, and keys to move it.
+"""The command `mtop`: top with a column for the node on which each process runs, and keys to move processes.
 
-Owns the screen and the keys. Orders go to the daemon or the kernel, which judge whether they are permitted.
+This module handles the screen and the keys. Permissions for an action are checked by the daemon or the kernel.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ HELP_TEXT = """mtop: keys
 N#: the node where it runs, 0 for here, -1 when openMosix is off. L: locked.
 Any key goes on."""
 TABLE_LINE = 5
-"""Where the table's heading stands; above it the summary, and a line for questions and answers."""
+"""Screen line of the table header. Above it are the summary and one line for prompts and messages."""
 TOP_NAMES = {"%CPU": "cpu", "%MEM": "mem", "RES": "mem", "TIME+": "time", "PID": "pid", "USER": "user", "N#": "node"}
-"""top's own names for the order of the rows."""
+"""Maps top's column names to sort keys."""
 SORT_KEYS = {"P": "cpu", "M": "mem", "T": "time", "N": "node", "#": "nmigs", "p": "pid", "U": "user"}
 
 
@@ -57,35 +57,35 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> CommandParser:
-    """The options of mtop."""
-    made = CommandParser(
+    """Build the argument parser of mtop."""
+    arg_parser = CommandParser(
         "mtop",
         "Show processes like top, and on which node each runs; h explains the keys.",
         """mtop                    live
            mtop -u alice -o node   alice's processes, those away first
            mtop --once             one look, as text""",
     )
-    made.add_argument("-d", "--delay", metavar="S", type=float, default=3.0, help="seconds between refreshes")
-    made.add_argument("-n", "--iterations", metavar="N", type=int, default=0, help="stop after N refreshes")
-    made.add_argument("-b", "--batch", action="store_true", help="text without a screen, once per refresh")
-    made.add_argument("--once", action="store_true", help="one look, as text")
-    made.add_argument("-u", "--user", metavar="NAME", default="", help="only processes of one user")
-    made.add_argument("-p", "--pid", metavar="PID[,PID...]", action="append", default=[], help="only these processes")
+    arg_parser.add_argument("-d", "--delay", metavar="S", type=float, default=3.0, help="seconds between refreshes")
+    arg_parser.add_argument("-n", "--iterations", metavar="N", type=int, default=0, help="stop after N refreshes")
+    arg_parser.add_argument("-b", "--batch", action="store_true", help="text without a screen, once per refresh")
+    arg_parser.add_argument("--once", action="store_true", help="one look, as text")
+    arg_parser.add_argument("-u", "--user", metavar="NAME", default="", help="only processes of one user")
+    arg_parser.add_argument("-p", "--pid", metavar="PID[,PID...]", action="append", default=[], help="only these processes")
     order = f"order of the rows: {', '.join(sorted(SORTS))}, or top's names such as %%MEM; - before it reverses"
-    made.add_argument("-o", "--sort", metavar="KEY", default="cpu", help=order)
-    made.add_argument("-i", "--idle", action="store_true", help="leave out processes that use no CPU")
-    made.add_argument("-c", "--command-line", action="store_true", help="show whole command lines")
-    return made
+    arg_parser.add_argument("-o", "--sort", metavar="KEY", default="cpu", help=order)
+    arg_parser.add_argument("-i", "--idle", action="store_true", help="leave out processes that use no CPU")
+    arg_parser.add_argument("-c", "--command-line", action="store_true", help="show whole command lines")
+    return arg_parser
 
 
 def _mtop(arguments: Sequence[str]) -> int:
-    made = parser()
-    made.set_defaults(**_saved())
+    arg_parser = parser()
+    arg_parser.set_defaults(**_saved())
     words = list(arguments)
-    while "-o" in words[:-1]:  # the order may begin with a dash
+    while "-o" in words[:-1]:  # argparse would take a reversed key such as -cpu for an option
         place = words.index("-o")
         words[place : place + 2] = [f"-o{words[place + 1]}"]
-    options = made.parse_args(words)
+    options = arg_parser.parse_args(words)
     require_home()
     if not 0.1 <= options.delay <= 3600 or options.iterations < 0:
         raise MosixError("usage", "-d takes 0.1 to 3600 seconds, -n a number from 0", EXIT_USAGE)
@@ -156,7 +156,7 @@ def _batch(table: ProcessTable, choice: Choice, with_arguments: bool, rounds: in
 
 
 class _Screen:
-    """The live screen."""
+    """The interactive curses screen."""
 
     def __init__(
         self, screen: curses.window, table: ProcessTable, choice: Choice, delay_s: float, with_arguments: bool
@@ -183,10 +183,10 @@ class _Screen:
         curses.curs_set(0)
 
     def loop(self, rounds: int) -> int:
-        """Refresh and obey keys until q, or for so many refreshes."""
+        """Refresh and handle keys until q is pressed or `rounds` refreshes are done (0: no limit)."""
         done = 0
         while True:
-            self._look()
+            self._sample()
             done += 1
             next_at = time.monotonic() + self._delay_s
             while True:
@@ -204,7 +204,7 @@ class _Screen:
             if rounds and done >= rounds:
                 return 0
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         places = ask_places()
         self._rows = self._table.look(places, self._with_arguments)
         self._heading = summary(self._rows, _state(places), self._processors.line())
@@ -235,7 +235,7 @@ class _Screen:
         try:
             self._screen.addnstr(line, 0, text, max(1, width), attribute)
         except self._curses.error:
-            pass  # the last cell of the screen, or a screen that became smaller meanwhile
+            pass  # curses fails on the bottom right cell, and if the terminal shrank since we read its size
 
     def _handle(self, key: int | str) -> None:
         curses, choice = self._curses, self._choice
@@ -256,7 +256,7 @@ class _Screen:
             self._choice = replace(choice, pattern=self._ask("Only commands with: "))
         elif key == "c":
             self._with_arguments = not self._with_arguments
-            self._look()
+            self._sample()
         elif key in ("h", "?"):
             self._help()
         elif key in ("g", "k", "r", "L", "s", "n", "W"):
@@ -301,7 +301,7 @@ class _Screen:
         else:
             now = request("process.get", {"pid": pid})["lock"]
             request("process.set", {"pid": pid, "set": {"lock": int(not now)}})
-        self._look()
+        self._sample()
         return ""
 
     def _migrate(self, pid: int) -> str:
@@ -312,7 +312,7 @@ class _Screen:
         self._put(TABLE_LINE - 1, f"moving {pid} ...", self._curses.A_BOLD, self._screen.getmaxyx()[1])
         self._screen.refresh()
         request("migrate", {"pid": pid, "to": to}, timeout_s=MIGRATION_S)
-        self._look()
+        self._sample()
         return f"process {pid} has moved"
 
     def _ask(self, prompt: str) -> str:

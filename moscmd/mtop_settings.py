@@ -1,6 +1,6 @@
-"""What `mtop` remembers in ~/.mtoprc when W is pressed: order, filters, pace.
+"""Loads and saves ~/.mtoprc, where mtop's W key stores the sort order, the filters and the refresh interval.
 
-Owns the file. One that is missing or makes no sense counts as none, as with top.
+As in top, a missing or invalid file is ignored.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _KINDS: dict[str, type] = {
 
 
 def load() -> dict[str, Any]:
-    """The values that were saved and have the right type."""
+    """Return the saved settings, without any of the wrong type."""
     try:
         stored = json.loads(_path().read_text(encoding="utf-8"))
     except (OSError, ValueError, RecursionError):
@@ -33,7 +33,7 @@ def load() -> dict[str, Any]:
 
 
 def save(values: dict[str, Any]) -> Path:
-    """Write the values; returns where. Raises OSError."""
+    """Save the settings and return the file's path. Raises OSError."""
     path = _path()
     path.write_text(json.dumps({name: kind(values[name]) for name, kind in _KINDS.items()}) + "\n", encoding="utf-8")
     return path

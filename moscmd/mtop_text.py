@@ -1,7 +1,6 @@
-"""What `mtop` shows as text: summary, header, rows.
+"""Formats the summary, the header and the rows of `mtop` as plain text.
 
-Owns the columns, which are top's with the node (N#) between user and priority. Pure text; colours and keys are
-the screen's matter.
+The columns are top's, plus the node (N#) between user and priority. Colours and keys are handled in `moscmd.mtop`.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ MB = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """Which processes are shown, and in which order."""
+    """The filters and the sort order of the process table."""
 
     sort: str = "cpu"
     is_reversed: bool = False
@@ -31,11 +30,11 @@ class Choice:
     with_idle: bool = True
     pattern: str = ""
     pids: frozenset[int] = frozenset()
-    """Only these; empty means all."""
+    """Show only these PIDs; empty means all."""
 
 
 def chosen(rows: Sequence[Process], choice: Choice) -> list[Process]:
-    """The processes to show, in order."""
+    """Filter and sort the processes according to `choice`."""
     kept = [
         row
         for row in rows
@@ -49,7 +48,7 @@ def chosen(rows: Sequence[Process], choice: Choice) -> list[Process]:
 
 
 def summary(rows: Sequence[Process], own_node: str, processors: str) -> list[str]:
-    """The lines above the table; `processors` is the one about their use."""
+    """Return the summary lines above the table. `processors` is the preformatted CPU usage line."""
     states = {state: sum(1 for row in rows if row.state == state) for state in "RSTZ"}
     away = sum(1 for row in rows if row.node > 0)
     load = ", ".join(f"{value:.2f}" for value in os.getloadavg())
@@ -67,7 +66,7 @@ def summary(rows: Sequence[Process], own_node: str, processors: str) -> list[str
 
 
 def row_text(row: Process) -> str:
-    """One row of the table."""
+    """Format one row of the table."""
     minutes, seconds = divmod(row.time_s, 60)
     return (
         f"{row.pid:>7} {row.user[:9]:<9}{row.node:>5} {row.priority:>4}{row.nice:>4} {_size(row.vsize_bytes):>6} "

@@ -1,6 +1,7 @@
-"""A node on the command line: number, hexadecimal number, address or host name.
+"""Resolves a node given on the command line as a decimal or hexadecimal number, an address or a host name.
 
-Numbers need no daemon. A name is first looked up among those that the nodes announce, then in the system's resolver.
+A number needs no daemon. A name is looked up first among the names that the nodes announce, then in the system's
+resolver.
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ def _node_of_host(host: str) -> int:
         return node
     addresses = _resolve(host)
     for address in addresses:
-        # node.whois also knows the nodes of a static map that were never heard.
+        # node.whois also knows nodes that are in a static map but have never been seen.
         if node := _ask("node.find", name=address) or _ask("node.whois", address=address):
             return node
-    if any(address.startswith("127.") for address in addresses):  # localhost, or Debian's entry for the own name
+    if any(address.startswith("127.") for address in addresses):  # localhost, or Debian's 127.0.1.1 for this host
         return int(request("node.whois")["node"])
     if addresses:
         raise MosixError("no-such-node", f"Node at {host} is not configured: see showmap", EXIT_NOT_FOUND)

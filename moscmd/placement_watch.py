@@ -1,7 +1,7 @@
-"""The warning of `mosrun` when a job could not be moved to its node.
+"""Warns the user of `mosrun` if the job could not be moved to the requested node.
 
-The move begins after mosrun has become the program, so a detached process waits for the result. It is no child of
-the job, is in a session of its own, holds nothing but standard error, and ends when the move does.
+The move begins only after mosrun has exec'd the program, so a detached process waits for the result. That process is
+not a child of the job, has its own session, keeps only standard error open, and exits when the move ends.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def warn(text: str) -> None:
 
 
 def watch_placement(node: int) -> None:
-    """Have a warning written later if this process cannot be moved to `node`. Returns at once."""
+    """Start a detached process that warns if this process cannot be moved to `node`. Returns at once."""
     job = os.getpid()
     try:
         middle = os.fork()

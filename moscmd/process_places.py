@@ -1,6 +1,6 @@
-"""Where the processes of this node run, as the commands that list processes need it.
+"""Asks the daemon on which node each local process runs, for `mps` and `mtop`.
 
-Owns one request and its defaults: without a daemon every process is here. Never reads the hpc tree.
+Uses one `process.list` request and never reads the hpc tree. Without a daemon, every process counts as local.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 ANSWER_S = scaled(30.0)
-"""Looking for reasons reads much of /proc on a busy node."""
+"""Generous, because finding out why processes cannot move reads much of /proc on a busy node."""
 NOT_CONFIGURED = -1
 """Shown in place of a node number when openMosix does not run here."""
 
 
 @dataclass(frozen=True)
 class Place:
-    """Where one process runs (0: here), how often it moved, whether it is locked, and why it cannot move.
+    """The migration state of one process: its node (0: here), move count, lock, and the reasons it cannot move.
 
-    `cpu_s` and `rss_bytes` are those of the body of a process that is away, where they are known.  `is_waiting`: its
-    host cannot be reached.
+    For a migrated process, `cpu_s` and `rss_bytes` are its usage on the host, if known. `is_waiting` means that its
+    host is unreachable.
     """
 
     where: int = 0
@@ -35,7 +35,7 @@ class Place:
 
     @property
     def movability(self) -> str:
-        """The words of openMosix's CANTMOVE column."""
+        """The text for openMosix's CANTMOVE column."""
         if self.is_waiting:
             return "waiting for its host"
         if self.cantmove:
@@ -45,9 +45,9 @@ class Place:
 
 @dataclass(frozen=True)
 class Places:
-    """All processes of this node; `failure` is set when the daemon gave no answer.
+    """The migration state of all processes of this node. `failure` is set if the daemon did not answer.
 
-    `guests` are the PIDs here of processes whose home is another node.
+    `guests` are the local PIDs of processes whose home is another node.
     """
 
     by_pid: dict[int, Place] = field(default_factory=dict)
@@ -55,16 +55,16 @@ class Places:
     guests: frozenset[int] = frozenset()
 
     def of(self, pid: int) -> Place:
-        """The place of a process; one that the daemon did not list is here."""
+        """Return the state of a process. One that the daemon did not list counts as local."""
         return self.by_pid.get(pid, Place())
 
     def node(self, pid: int) -> int:
-        """Its node, 0 for here, NOT_CONFIGURED without a daemon."""
+        """Return the node of a process: 0 for this node, NOT_CONFIGURED without a daemon."""
         return NOT_CONFIGURED if self.failure else self.of(pid).where
 
 
 def ask_places(with_cantmove: bool = False) -> Places:
-    """Ask the daemon. Never raises: without one, `failure` says so."""
+    """Ask the daemon where the processes run. A failed request sets `failure` instead of raising."""
     try:
         answer = request("process.list", {"cantmove": with_cantmove}, timeout_s=ANSWER_S)
     except MosixError as error:

@@ -1,7 +1,7 @@
-"""The processes of this node with CPU use between two looks, for `mtop`.
+"""Samples the processes of this node from /proc and computes their CPU usage, for `mtop`.
 
-Owns reading /proc and the arithmetic. A process that is away is counted with what its body uses, where the
-daemon knows it: what stayed at home uses nothing.
+A migrated process is shown with its usage on the host, if the daemon knows it, since the deputy at home uses almost
+nothing.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """One row. CPU in per cent of one processor since the last look; times in s; sizes in bytes."""
+    """One row of the process table. `cpu_percent` is relative to one CPU and covers the time since the last sample."""
 
     pid: int
     user: str
@@ -51,18 +51,18 @@ SORTS: dict[str, Callable[[Process], object]] = {
 
 
 class ProcessTable:
-    """Remembers CPU times from one look to the next."""
+    """Reads the process list, and keeps the CPU times of the previous sample to compute percentages."""
 
     def __init__(self) -> None:
         self._before: dict[tuple[int, int], float] = {}
-        self._looked_at = 0.0
+        self._sampled_at = 0.0
         self._memory_bytes = _total_memory()
 
     def look(self, places: Places, with_arguments: bool = False) -> list[Process]:
-        """All processes but guests. The first look has CPU use since each process began."""
+        """Sample all processes except guests. The first sample averages CPU usage over each process's lifetime."""
         now = time.monotonic()
         uptime_s = time.clock_gettime(time.CLOCK_BOOTTIME)
-        elapsed_s = now - self._looked_at
+        elapsed_s = now - self._sampled_at
         after: dict[tuple[int, int], float] = {}
         rows: list[Process] = []
         for name in os.listdir("/proc"):
@@ -71,9 +71,9 @@ class ProcessTable:
             try:
                 row = self._row(int(name), places, uptime_s, elapsed_s, after, with_arguments)
             except (OSError, ValueError, IndexError):
-                continue  # it ended while it was looked at
+                continue  # the process exited while we were reading it
             rows.append(row)
-        self._before, self._looked_at = after, now
+        self._before, self._sampled_at = after, now
         return rows
 
     def _row(
@@ -96,7 +96,7 @@ class ProcessTable:
         after[key] = time_s
         if key in self._before and elapsed_s > 0:
             used = (time_s - self._before[key]) / elapsed_s
-        elif self._looked_at:
+        elif self._sampled_at:
             used = time_s / elapsed_s if elapsed_s > 0 else 0.0
         else:
             used = time_s / max(uptime_s - start_ticks / TICKS_PER_S, 1.0)
@@ -122,7 +122,7 @@ class ProcessTable:
 
 @lru_cache(maxsize=1024)
 def user_name(uid: int) -> str:
-    """Name of a user, its number where there is no name."""
+    """Return the name of a user, or the UID as text if it has no name."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

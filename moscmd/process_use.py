@@ -1,7 +1,6 @@
-"""What a process that is away really uses, put into the columns of ps.
+"""Puts the real CPU and memory usage of a migrated process into the output of ps.
 
-Owns which columns those are and how ps writes them. At home ps sees only what stayed there: a few kilobytes and
-no CPU time.
+On the home node, ps sees only the deputy, which has a few kilobytes of memory and uses no CPU time.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ _FIELD = re.compile(r"\S+")
 
 
 def use_of(place: Place, pid: int) -> dict[str, str]:
-    """Texts for the columns TIME, %CPU, RSS and %MEM, as far as they are known."""
+    """Return the values for the TIME, %CPU, RSS and %MEM columns, leaving out unknown ones."""
     texts: dict[str, str] = {}
     if place.cpu_s is not None:
         hours, rest = divmod(int(place.cpu_s), 3600)
@@ -29,7 +28,7 @@ def use_of(place: Place, pid: int) -> dict[str, str]:
 
 
 def with_true_use(line: str, titles: list[str], use: dict[str, str]) -> str:
-    """A line of ps with the fields of these titles replaced; columns stay where they are if there is room."""
+    """Replace the fields named in `use` in a line of ps output, keeping the alignment where they fit."""
     last = next((titles.index(name) for name in ("COMMAND", "CMD") if name in titles), len(titles))
     fields = list(_FIELD.finditer(line))[:last]
     for title, field in reversed(list(zip(titles, fields, strict=False))):

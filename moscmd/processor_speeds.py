@@ -1,12 +1,9 @@
-"""Speeds of the processors openMosix knew by name, for `mosctl setyard` and `mosctl getspeed`.
-
-Owns the table of openmosix.md 5.6 and the rule for guessing a name from a speed.
-"""
+"""The original openMosix table of processor names and speeds, for `mosctl setyard` and `mosctl getspeed`."""
 
 from __future__ import annotations
 
 CLOSE_ENOUGH = 0.06
-"""A speed within 6 per cent of an entry is named after it."""
+"""A speed within 6 percent of a table entry is reported under that entry's name."""
 
 SPEEDS = {
     "386/16": 16, "386/33": 47, "486/25": 113, "486/50": 215, "486/66": 270, "486/100": 422,
@@ -30,13 +27,13 @@ _FAMILIES = {
 
 
 def speed_of(name: str) -> int | None:
-    """Speed of a processor in any of its spellings, None for one that is not in the table."""
+    """Return the speed of a processor given in any accepted spelling, or None if it is not in the table."""
     family, _, clock = name.upper().replace("-", "/").replace("_", "/").rpartition("/")
     return SPEEDS.get(f"{_FAMILIES.get(family, family)}/{clock}")
 
 
 def nearest(speed: int) -> tuple[str, bool] | None:
-    """Name of the entry closest to a speed and whether it is exact; None when none is close enough."""
+    """Return the processor closest to `speed` and whether the match is exact, or None if none is close enough."""
     name = min(SPEEDS, key=lambda entry: abs(SPEEDS[entry] - speed))
     if abs(SPEEDS[name] - speed) > CLOSE_ENOUGH * SPEEDS[name]:
         return None

@@ -1,22 +1,19 @@
-"""What the processors of this machine did between two looks, as the line of top that says so.
-
-Owns reading the first line of /proc/stat and nothing else.
-"""
+"""Computes top's "%Cpu(s)" line for this machine from the first line of /proc/stat."""
 
 from __future__ import annotations
 
 SHOWN = (("us", 0), ("sy", 2), ("ni", 1), ("id", 3), ("wa", 4), ("hi", 5), ("si", 6), ("st", 7))
-"""top's words and the column of /proc/stat that each stands for."""
+"""top's labels, each with the column of /proc/stat that it stands for."""
 
 
 class ProcessorUse:
-    """Remembers the counters from one look to the next; the first look is about all time since the start."""
+    """CPU usage between consecutive calls of `line`. The first call covers the time since boot."""
 
     def __init__(self) -> None:
         self._before = [0] * len(SHOWN)
 
     def line(self) -> str:
-        """Shares in per cent since the last look."""
+        """Return the "%Cpu(s)" line for the time since the previous call."""
         with open("/proc/stat", encoding="ascii") as stat:
             now = [int(word) for word in stat.readline().split()[1 : len(SHOWN) + 1]]
         spent = [max(0, after - before) for after, before in zip(now, self._before, strict=True)]

@@ -1,7 +1,7 @@
 """The command `setpe`: checks, installs, shows and removes the static node map.
 
-Owns its options, which are the original's (openmosix.md section 3), and the order of steps: check everything,
-install the file, tell the daemon or start it, and put the old file back when that fails.
+The options follow the original setpe. To install a map, it validates everything, writes the file, and reloads or starts
+the daemon. If that last step fails, it restores the old file.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> CommandParser:
-    """The options of setpe."""
-    made = CommandParser(
+    """Build the argument parser of setpe."""
+    arg_parser = CommandParser(
         "setpe",
         "Configure the nodes of the cluster from a map instead of finding them by multicast.",
         """setpe -w -f /etc/openmosix.map    check the map and use it
@@ -42,24 +42,24 @@ def parser() -> CommandParser:
            setpe -r                          show the map in use
            setpe -off                        stop openMosix and forget the map""",
     )
-    made.add_argument("-w", dest="write", action="store_true", help="use a map, unless it renumbers this node")
-    made.add_argument("-W", dest="force", action="store_true", help="use a map, even if it renumbers this node")
-    made.add_argument("-c", dest="check", action="store_true", help="only check a map; exit status 0 if it is good")
-    made.add_argument("-r", dest="show", action="store_true", help="show the map in use")
-    made.add_argument("-off", dest="off", action="store_true", help="stop the daemon and forget the map")
-    made.add_argument("--keep-map", action="store_true", help="with -off: keep a map that setpe has installed")
-    made.add_argument(
+    arg_parser.add_argument("-w", dest="write", action="store_true", help="use a map, unless it renumbers this node")
+    arg_parser.add_argument("-W", dest="force", action="store_true", help="use a map, even if it renumbers this node")
+    arg_parser.add_argument("-c", dest="check", action="store_true", help="only check a map; exit status 0 if it is good")
+    arg_parser.add_argument("-r", dest="show", action="store_true", help="show the map in use")
+    arg_parser.add_argument("-off", dest="off", action="store_true", help="stop the daemon and forget the map")
+    arg_parser.add_argument("--keep-map", action="store_true", help="with -off: keep a map that setpe has installed")
+    arg_parser.add_argument(
         "-f",
         dest="file",
         metavar="FILE",
         help="the map (default: stdin), or where -r writes it (-: stdout)",
     )
-    made.add_argument(
+    arg_parser.add_argument(
         "-p", dest="node", metavar="ID", help="this node's number, if the map has several of its addresses"
     )
-    made.add_argument("-g", dest="gateways", metavar="N", help="most gateways between two nodes (0-2); has no effect")
-    made.add_argument("-n", dest="network", metavar="inet", choices=("inet",), help="network family; only inet")
-    return made
+    arg_parser.add_argument("-g", dest="gateways", metavar="N", help="most gateways between two nodes (0-2); has no effect")
+    arg_parser.add_argument("-n", dest="network", metavar="inet", choices=("inet",), help="network family; only inet")
+    return arg_parser
 
 
 def _setpe(arguments: Sequence[str]) -> int:
@@ -165,7 +165,7 @@ def _write(file: str, text: str) -> None:
 
 
 def _node_in(table: StaticMap, text: str | None) -> int | None:
-    """The node that -p names; the map is asked, since there may be no daemon yet."""
+    """Resolve the argument of -p to a node number. Uses the map, since the daemon may not be running yet."""
     if text is None:
         return None
     if is_host(text):

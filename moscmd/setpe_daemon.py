@@ -1,8 +1,4 @@
-"""The daemon as `setpe` handles it: its map, starting it with a map, stopping it.
-
-Owns writing the map file so that it is there as a whole or not at all, and waiting until a daemon that was told
-to end has ended.
-"""
+"""Daemon control for `setpe`: reads the running map, installs a map file atomically, starts and stops omdiscd."""
 
 from __future__ import annotations
 
@@ -31,11 +27,11 @@ LOOK_S = 0.05
 
 
 def running_map() -> dict[str, Any] | None:
-    """The daemon's own number, whether it runs by a map, and all nodes as `table`; None without a daemon."""
+    """Return the daemon's `showmap` answer plus all nodes as a StaticMap in `table`, or None without a daemon."""
     try:
         answer = request("showmap")
     except MosixError as error:
-        if error.exit_status == EXIT_NO_DAEMON or error.code == "bad-answer":  # it ends, or starts anew
+        if error.exit_status == EXIT_NO_DAEMON or error.code == "bad-answer":  # it is exiting or restarting
             return None
         raise
     singles = map_of([(e["node"], IPv4Address(e["address"])) for e in answer["entries"] if e["count"] is not None])
@@ -49,7 +45,7 @@ def is_running() -> bool:
 
 
 def install(path: Path, text: str) -> Callable[[], None]:
-    """Put the map in place; returns what puts the old one back. Raises OSError."""
+    """Install the map file. Returns a function that restores the previous one. Raises OSError."""
     target = path.readlink() if path.is_symlink() else None
     before = path.read_bytes() if path.exists() and target is None else None
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -67,7 +63,7 @@ def install(path: Path, text: str) -> Callable[[], None]:
 
 
 def start_daemon(interface: str) -> None:
-    """Start omdiscd on an interface; it has become a daemon when this returns. Raises MosixError."""
+    """Start omdiscd on an interface and wait until it has daemonised. Raises MosixError."""
     beside = Path(sys.argv[0]).resolve().parent / "omdiscd"
     program = str(beside) if beside.exists() else shutil.which("omdiscd")
     if program is None:
@@ -81,11 +77,11 @@ def start_daemon(interface: str) -> None:
     if ended.returncode:
         lines = ended.stderr.strip().splitlines() or ["it gave no reason"]
         raise MosixError("not-started", f"omdiscd could not be started: {lines[-1]}", EXIT_FAILED)
-    sys.stderr.write(ended.stderr)  # its warnings
+    sys.stderr.write(ended.stderr)  # pass on its warnings
 
 
 def wait_for_number(node: int) -> None:
-    """Wait until the daemon runs as this node. Raises MosixError when it does not, and says why."""
+    """Wait until the daemon has taken the number `node`. Raises MosixError if it is in use or on timeout."""
     deadline = time.monotonic() + SETTLING_S
     while True:
         answer = running_map()
@@ -100,13 +96,13 @@ def wait_for_number(node: int) -> None:
 
 
 def remove(paths: Paths) -> None:
-    """Stop the daemon, wait for its end, and set the map aside as *.off. Raises MosixError."""
+    """Stop the daemon, wait for it to exit, and rename the map to *.off. Raises MosixError."""
     stop_daemon(paths)
     deactivate(paths.map_file)
 
 
 def stop_daemon(paths: Paths) -> None:
-    """Stop the daemon and wait for its end. Raises MosixError."""
+    """Stop the daemon and wait for it to exit. Raises MosixError."""
     pid = _daemon_pid(paths.pid_file)
     if pid is not None:
         os.kill(pid, signal.SIGTERM)

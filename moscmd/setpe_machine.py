@@ -1,4 +1,4 @@
-"""The earlier name of `omprotocol.this_machine`, for programs that import it."""
+"""Compatibility alias for `omprotocol.this_machine`."""
 
 from omprotocol.this_machine import find_own, own_addresses, resolve
 

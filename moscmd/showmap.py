@@ -1,7 +1,7 @@
-"""The command `showmap`: the map of the cluster in openMosix's form.
+"""The command `showmap`: prints the node map of the cluster.
 
-Owns how the map looks. The text is that of openMosix's own showmap: one row per node that is up, "alias" in
-place of the count for further addresses.
+The format is that of the original showmap: one row per node that is up, with "alias" in place of the count for
+additional addresses.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def _showmap(arguments: Sequence[str]) -> int:
 
 
 def _settled() -> dict[str, Any]:
-    """Return the map once the node has taken its number or cannot have it, or after JOINING_S."""
+    """Return the map once the node has either taken its number or failed to, or after JOINING_S."""
     deadline = time.monotonic() + JOINING_S
     while True:
         table = request("showmap")

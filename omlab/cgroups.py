@@ -1,8 +1,8 @@
-"""Control groups of a virtual cluster, version 1 and 2.
+"""The cgroups of a virtual cluster, for cgroup v1 and v2.
 
-Every node has one group per hierarchy, <base>/omlab-<lab>/node<K>, which is the root of what the node
-sees, and in it the leaf `init` where its processes start: a group with children and controllers must
-hold no processes itself (version 2). Removing a cluster thaws and kills what is left in the groups.
+Each node has one group per hierarchy, <base>/omlab-<lab>/node<K>, which is the root of its cgroup namespace. Its
+processes start in the leaf `init`, because in v2 a group with children and controllers cannot hold processes. Removing
+a cluster thaws and kills whatever is left in its groups.
 """
 
 import os
@@ -12,15 +12,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 _V2_CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
-_QUOTA_PERIOD_US = 100_000  # the kernel's own; a tenth of it settled a cluster no sooner
+_QUOTA_PERIOD_US = 100_000  # the kernel's default; with a tenth of it, a cluster balanced no faster
 
 
 @dataclass(frozen=True)
 class Hierarchy:
-    """One mounted cgroup hierarchy of the machine.
+    """One cgroup hierarchy mounted on this machine.
 
-    `mount_point` where the host has it, `base` the group below which clusters are made, `options` the
-    mount options that name it ("cpu,cpuacct", "name=systemd"; empty for version 2).
+    `base` is the group below which clusters are created. `options` are the mount options that identify the hierarchy
+    ("cpu,cpuacct", "name=systemd"; empty for v2).
     """
 
     mount_point: Path
@@ -47,7 +47,7 @@ def hierarchies() -> list[Hierarchy]:
             continue
         version = 2 if kind == "cgroup2" else 1
         options = "" if version == 2 else _naming_options(right.split()[2], own)
-        # Version 2 allows no processes in a group with children: start at the top, not below ourselves.
+        # In v2 a group with children cannot hold processes, so start at the root instead of our own group.
         base = point if version == 2 else point / own.get(options, "")
         if options not in found and base.is_dir():
             found[options] = Hierarchy(point, base, options, version)
@@ -63,10 +63,10 @@ def _naming_options(super_options: str, own: dict[str, str]) -> str:
 
 
 def make_node_groups(lab: str, node: int, quota_percent: int | None, cores: str | None) -> list[Path]:
-    """Make the groups of one node, and return them.
+    """Create the cgroups of one node and return them.
 
-    `quota_percent` is CPU time in percent of one core, `cores` a list like "0,2-3". Raises OSError when
-    a limit that was asked for cannot be set.
+    `quota_percent` is CPU time in percent of one core; `cores` is a list such as "0,2-3". Raises OSError if a requested
+    limit cannot be set.
     """
     groups: list[Path] = []
     limited: set[str] = set()
@@ -100,7 +100,7 @@ def _prepare(hierarchy: Hierarchy, group: Path) -> None:
 
 
 def set_quota(group: Path, percent: int) -> bool:
-    """Give a group of either version so much CPU time, in percent of one core; False when it has no such limit."""
+    """Set the CPU quota of a v1 or v2 group, in percent of one core. Returns False if it cannot be set."""
     quota_us = percent * _QUOTA_PERIOD_US // 100
     if (group / "cpu.max").exists():
         return _write(group / "cpu.max", f"{quota_us} {_QUOTA_PERIOD_US}")
@@ -131,14 +131,14 @@ def join(groups: list[Path]) -> None:
 
 
 def join_leaves(groups: list[Path]) -> None:
-    """Move this process into the leaf `init` of each group, made when missing."""
+    """Move this process into the leaf `init` of each group, creating it if necessary."""
     for group in groups:
         (group / "init").mkdir(exist_ok=True)
     join([group / "init" for group in groups])
 
 
 def lab_groups(lab: str) -> list[Path]:
-    """The groups of a cluster that exist, one per hierarchy."""
+    """Return the existing top-level groups of a cluster, one per hierarchy."""
     groups = [hierarchy.base / f"omlab-{lab}" for hierarchy in hierarchies()]
     return [group for group in groups if group.is_dir()]
 
@@ -162,7 +162,7 @@ def remove_lab_groups(lab: str, deadline_s: float = 30.0) -> list[Path]:
 def _empty_and_remove(top: Path) -> None:
     for directory, _, files in os.walk(top, topdown=False):
         group = Path(directory)
-        # A frozen process of version 1 does not even die of SIGKILL.
+        # In v1, even SIGKILL does not end a frozen process.
         if "freezer.state" in files:
             _write(group / "freezer.state", "THAWED")
         if "cgroup.freeze" in files:

@@ -1,10 +1,10 @@
-"""A cluster of virtual nodes on one machine, for trying and for tests.
+"""A cluster of virtual nodes on one machine, for experiments and tests.
 
     with Cluster(3) as cluster:
         cluster.nodes[1].run(["showmap"])
 
-As a context manager it ends with its owner, however that ends. Nothing of the machine's network, files or
-processes is touched, and nothing is left behind, but that a large one raises the limit of directories watched.
+The cluster is removed when its owner exits, for whatever reason. It does not touch the machine's network, files or
+processes. The only lasting change is that a large cluster raises fs.inotify.max_user_watches.
 """
 
 import base64
@@ -24,17 +24,20 @@ from omlab.node import Node, wait_for
 
 _KEEPER_TIMEOUT_S = 120.0
 _WATCHES_LIMIT = Path("/proc/sys/fs/inotify/max_user_watches")
-_WATCHES_OF_A_MACHINE = 1 << 15
+_WATCHES_PER_NODE = 1 << 15
 _serial = itertools.count(1)
 
 
 class Cluster:
-    """Make `count` nodes (1 to 99), numbered from 1, with omdiscd on each unless start_daemon is False.
+    """A cluster of `count` nodes (1 to 99), numbered from 1. Each runs omdiscd unless `start_daemon` is False.
 
-    name: default is unique to this process and carries OPENMOSIX_TEST_RUN. quota_percent: CPU time of each
-    node in percent of one core. cores: one list ("0,2-3") per node, or one for all. same_key: whether
-    the nodes share a cluster key; without it each daemon makes its own. detached: outlive this process
-    (omlab up). Raises OSError or RuntimeError with the reason; then nothing is left behind. Blocks.
+    name: by default unique to this process, and prefixed with OPENMOSIX_TEST_RUN if that is set.
+    quota_percent: CPU time of each node, in percent of one core.
+    cores: one CPU list ("0,2-3") per node, or one for all nodes.
+    same_key: give all nodes the same cluster key; otherwise each daemon generates its own.
+    detached: let the cluster outlive this process, as `omlab up` does.
+
+    The constructor blocks until the cluster is up. On failure it cleans up and raises OSError or RuntimeError.
     """
 
     def __init__(
@@ -59,7 +62,7 @@ class Cluster:
                 raise ValueError(f"cores are given for {len(cores)} nodes, but there are {count}")
         _allow_watches(count)
         key = base64.b64encode(os.urandom(32)).decode()
-        order = {
+        request = {
             "name": self.name,
             "nodes": count,
             "detached": detached,
@@ -76,7 +79,7 @@ class Cluster:
             cwd="/",
         )
         try:
-            self.nodes = self._make(order)
+            self.nodes = self._make(request)
             if start_daemon:
                 for node in self.nodes.values():
                     node.start_daemon(wait=False)
@@ -86,13 +89,13 @@ class Cluster:
             self.down()
             raise
         if detached:
-            self._let_go()
+            self._detach()
 
-    def _make(self, order: dict[str, Any]) -> dict[int, Node]:
+    def _make(self, request: dict[str, Any]) -> dict[int, Node]:
         assert self._keeper is not None
         assert self._keeper.stdin is not None
         assert self._keeper.stdout is not None
-        self._keeper.stdin.write(json.dumps(order).encode() + b"\n")
+        self._keeper.stdin.write(json.dumps(request).encode() + b"\n")
         self._keeper.stdin.flush()
         line = self._keeper.stdout.readline()
         answer = json.loads(line) if line else {"error": "the keeper died"}
@@ -103,12 +106,12 @@ class Cluster:
             raise RuntimeError(f"no cluster: the record of {self.name} is not readable")
         return open_nodes(lab)
 
-    def _let_go(self) -> None:
+    def _detach(self) -> None:
         assert self._keeper is not None
         for pipe in (self._keeper.stdin, self._keeper.stdout):
             if pipe is not None:
                 pipe.close()
-        # Not waited for: it is to outlive us, and PID 1 of the machine will reap it.
+        # Do not wait for the keeper: it must outlive us, and the machine's init will reap it.
         self._keeper.returncode = 0
         self._keeper = None
 
@@ -143,23 +146,23 @@ class Cluster:
         self.down()
 
     def wait_for(self, predicate: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
-        """Poll until the predicate gives something true; TimeoutError says what was waited for."""
+        """Poll until the predicate returns a true value, and return that. Raises TimeoutError naming `what`."""
         return wait_for(predicate, what, timeout_s)
 
     def logs(self) -> str:
-        """All daemons' logs, for a failed test's message."""
+        """Return the logs of all daemons, for the message of a failed test."""
         return "".join(f"--- node {number}\n{node.log()}" for number, node in self.nodes.items())
 
 
 def open_nodes(lab: state.Lab) -> dict[int, Node]:
-    """The nodes of a running cluster by number."""
+    """Return the nodes of a running cluster, by node number."""
     return {number: Node(lab.name, number, init, lab.keeper.pid) for number, init in lab.nodes.items()}
 
 
 def take_down(name: str, timeout_s: float = 60.0) -> list[str]:
-    """Remove a cluster by its name, also one whose keeper died. Blocks.
+    """Remove a cluster by name, even if its keeper process has died. Blocks.
 
-    Returns one line for everything that could not be removed (none, normally).
+    Returns one line for each thing that could not be removed, normally none.
     """
     directory = state.lab_directory(name)
     keeper = _keeper_of(name)
@@ -198,8 +201,8 @@ def _stop(keeper: state.Process, timeout_s: float) -> None:
 
 
 def _allow_watches(nodes: int) -> None:
-    """Every node watches its directories, as a machine does; here they all count against one limit."""
-    wanted = nodes * _WATCHES_OF_A_MACHINE
-    with contextlib.suppress(OSError):  # it is the administrator's here: the nodes then say what they cannot watch
+    """Raise the inotify watch limit. Each node needs as many watches as a real machine, but all share one limit."""
+    wanted = nodes * _WATCHES_PER_NODE
+    with contextlib.suppress(OSError):  # if the limit is not writable, the nodes report what they cannot watch
         if int(_WATCHES_LIMIT.read_text()) < wanted:
             _WATCHES_LIMIT.write_text(str(wanted))

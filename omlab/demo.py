@@ -1,8 +1,8 @@
-"""The demonstration behind `make demo`, about a minute long.
+"""The demonstration behind `make demo`. It takes about a minute.
 
-Three virtual nodes; six CPU-bound jobs of an ordinary user on node 1 spread over all, one of them is moved by
-hand, all come home, and their output is checked against the same jobs run without moving. It leaves
-nothing behind, whether it succeeds, fails or is interrupted.
+An ordinary user starts six CPU-bound jobs on node 1 of three virtual nodes. The jobs spread over the cluster, one is
+moved manually, and then all are brought home. Their output is compared with that of the same jobs run without
+migration. The cluster is removed on success, failure or interruption.
 """
 
 import os
@@ -24,12 +24,12 @@ from omprotocol.paths import Paths
 
 NODES = 3
 JOBS = 6
-QUOTA_PERCENT = 60  # of one core for each node: that three fit on two cores, and that spreading pays
+QUOTA_PERCENT = 60  # of one core per node, so that three nodes fit on two cores and spreading pays off
 AWAY_S = 5.0
 _STEP_TIMEOUT_S = 120.0
 _LOG_LINES = 15
 
-# Works for the given number of rounds; for -1, until the file `enough` appears.
+# Runs for the given number of rounds or, with -1, until the file `enough` exists.
 JOB_PROGRAM = """\
 import hashlib, os, sys
 seed, rounds = sys.argv[1].encode(), int(sys.argv[2])
@@ -45,11 +45,11 @@ while done != rounds:
 
 
 class DemoFailed(Exception):
-    """Something did not go as it must; the text is for the user."""
+    """A step of the demonstration failed. The message is meant for the user."""
 
 
 class Demo:
-    """One run. `run` tells the story and raises DemoFailed, or errors of the cluster."""
+    """One run of the demonstration. `run` raises DemoFailed, or passes on errors from the cluster."""
 
     def __init__(self, cluster: Cluster, view: View) -> None:
         self._cluster = cluster
@@ -66,8 +66,8 @@ class Demo:
         return sum(self._moves.values())
 
     def run(self) -> None:
-        """The whole story. Blocks for about a minute."""
-        self._meet()
+        """Run all steps. Blocks for about a minute."""
+        self._wait_for_map()
         self._start_jobs()
         self._spread()
         self._watch(AWAY_S)
@@ -77,7 +77,7 @@ class Demo:
         rounds = self._finish()
         self._check(rounds)
 
-    def _meet(self) -> None:
+    def _wait_for_map(self) -> None:
         def all_known() -> bool:
             told = self._home.run(["showmap"]).stdout
             return len(re.findall(r"^0x", told, re.MULTILINE)) == NODES
@@ -159,7 +159,7 @@ class Demo:
         checks = []
         for number, count in enumerate(rounds, 1):
             node = self._cluster.nodes[(number - 1) % NODES + 1]
-            # The program as text: on the other nodes its file does not exist.
+            # Pass the program with -c, because its file exists only on node 1.
             command = [_python(), "-c", JOB_PROGRAM, f"seed {number}", str(count)]
             checks.append(node.popen(command, user=ORDINARY_USER, stdout=PIPE, stderr="stdout"))
         for number, check in enumerate(checks, 1):
@@ -175,7 +175,7 @@ class Demo:
     def _until(self, condition: Callable[[], bool], what: str) -> None:
         end = time.monotonic() + _STEP_TIMEOUT_S
         while True:
-            self._look()
+            self._poll_jobs()
             self._view.show(self._jobs)
             if condition():
                 return
@@ -183,7 +183,7 @@ class Demo:
                 raise DemoFailed(f"waited {_STEP_TIMEOUT_S:g} s for {what}")
             time.sleep(0.1)
 
-    def _look(self) -> None:
+    def _poll_jobs(self) -> None:
         for job in self._jobs:
             job.rounds = self._output(job.name).count(b"\n")
             try:
@@ -205,7 +205,7 @@ def _python() -> str:
     return str(system if system.exists() else Path(sys.base_prefix) / "bin/python3")
 
 
-def _explain(cluster: Cluster | None) -> None:
+def _print_logs(cluster: Cluster | None) -> None:
     for number, node in (cluster.nodes if cluster is not None else {}).items():
         lines = _last_lines(node)
         if lines:
@@ -229,7 +229,7 @@ def main() -> int:
             try:
                 demo.run()
             except BaseException:
-                _explain(cluster)
+                _print_logs(cluster)
                 raise
     except KeyboardInterrupt:
         print("\nInterrupted; nothing is left behind.", file=sys.stderr)

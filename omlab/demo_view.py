@@ -1,7 +1,6 @@
-"""What the demonstration shows: a picture of the nodes with the jobs on them, redrawn in place.
+"""The display of the demonstration: the nodes and the jobs on them.
 
-Draws on a terminal; elsewhere it prints a line whenever a job has changed its place. Knows nothing of
-how jobs are moved.
+On a terminal the picture is redrawn in place. Otherwise a line is printed whenever a job changes nodes.
 """
 
 import sys
@@ -15,7 +14,7 @@ _PLAIN = "\x1b[0m"
 
 @dataclass
 class Job:
-    """One job as shown: its name, PID at home, node it runs on, finished rounds."""
+    """One job in the display: its name, its PID at home, its current node and its completed rounds."""
 
     name: str
     pid: int
@@ -24,7 +23,7 @@ class Job:
 
 
 class View:
-    """The picture of `nodes` nodes on standard output."""
+    """Draws `nodes` nodes and their jobs on standard output."""
 
     def __init__(self, nodes: int) -> None:
         self._nodes = nodes
@@ -34,13 +33,13 @@ class View:
         self._places: list[int] = []
 
     def say(self, text: str) -> None:
-        """A line of the story, above the picture."""
+        """Print a line of narration above the picture."""
         self._erase()
         print(text, flush=True)
         self._drawn_at = 0.0
 
     def show(self, jobs: list[Job]) -> None:
-        """Draw, when it is time to."""
+        """Update the display. On a terminal, redraws are limited to one per _REDRAW_S."""
         places = [job.node for job in jobs]
         if not self._live:
             if places != self._places:

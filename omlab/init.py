@@ -1,9 +1,8 @@
-"""PID 1 of a virtual node: reaps, and starts programs on request.
+"""PID 1 of a virtual node: reaps children and starts programs on request.
 
-Requests come over a SOCK_SEQPACKET unix socket that the machine outside can reach. A program started here
-has its standard descriptors either from the caller (pipes) or opened inside the node: a descriptor opened
-in another mount namespace could not be checkpointed. Never blocks on a caller, and a caller that goes
-away hurts nobody.
+Requests arrive from outside the node on a SOCK_SEQPACKET unix socket. A program's standard descriptors are either pipes
+from the caller or are opened inside the node, because CRIU cannot dump a file opened in another mount namespace. The
+loop never blocks on a caller, and tolerates one that disconnects.
 """
 
 import array
@@ -21,17 +20,17 @@ from typing import Any, NoReturn
 from omlab import kernel
 
 REQUEST_BYTES_MAX = 1 << 17
-# A caller passes the pipe that closes at exec, and at most three standard descriptors.
+# A caller passes one close-on-exec pipe, which signals the exec, and at most three standard descriptors.
 _PASSED_MAX = 4
 
 
 class Init:
-    """The loop of PID 1. `listener` is the request socket."""
+    """The event loop of PID 1. `listener` is the request socket."""
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
         self._selector = selectors.DefaultSelector()
-        # Caller of each running program, by PID in the node; only those that still listen.
+        # The connected caller of each running program, by the program's PID in the node.
         self._callers: dict[int, socket.socket] = {}
         self._tied: dict[socket.socket, int] = {}
 
@@ -97,7 +96,7 @@ class Init:
             _send(caller, {"error": str(error)})
             return
         if pid == 0:
-            _become(request, descriptors, terminal)
+            _exec_program(request, descriptors, terminal)
         self._callers[pid] = caller
         if request.get("tied"):
             self._tied[caller] = pid
@@ -146,15 +145,15 @@ def _signal_group(pid: int, number: int) -> None:
         pass
 
 
-def _become(request: dict[str, Any], passed: list[int], terminal: int) -> NoReturn:
-    """In the child: turn into the requested program. Reports a failure on its standard error, status 127."""
+def _exec_program(request: dict[str, Any], passed: list[int], terminal: int) -> NoReturn:
+    """In the forked child: exec the requested program. On failure, print the error and exit with status 127."""
     try:
         signal.set_wakeup_fd(-1)
         os.setsid()
         user, home = request.get("user"), "/root"
-        # The first one closes by itself when the program has taken over: the caller waits for that.
+        # The first passed descriptor is closed by exec, which tells the waiting caller that the program has started.
         started = fcntl.fcntl(passed[0], fcntl.F_DUPFD_CLOEXEC, 64)
-        places = request["stdio"]
+        stdio_specs = request["stdio"]
         if user:
             entry = pwd.getpwnam(user)
             home = entry.pw_dir
@@ -163,11 +162,11 @@ def _become(request: dict[str, Any], passed: list[int], terminal: int) -> NoRetu
             os.initgroups(user, entry.pw_gid)
             os.setresgid(entry.pw_gid, entry.pw_gid, entry.pw_gid)
             os.setresuid(entry.pw_uid, entry.pw_uid, entry.pw_uid)
-        _take_descriptors(places, passed[1:], terminal)
+        _take_descriptors(stdio_specs, passed[1:], terminal)
         os.closerange(3, started)
         os.closerange(started + 1, 4096)
-        if "terminal" in places:
-            fcntl.ioctl(places.index("terminal"), termios.TIOCSCTTY, 0)
+        if "terminal" in stdio_specs:
+            fcntl.ioctl(stdio_specs.index("terminal"), termios.TIOCSCTTY, 0)
         environment = {"HOME": home, "USER": user or "root", "LOGNAME": user or "root", **request["environment"]}
         os.chdir(request.get("directory") or home)
         os.umask(0o022)
@@ -178,10 +177,10 @@ def _become(request: dict[str, Any], passed: list[int], terminal: int) -> NoRetu
     os._exit(127)
 
 
-def _take_descriptors(places: list[str], passed: list[int], terminal: int) -> None:
-    """Make 0, 1 and 2 of what the request names: "terminal", "passed" (in order), or a path to open."""
+def _take_descriptors(stdio_specs: list[str], passed: list[int], terminal: int) -> None:
+    """Set up descriptors 0, 1 and 2. Each is given as "terminal", "passed" (the next passed one) or a path."""
     chosen = []
-    for number, place in enumerate(places):
+    for number, place in enumerate(stdio_specs):
         if place == "terminal":
             chosen.append(terminal)
         elif place == "passed":
@@ -189,7 +188,7 @@ def _take_descriptors(places: list[str], passed: list[int], terminal: int) -> No
         else:
             flags = os.O_RDONLY if number == 0 else os.O_WRONLY | os.O_CREAT | os.O_APPEND
             chosen.append(os.open(place, flags, 0o644))
-    # Out of the way first: one of them may itself be 0, 1 or 2.
+    # Move them to high numbers first, since one of them may already be 0, 1 or 2.
     high = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, 64) for descriptor in chosen]
     for number, descriptor in enumerate(high):
         os.dup2(descriptor, number)

@@ -1,8 +1,8 @@
-"""The keeper: the one process that makes a virtual cluster, holds it and removes it.
+"""The keeper: the supervisor process that creates a virtual cluster, keeps it alive and removes it.
 
-It is the parent of every node's PID 1 and lives in the network namespace of the bridge. It ends the
-cluster when its owner is gone or closes its standard input, on SIGTERM, and never before. When it is
-itself killed, the nodes die with it, and `omlab down` removes the cgroups and the directory.
+It is the parent of every node's PID 1 and runs in the bridge's network namespace. It removes the cluster on SIGTERM
+and, unless the cluster is detached, when its owner exits or closes the keeper's standard input. If the keeper is
+killed, the nodes die with it, and `omlab down` removes the cgroups and the state directory.
 """
 
 import json
@@ -29,17 +29,17 @@ _NODE_NAMESPACES = (
 
 
 def main() -> NoReturn:
-    """Read the order (one JSON line on standard input), make the cluster, say so, hold it, remove it.
+    """Read the request from standard input, create the cluster, reply, wait until it must end, and remove it.
 
-    The order: name, nodes, detached, quota_percent, cores (a list per node or None), keys (per node).
-    The answer: one JSON line, {"ok": true} or {"error": "…"}.
+    The request is one JSON line: name, nodes, detached, quota_percent, cores (a list per node, or None), keys (per
+    node). The reply is one JSON line, {"ok": true} or {"error": "…"}.
     """
     kernel.reset_signals()
-    # End of file alone is not enough: a fork of the owner may hold the pipe open.
+    # Watch the owner too: end of file is not enough, because a fork of the owner may keep the pipe open.
     owner = os.pidfd_open(os.getppid())
-    order = json.loads(sys.stdin.buffer.readline())
+    spec = json.loads(sys.stdin.buffer.readline())
     wake = _wake_on_termination()
-    name = order["name"]
+    name = spec["name"]
     nodes: dict[int, int] = {}
     try:
         _claim(name)
@@ -48,9 +48,9 @@ def main() -> NoReturn:
         sys.exit(1)
     failed = False
     try:
-        _build(order, nodes)
+        _build(spec, nodes)
         _answer({"ok": True})
-        _hold([wake] if order["detached"] else [wake, owner, sys.stdin.fileno()])
+        _wait_for_shutdown([wake] if spec["detached"] else [wake, owner, sys.stdin.fileno()])
     except (OSError, RuntimeError) as error:
         failed = True
         _answer({"error": str(error)})
@@ -70,7 +70,7 @@ def _claim(name: str) -> None:
 
 
 def _answer(message: dict[str, Any]) -> None:
-    # The one who asked may be gone; then nobody needs the answer.
+    # The owner may have exited, in which case the reply is not needed.
     try:
         sys.stdout.write(json.dumps(message) + "\n")
         sys.stdout.flush()
@@ -86,8 +86,8 @@ def _wake_on_termination() -> int:
     return read_end
 
 
-def _build(order: dict[str, Any], nodes: dict[int, int]) -> None:
-    name, count = order["name"], order["nodes"]
+def _build(spec: dict[str, Any], nodes: dict[int, int]) -> None:
+    name, count = spec["name"], spec["nodes"]
     directory = state.lab_directory(name)
     kernel.set_process_name("omlab")
     kernel.adopt_orphans()
@@ -95,10 +95,10 @@ def _build(order: dict[str, Any], nodes: dict[int, int]) -> None:
     network.make_bridge()
     addresses = {number: network.address(number) for number in range(1, count + 1)}
     host_cgroups = cgroups.hierarchies()
-    gates: dict[int, tuple[int, int]] = {}
+    sync_pipes: dict[int, tuple[int, int]] = {}
     for number in addresses:
-        cores = order["cores"][number - 1] if order["cores"] else None
-        groups = cgroups.make_node_groups(name, number, order["quota_percent"], cores)
+        cores = spec["cores"][number - 1] if spec["cores"] else None
+        groups = cgroups.make_node_groups(name, number, spec["quota_percent"], cores)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         listener.bind(str(directory / f"node{number}.socket"))
         listener.listen(64)
@@ -108,42 +108,42 @@ def _build(order: dict[str, Any], nodes: dict[int, int]) -> None:
         if pid == 0:
             os.close(go_write)
             os.close(ready_read)
-            for other_go, other_ready in gates.values():
+            for other_go, other_ready in sync_pipes.values():
                 os.close(other_go)
                 os.close(other_ready)
-            key = order["keys"][number - 1] if order["keys"] else ""
-            _be_node(number, directory / "root", addresses, key, host_cgroups, listener, go_read, ready_write)
+            key = spec["keys"][number - 1] if spec["keys"] else ""
+            _run_node(number, directory / "root", addresses, key, host_cgroups, listener, go_read, ready_write)
         nodes[number] = pid
-        gates[number] = (go_write, ready_read)
+        sync_pipes[number] = (go_write, ready_read)
         os.close(go_read)
         os.close(ready_write)
         listener.close()
     for number, pid in nodes.items():
         network.plug_in(number, pid)
-        os.write(gates[number][0], b"go")
-    for number, (go, ready) in gates.items():
-        told = b""
+        os.write(sync_pipes[number][0], b"go")
+    for number, (go, ready) in sync_pipes.items():
+        report = b""
         while part := os.read(ready, 4096):
-            told += part
-        if told != b"ready":
-            raise RuntimeError(f"node {number} did not start: {told.decode() or 'it died'}")
+            report += part
+        if report != b"ready":
+            raise RuntimeError(f"node {number} did not start: {report.decode() or 'it died'}")
         os.close(go)
         os.close(ready)
     processes = {number: state.Process.of(pid) for number, pid in nodes.items()}
-    state.Lab(name, state.Process.of(os.getpid()), processes, order["detached"]).save()
+    state.Lab(name, state.Process.of(os.getpid()), processes, spec["detached"]).save()
 
 
 def _fork_init(groups: list[Path]) -> int:
-    """Fork PID 1 of a new node; returns its PID, or 0 inside it.
+    """Fork PID 1 of a new node. Returns its PID in the keeper, and 0 in the new process.
 
-    unshare(2) gives the new PID namespace to the next child only, hence a process in between, which
-    ends at once and leaves PID 1 to the keeper.
+    After unshare(2), only children enter the new PID namespace. So an intermediate process unshares, forks and exits at
+    once, and the keeper adopts PID 1.
     """
     read_end, write_end = os.pipe2(os.O_CLOEXEC)
     between = os.fork()
     if between == 0:
         try:
-            # The group a process is in when it unshares becomes the root of what it sees.
+            # The cgroup of a process at unshare(2) becomes the root of its cgroup namespace.
             cgroups.join(groups)
             kernel.unshare(_NODE_NAMESPACES)
             cgroups.join_leaves(groups)
@@ -157,15 +157,15 @@ def _fork_init(groups: list[Path]) -> int:
             os.write(write_end, f"!{error}".encode())
         os._exit(0)
     os.close(write_end)
-    told = os.read(read_end, 4096).decode()
+    report = os.read(read_end, 4096).decode()
     os.close(read_end)
     os.waitpid(between, 0)
-    if not told.isdigit():
-        raise RuntimeError(f"no namespaces for a node: {told.lstrip('!')}")
-    return int(told)
+    if not report.isdigit():
+        raise RuntimeError(f"no namespaces for a node: {report.lstrip('!')}")
+    return int(report)
 
 
-def _be_node(
+def _run_node(
     number: int,
     root: Path,
     addresses: dict[int, str],
@@ -176,7 +176,7 @@ def _be_node(
     ready: int,
 ) -> NoReturn:
     try:
-        # Only after the process in between has gone, or its end would count as the parent's.
+        # Wait until the intermediate process has exited. Its exit would trigger the parent-death signal set below.
         if os.read(go, 2) != b"go":
             os._exit(1)
         os.close(go)
@@ -203,9 +203,9 @@ def _be_node(
     os._exit(1)
 
 
-def _hold(watched: list[int]) -> None:
+def _wait_for_shutdown(watched: list[int]) -> None:
     null = os.open("/dev/null", os.O_RDWR)
-    # Whoever waits for our output to end must not wait for the cluster to end.
+    # Release our output pipes, or a process that reads them to the end would block until the cluster ends.
     os.dup2(null, 1)
     os.dup2(null, 2)
     select.select(watched, [], [])
@@ -217,7 +217,7 @@ def _remove(name: str, nodes: dict[int, int]) -> None:
             os.kill(pid, signal.SIGKILL)
         except ProcessLookupError:
             pass
-    # Frozen processes hold up the end of PID 1; emptying the groups thaws them.
+    # Frozen processes would keep PID 1 from exiting. Removing the groups thaws them.
     cgroups.remove_lab_groups(name)
     end = time.monotonic() + 30
     while time.monotonic() < end:

@@ -1,7 +1,7 @@
-"""The few system calls the virtual cluster needs and Python 3.11 does not offer.
+"""ctypes wrappers for the system calls that the virtual cluster needs and Python 3.11 lacks.
 
-Owns namespaces, mounts and process attributes by ctypes. Every function raises OSError with the
-arguments in its text; none retries and none falls back.
+They cover namespaces, mounts and process attributes. A failure raises OSError with the arguments in its message; there
+are no retries or fallbacks.
 """
 
 import ctypes
@@ -28,7 +28,7 @@ _MNT_DETACH = 2
 _PR_SET_PDEATHSIG = 1
 _PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER = 36
-# x86_64 and arm64 numbers of the calls glibc has no wrapper for, or wraps with restrictions.
+# System call numbers of pivot_root, which glibc does not wrap, and rt_sigaction, whose wrapper rejects some signals.
 _NUMBERS = {"x86_64": (155, 13), "aarch64": (41, 134)}
 _SIGNALS_MAX = 64
 
@@ -42,7 +42,7 @@ def _check(result: int, what: str) -> None:
 
 
 def unshare(flags: int) -> None:
-    """Leave the namespaces named by the CLONE_NEW* flags for new ones (PID: for the next child)."""
+    """unshare(2): enter new namespaces as given by CLONE_NEW* flags. A new PID namespace applies only to children."""
     _check(_libc.unshare(ctypes.c_int(flags)), f"unshare {flags:#x}")
 
 
@@ -54,7 +54,7 @@ def mount(source: str, target: Path | str, kind: str = "", flags: int = 0, optio
 
 
 def unmount_detached(target: str) -> None:
-    """Take a mount tree out of the name space at once, busy or not."""
+    """Detach a mount tree from the namespace immediately, even if it is busy (MNT_DETACH)."""
     _check(_libc.umount2(target.encode(), ctypes.c_int(_MNT_DETACH)), f"umount {target}")
 
 
@@ -65,27 +65,27 @@ def pivot_root(new_root: str, put_old: str) -> None:
 
 
 def set_hostname(name: str) -> None:
-    """Name of this UTS namespace."""
+    """Set the host name of this UTS namespace."""
     _check(_libc.sethostname(name.encode(), ctypes.c_size_t(len(name.encode()))), f"sethostname {name}")
 
 
 def die_with_parent() -> None:
-    """SIGKILL for this process when the thread that is its parent ends."""
+    """Have the kernel send SIGKILL to this process when its parent thread exits."""
     _check(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0), "prctl PDEATHSIG")
 
 
 def adopt_orphans() -> None:
-    """Descendants whose parents end become children of this process."""
+    """Become a subreaper: orphaned descendants become children of this process."""
     _check(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "prctl CHILD_SUBREAPER")
 
 
 def set_process_name(name: str) -> None:
-    """Name in ps, at most 15 bytes."""
+    """Set the name that ps shows, truncated to 15 bytes."""
     _check(_libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0), "prctl NAME")
 
 
 def reset_signals() -> None:
-    """Every signal to its default action and none blocked, as a program expects to be started."""
+    """Reset every signal to its default action and unblock all, as a newly started program expects."""
     for number in range(1, _SIGNALS_MAX + 1):
         if number not in (signal.SIGKILL, signal.SIGSTOP):
             _set_default(number)
@@ -93,10 +93,10 @@ def reset_signals() -> None:
 
 
 def reset_ignored_internal_signals() -> None:
-    """The signals 32 and 33 to their default action where they are ignored.
+    """Reset signals 32 and 33 to their default action if they are ignored.
 
-    glibc keeps them to itself, and a program started by posix_spawn (make does that) inherits them as
-    ignored; a process that then migrates would carry this oddity along.
+    glibc reserves these two signals. A program started with posix_spawn, as make does, inherits them as ignored, and a
+    process would keep that unusual state when it migrates.
     """
     status = Path("/proc/self/status").read_text()
     ignored = int(status.partition("SigIgn:")[2].split()[0], 16)

@@ -1,4 +1,4 @@
-"""The command omlab: a cluster of virtual nodes on this machine, for trying."""
+"""The command `omlab`: creates and controls a cluster of virtual nodes on this machine."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _parser() -> argparse.ArgumentParser:
 
     def command(name: str, action: object, text: str) -> argparse.ArgumentParser:
         one = commands.add_parser(name, help=text, description=text)
-        # Also behind the command, where fingers put it.
+        # Accept --name after the subcommand too, where users tend to type it.
         one.add_argument("--name", default=argparse.SUPPRESS, metavar="LAB", help=argparse.SUPPRESS)
         one.set_defaults(action=action)
         return one
@@ -119,7 +119,7 @@ def _exec(arguments: argparse.Namespace) -> int:
 
 def _shell(arguments: argparse.Namespace) -> int:
     prompt = {"PS1": f"node{arguments.node}:\\w\\$ "}
-    # Without its start-up files bash keeps our prompt, which tells the nodes apart.
+    # Skip bash's startup files, which would override the prompt that shows the node.
     return run_attached(_node(arguments), ["bash", "--norc", "--noprofile"], arguments.user, prompt)
 
 

@@ -1,8 +1,8 @@
-"""The network between virtual nodes: one bridge, one cable per node.
+"""The network between virtual nodes: one bridge, and one veth pair per node.
 
-The bridge lives in a network namespace of its own (the keeper's), so nothing of the machine's network is
-touched. Node K has eth1 at 10.77.0.K, so that openMosix's rule makes its node number K. Links are cut,
-mended and made lossy on the bridge's side, as if the cable or the switch were bad.
+The bridge is in the keeper's own network namespace, so the machine's network is not touched. Node K has eth1 at
+10.77.0.K, from which openMosix derives the node number K. Link failures and packet loss are injected on the bridge's
+side, like a faulty cable or switch.
 """
 
 import subprocess
@@ -17,11 +17,11 @@ def address(node: int) -> str:
 
 
 def make_bridge() -> None:
-    """Make the bridge in this process's own, new network namespace."""
+    """Create the bridge in this process's network namespace, which must be a new one."""
     _ip(
         [
             "link set lo up",
-            # Without snooping every node hears every announcement, as on a plain switch.
+            # Without snooping, multicast reaches every node, as on an unmanaged switch.
             "link add br0 type bridge mcast_snooping 0 stp_state 0 forward_delay 0",
             "link set br0 up",
         ]
@@ -29,7 +29,7 @@ def make_bridge() -> None:
 
 
 def plug_in(node: int, init_pid: int) -> None:
-    """Lay the cable from the bridge (this namespace) to the node whose PID 1 is `init_pid`."""
+    """Connect the node whose PID 1 is `init_pid` to the bridge in this namespace with a veth pair."""
     _ip(
         [
             f"link add v{node} type veth peer name eth1 netns {init_pid}",
@@ -39,7 +39,7 @@ def plug_in(node: int, init_pid: int) -> None:
 
 
 def configure_node(node: int) -> None:
-    """Bring up lo and eth1 in this process's own network namespace, with the route to everywhere."""
+    """Bring up lo and eth1 in this process's network namespace, and add a default route."""
     _ip(
         [
             "link set lo up",
@@ -51,10 +51,10 @@ def configure_node(node: int) -> None:
 
 
 def set_link(keeper_pid: int, node: int, state: str, loss_percent: float = 0.0) -> None:
-    """Cut ("down"), mend ("up") or make lossy ("loss") the cable of a node; "up" also ends a loss.
+    """Set a node's link to "down", "up" or "loss". "up" also ends packet loss.
 
-    `loss_percent` is 0 to 100 and counts for each direction by itself. Raises RuntimeError with the
-    tool's own words when the kernel cannot do it.
+    `loss_percent` is 0 to 100 and applies to each direction separately. Raises RuntimeError with the output of ip or
+    nft if the change fails.
     """
     inside = ["nsenter", f"--net=/proc/{keeper_pid}/ns/net"]
     chain = f"node{node}"
@@ -65,7 +65,7 @@ def set_link(keeper_pid: int, node: int, state: str, loss_percent: float = 0.0) 
         f"delete chain {_NFT_TABLE} {chain}",
     ]
     if state == "loss":
-        # A comparison that is always true is refused.
+        # nft rejects a comparison that is always true.
         drop = "drop" if loss_percent >= 100 else f"numgen random mod 10000 < {round(loss_percent * 100)} drop"
         hook = "{ type filter hook forward priority 0; }"
         rules += [

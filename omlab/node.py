@@ -1,4 +1,4 @@
-"""One virtual node, as tests and the omlab command use it."""
+"""The handle through which tests and the omlab command control one virtual node."""
 
 import os
 import signal
@@ -16,7 +16,7 @@ from omlab.process import NULL, PIPE, NodeProcess
 DAEMON_LOG = "/var/log/omdiscd.log"
 _CONTROL_SOCKET = "/run/openmosix/control"
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-# Passed on from our own environment; TMPDIR and the like would point to places the node does not have.
+# The only variables inherited from our environment. TMPDIR and the like would name paths that the node lacks.
 _KEPT = ("LANG", "LC_ALL", "TERM", "OPENMOSIX_TEST_RUN")
 _POLL_S = 0.02
 
@@ -43,7 +43,7 @@ class Node:
         environment: dict[str, str] | None = None,
         **options: Any,
     ) -> NodeProcess:
-        """Start a program; keywords as for NodeProcess. `user` is a name ("om"), root by default."""
+        """Start a program in the node. `user` is a name such as "om" (default: root); see NodeProcess for `options`."""
         request_socket = state.lab_directory(self.lab) / f"node{self.number}.socket"
         everything = {name: os.environ[name] for name in _KEPT if name in os.environ}
         commands = Path(sys.executable).parent
@@ -68,10 +68,10 @@ class Node:
         directory: str | None = None,
         environment: dict[str, str] | None = None,
     ) -> "CompletedProcess[str]":
-        """Run a program to its end, with its output as text. Blocks.
+        """Run a program to completion and capture its output as text.
 
-        Raises CalledProcessError (with both outputs in its text) when `check` and the status is not 0,
-        TimeoutExpired, after having killed it, when it takes too long.
+        Raises CalledProcessError, with both outputs attached, if `check` is set and the status is not 0. On timeout,
+        kills the program and raises TimeoutExpired.
         """
         with self.popen(
             argv,
@@ -90,32 +90,32 @@ class Node:
         return done
 
     def path_of(self, path: str) -> Path:
-        """Where the machine outside finds a file of this node."""
+        """Translate a path inside the node into a path that works from outside it."""
         return Path(f"/proc/{self._init.pid}/root") / path.lstrip("/")
 
     @property
     def init_pid(self) -> int:
-        """PID of the node's PID 1 on the machine."""
+        """The PID of the node's init process, as seen from outside the node."""
         return self._init.pid
 
     @property
     def enter(self) -> list[str]:
-        """Command prefix that enters all of the node's namespaces; what it starts cannot be migrated."""
+        """A command prefix that enters all namespaces of the node. A process started this way cannot migrate."""
         return ["nsenter", "-t", str(self._init.pid), "-a", "--"]
 
     def link(self, state_wanted: str, loss_percent: float = 0.0) -> None:
-        """Cut ("down"), mend ("up") or make lossy ("loss", percent of packets each way) the cable."""
+        """Set the node's link to "down", "up" or "loss" (drop `loss_percent` of the packets in each direction)."""
         network.set_link(self._keeper_pid, self.number, state_wanted, loss_percent)
 
     def wait_for(self, predicate: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
-        """Poll until the predicate gives something true, and return that. Raises TimeoutError naming `what`.
+        """Poll until the predicate returns a true value, and return that. Raises TimeoutError naming `what`.
 
-        The predicate's own errors count as "not yet"; the last one is named when time is up.
+        An exception in the predicate counts as false. The last one is included in the timeout message.
         """
         return wait_for(predicate, f"{what} on node {self.number}", timeout_s)
 
     def start_daemon(self, *, wait: bool = True, arguments: tuple[str, ...] = ("-n", "-i", "eth1")) -> NodeProcess:
-        """Start omdiscd (log: DAEMON_LOG) and wait until it answers. Raises RuntimeError with its log."""
+        """Start omdiscd, logging to DAEMON_LOG, and wait for it if `wait`. Raises RuntimeError if it exits."""
         command = str(Path(sys.executable).parent / "omdiscd")
         self._daemon = self.popen([command, *arguments], stdout=DAEMON_LOG, stderr=DAEMON_LOG)
         if wait:
@@ -123,7 +123,7 @@ class Node:
         return self._daemon
 
     def wait_for_daemon(self, timeout_s: float = 60.0) -> None:
-        """Wait until the daemon's control socket accepts. Raises RuntimeError when the daemon ended."""
+        """Wait until the control socket accepts connections. Raises RuntimeError with the log if the daemon exits."""
 
         def answers() -> bool:
             if self._daemon is not None and (status := self._daemon.poll()) is not None:
@@ -135,7 +135,7 @@ class Node:
         wait_for(answers, f"the daemon on node {self.number}", timeout_s, fatal=RuntimeError)
 
     def kill_daemon(self, number: int = signal.SIGKILL, timeout_s: float = 60.0) -> int:
-        """Send the daemon a signal and wait for its end; returns its exit status (negative: signal)."""
+        """Send the daemon a signal and wait for it to exit. Returns its exit status, negative for a signal."""
         if self._daemon is None:
             raise RuntimeError(f"no daemon was started on {self} by this object")
         self._daemon.send_signal(number)
@@ -157,16 +157,16 @@ class Node:
             return ""
 
     def processes(self) -> list[int]:
-        """PIDs, as the node numbers them, of everything in the node (guests in jails of their own too)."""
+        """Return the node-local PIDs of all processes in the node, including guests in nested PID namespaces."""
         return sorted(int(name) for name in os.listdir(self.path_of("/proc")) if name.isdigit())
 
 
 def wait_for(
     predicate: Callable[[], Any], what: str, timeout_s: float = 60.0, fatal: type[Exception] | None = None
 ) -> Any:
-    """Poll until the predicate gives something true, and return that. Raises TimeoutError naming `what`.
+    """Poll until the predicate returns a true value, and return that. Raises TimeoutError naming `what`.
 
-    Errors of the predicate count as "not yet", except those of the type `fatal`.
+    An exception in the predicate counts as false, unless it is of the type `fatal`.
     """
     end = time.monotonic() + timeout_s
     last: Exception | None = None

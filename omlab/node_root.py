@@ -1,9 +1,9 @@
-"""The root file system a virtual node sees.
+"""Builds the root file system of a virtual node.
 
-A tmpfs with the machine's system directories bound into it and everything a node must have for itself
-made fresh: /etc (a copy), /var, /run, /tmp, /home, /root, /dev, /proc, /sys. A file written in one node
-therefore does not exist in another. As under systemd, mounts are shared and nothing in /run can be
-executed. Runs as PID 1 of the node in its new namespaces; nothing of it outlives the node's last process.
+The root is a tmpfs with bind mounts of the machine's system directories. Each node gets its own /etc (a copy), /var,
+/run, /tmp, /home, /root, /dev, /proc and /sys, so a file written there does not exist on other nodes. As under systemd,
+mounts are shared and /run is noexec. This code runs as the node's PID 1 in its new namespaces, and the mounts disappear
+with the node's last process.
 """
 
 import os
@@ -22,7 +22,7 @@ ADMIN_GROUP = "openmosix"
 
 CHECKOUT = Path(__file__).resolve().parents[1]
 
-_OWN = {"dev", "etc", "home", "media", "mfs", "mnt", "proc", "root", "run", "srv", "sys", "tmp", "var"}
+_PRIVATE_DIRECTORIES = {"dev", "etc", "home", "media", "mfs", "mnt", "proc", "root", "run", "srv", "sys", "tmp", "var"}
 _DIRECTORIES = {
     "home": 0o755,
     "mnt": 0o755,
@@ -72,10 +72,10 @@ def enter(
     cluster_key: str,
     host_cgroups: list[cgroups.Hierarchy],
 ) -> None:
-    """Build the root of node number `node` on the empty directory `root` and make it this process's /.
+    """Build the node's root file system on the empty directory `root`, and pivot into it.
 
-    `addresses` maps node numbers to addresses, for /etc/hosts; `host_cgroups` are the machine's hierarchies
-    as seen before the cgroup namespace was left. Needs the node's namespaces to be new.
+    `addresses` maps node numbers to addresses, for /etc/hosts. `host_cgroups` are the machine's hierarchies as seen
+    from outside the node's cgroup namespace. The caller must already be in the node's new namespaces.
     """
     os.umask(0o022)
     kernel.mount("none", "/", flags=kernel.MS_REC | kernel.MS_PRIVATE)
@@ -110,7 +110,7 @@ def enter(
 
 def _bind_system(root: Path) -> None:
     for entry in Path("/").iterdir():
-        if entry.name in _OWN:
+        if entry.name in _PRIVATE_DIRECTORIES:
             continue
         target = root / entry.name
         if entry.is_symlink():
@@ -121,7 +121,7 @@ def _bind_system(root: Path) -> None:
 
 
 def _make_etc(etc: Path, node: int, addresses: dict[int, str], cluster_key: str) -> None:
-    # -a keeps owners and modes; links that lead nowhere are copied as they are.
+    # -a keeps owners and modes, and copies dangling symlinks as they are.
     subprocess.run(["cp", "-a", "/etc", str(etc)], check=False, stderr=subprocess.DEVNULL, timeout=60)
     for stale in [*etc.glob("openmosix*"), *etc.glob("mosix*")]:
         shutil.rmtree(stale) if stale.is_dir() else stale.unlink()
@@ -141,7 +141,7 @@ def _make_etc(etc: Path, node: int, addresses: dict[int, str], cluster_key: str)
 
 
 def _add_line(table: Path, name: str, rest: str, id_field: int) -> None:
-    """Put an entry into passwd or group, in place of one with the same name or id."""
+    """Add an entry to passwd or group, replacing any with the same name or ID."""
     new = f"{name}:{rest}"
     number = new.split(":")[id_field]
     kept = []
@@ -166,11 +166,11 @@ def _make_devices(dev: Path) -> None:
 
 
 def _bind_software(root: Path) -> None:
-    """Bring in the checkout, its environment and its interpreter where an own directory hides them."""
+    """Bind-mount the checkout, its virtualenv and the interpreter if the node's private directories hide them."""
     needed = {CHECKOUT, Path(sys.prefix), Path(sys.base_prefix), Path(sys.executable).resolve().parents[1]}
     for path in sorted(needed):
         target = root / path.relative_to("/")
-        if path.parts[1] not in _OWN or target.exists():
+        if path.parts[1] not in _PRIVATE_DIRECTORIES or target.exists():
             continue
         target.mkdir(parents=True)
         kernel.mount(str(path), target, flags=kernel.MS_BIND | kernel.MS_REC)

@@ -1,7 +1,7 @@
-"""A program running in a virtual node, seen from outside.
+"""A handle on a program that runs in a virtual node.
 
-Much like subprocess.Popen, but the program's parent is the node's PID 1 and its standard descriptors are
-pipes or were opened inside the node, so that it can be migrated. Dropping the object lets it run on.
+Similar to subprocess.Popen, but the program can migrate: its parent is the node's PID 1, and its standard descriptors
+are pipes or were opened inside the node. Dropping the object leaves the program running.
 """
 
 import array
@@ -25,14 +25,15 @@ _READ_BYTES = 1 << 16
 
 
 class NodeProcess:
-    """Start `argv` in the node behind `request_socket`.
+    """Start `argv` in the node whose init listens on `request_socket`.
 
-    stdin, stdout, stderr: PIPE, TERMINAL, or a path inside the node (NULL by default; outputs append).
-    `stderr="stdout"` joins it with standard output when that is a pipe. With TERMINAL anywhere a terminal
-    of `terminal_size` (rows, columns) is made in the node, its other end is `terminal`. `tied`: the program
-    gets SIGHUP when this object or its owner goes away. `pid` is its number in the node, `host_pid` on the
-    machine. Raises OSError when the node is gone or cannot start it. Blocks until the program has
-    taken over its process, not longer.
+    stdin, stdout and stderr are PIPE, TERMINAL or a path inside the node (default NULL; output is appended).
+    `stderr="stdout"` sends it to the same place as standard output. If any is TERMINAL, a pseudo-terminal of
+    `terminal_size` (rows, columns) is created in the node, and `terminal` is its master. With `tied`, the program gets
+    SIGHUP when this object is closed or its owner exits.
+
+    `pid` is the PID inside the node, `host_pid` the PID outside. The constructor blocks until the exec. It raises
+    OSError if the node is gone or cannot start the program.
     """
 
     stdin: IO[bytes] | None = None
@@ -56,8 +57,8 @@ class NodeProcess:
         self.argv = argv
         self.returncode: int | None = None
         self.terminal: int | None = None
-        taken_over, gate = os.pipe2(os.O_CLOEXEC)
-        passed = [gate]
+        exec_read, exec_write = os.pipe2(os.O_CLOEXEC)
+        passed = [exec_write]
         places = []
         for name, place in (("stdin", stdin), ("stdout", stdout), ("stderr", stderr)):
             if place == PIPE:
@@ -89,12 +90,12 @@ class NodeProcess:
                 os.close(passed.pop())
             self.pid, self.host_pid = self._started()
             # End of file: exec(2) has closed the program's copy.
-            os.read(taken_over, 1)
+            os.read(exec_read, 1)
         except OSError:
             self.close()
             raise
         finally:
-            for descriptor in [taken_over, *passed]:
+            for descriptor in [exec_read, *passed]:
                 os.close(descriptor)
 
     def _started(self) -> tuple[int, int]:
@@ -112,7 +113,7 @@ class NodeProcess:
         return int(answer["pid"]), host_pid
 
     def fileno(self) -> int:
-        """Readable when the program has ended."""
+        """Return a descriptor that becomes readable when the program has exited."""
         return self._socket.fileno()
 
     def poll(self) -> int | None:
@@ -135,12 +136,15 @@ class NodeProcess:
             data = self._socket.recv(4096)
         except OSError:
             data = b""
-        # A node that was taken down killed everything in it.
+        # End of file: the node was taken down, which killed all its processes.
         self.returncode = json.loads(data)["status"] if data else -signal.SIGKILL
         self._socket.close()
 
     def communicate(self, data: bytes = b"", timeout_s: float = 60.0) -> tuple[bytes, bytes]:
-        """Feed stdin, read stdout and stderr to their ends, wait. Blocks; raises TimeoutExpired."""
+        """Write `data` to stdin, read stdout and stderr to end of file, and wait for the exit.
+
+        Raises TimeoutExpired.
+        """
         end = time.monotonic() + timeout_s
         outputs = {stream: bytearray() for stream in (self.stdout, self.stderr) if stream is not None}
         readers: list[IO[bytes]] = list(outputs)
@@ -179,11 +183,11 @@ class NodeProcess:
                 pass
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Send SIGKILL to the program."""
         self.send_signal(signal.SIGKILL)
 
     def close(self) -> None:
-        """Let go of the program: closes our ends of its pipes and terminal. It runs on unless tied."""
+        """Close our ends of the program's pipes and terminal. The program keeps running unless it is `tied`."""
         for stream in (self.stdin, self.stdout, self.stderr):
             if stream is not None:
                 stream.close()
@@ -202,7 +206,7 @@ class NodeProcess:
         self.close()
 
     def completed(self, stdout: bytes, stderr: bytes) -> "CompletedProcess[str]":
-        """The finished program with its output as text."""
+        """Return a CompletedProcess for the exited program, with its output decoded as text."""
         assert self.returncode is not None
         texts = (part.decode(errors="replace") for part in (stdout, stderr))
         return CompletedProcess(self.argv, self.returncode, *texts)

@@ -1,8 +1,7 @@
-"""What is known about running clusters, on disk below OMLAB_DIR (default /run/omlab).
+"""The on-disk state of running clusters, below OMLAB_DIR (default /run/omlab).
 
-One directory per cluster: lab.json (keeper and nodes), one request socket per node, and the mount point of
-the nodes' roots. A PID is believed only together with its start time, so a number used again by the
-kernel is never mistaken for ours.
+Each cluster has a directory with lab.json (keeper and nodes), one request socket per node, and the mount point for the
+nodes' roots. Every PID is stored with its start time, so a reused PID is never mistaken for one of ours.
 """
 
 import fcntl
@@ -24,7 +23,7 @@ def base() -> Path:
 
 
 def lab_directory(name: str) -> Path:
-    """Directory of one cluster. Raises ValueError for a name that is no plain word."""
+    """Return the directory of one cluster. Raises ValueError for an invalid name."""
     if not _NAME.fullmatch(name):
         raise ValueError(f"{name!r} is no name for a cluster: letters, digits, - and _, at most 41")
     return base() / name
@@ -32,7 +31,7 @@ def lab_directory(name: str) -> Path:
 
 @dataclass(frozen=True)
 class Process:
-    """A process for certain: PID on the machine, and start time in clock ticks after boot."""
+    """A process identity that is safe against PID reuse: PID and start time in clock ticks since boot."""
 
     pid: int
     start_ticks: int
@@ -43,7 +42,7 @@ class Process:
         return cls(pid, _start_ticks(pid))
 
     def runs(self) -> bool:
-        """Whether it is still there (a zombie is not)."""
+        """Whether the process still exists and is not a zombie."""
         try:
             return _start_ticks(self.pid) == self.start_ticks
         except ProcessLookupError:
@@ -62,7 +61,7 @@ def _start_ticks(pid: int) -> int:
 
 @dataclass(frozen=True)
 class Lab:
-    """A running cluster: its keeper, the nodes' PID 1 by node number, and whether it outlives its maker."""
+    """A running cluster: its keeper, each node's init by node number, and whether it outlives its creator."""
 
     name: str
     keeper: Process
@@ -70,7 +69,7 @@ class Lab:
     detached: bool
 
     def save(self) -> None:
-        """Write lab.json in one step."""
+        """Write lab.json atomically."""
         directory = lab_directory(self.name)
         text = json.dumps(asdict(self))
         (directory / "lab.json.new").write_text(text)
@@ -78,7 +77,7 @@ class Lab:
 
 
 def load(name: str) -> Lab | None:
-    """The cluster of that name as recorded, running or not; None when there is no (readable) record."""
+    """Load a cluster's record, whether or not it still runs. Returns None if it is missing or unreadable."""
     try:
         raw = json.loads((lab_directory(name) / "lab.json").read_text())
         nodes = {int(number): Process(**process) for number, process in raw["nodes"].items()}
@@ -88,7 +87,7 @@ def load(name: str) -> Lab | None:
 
 
 def names() -> list[str]:
-    """Names of all clusters that left a directory, running or not."""
+    """Return the names of all clusters that have a directory, running or not."""
     try:
         return sorted(path.name for path in base().iterdir() if path.is_dir() and _NAME.fullmatch(path.name))
     except FileNotFoundError:
@@ -96,14 +95,14 @@ def names() -> list[str]:
 
 
 def remove(name: str) -> None:
-    """Remove the cluster's directory, and the common one when it was the last."""
+    """Remove the cluster's directory, and the base directory if this was the last cluster."""
     with locked():
         shutil.rmtree(lab_directory(name), ignore_errors=True)
 
 
 @contextmanager
 def locked() -> Iterator[None]:
-    """Keep others out while a cluster's directory is made or removed; removes the base when empty."""
+    """Hold the lock for creating or removing a cluster directory. Afterwards, remove the base directory if empty."""
     base().mkdir(parents=True, exist_ok=True)
     descriptor = os.open(base().parent, os.O_RDONLY | os.O_CLOEXEC)
     try:

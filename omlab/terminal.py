@@ -1,7 +1,7 @@
-"""A program in a node on the user's terminal (or pipes), as ssh or docker exec would run it.
+"""Runs a program in a node, attached to the user's terminal or pipes, like ssh or docker exec.
 
-Owns the raw mode of the user's terminal and always restores it. The program itself never holds a
-descriptor from outside the node, so it can be migrated like any other.
+The user's terminal is put into raw mode and always restored. Input and output are copied, so the program holds no
+descriptor opened outside the node and can migrate like any other.
 """
 
 import fcntl
@@ -22,10 +22,10 @@ _DRAIN_S = 1.0
 
 
 def run_attached(node: Node, argv: list[str], user: str | None, environment: dict[str, str]) -> int:
-    """Run a program with our standard input and outputs; returns its exit status as a shell counts it.
+    """Run a program attached to our standard streams. Returns its exit status, or 128 + N for signal N.
 
-    Blocks until the program ends. With a terminal on our standard input and output the program gets a
-    terminal of the node, else pipes.
+    Blocks until the program exits. It gets a pseudo-terminal if our standard input and output are terminals, and pipes
+    otherwise.
     """
     if os.isatty(0) and os.isatty(1):
         process = node.popen(
@@ -62,7 +62,7 @@ def _with_terminal(process: NodeProcess) -> int:
 
     signal.signal(signal.SIGWINCH, resized)
     try:
-        # Not flushing: what was typed ahead belongs to the program.
+        # Do not flush: input that was typed ahead is meant for the program.
         tty.setraw(0, termios.TCSADRAIN)
         _pump(process, {0: master, master: 1})
     finally:
@@ -93,11 +93,11 @@ def _readable_input() -> bool:
 
 
 def _pump(process: NodeProcess, routes: dict[int, int]) -> None:
-    """Copy along `routes` (from descriptor to descriptor) until the program has ended and is read out."""
+    """Copy data along `routes` (source to target descriptor) until the program has exited and its output is drained."""
     status_seen = False
     while routes:
         watched = [*routes, *([] if status_seen else [process.fileno()])]
-        # A program's background jobs may hold its pipes: after its end only what is there is copied.
+        # Background jobs may keep the pipes open, so after the program exits, copy only what is already buffered.
         ready, _, _ = select.select(watched, [], [], 0 if status_seen else None)
         if not ready and status_seen:
             return
@@ -114,7 +114,7 @@ def _pump(process: NodeProcess, routes: dict[int, int]) -> None:
 
 
 def _copy(source: int, target: int) -> bool:
-    """Copy what is there; False at the end of either."""
+    """Copy one chunk. Returns False at end of file or on an error on either side."""
     try:
         data = os.read(source, _READ_BYTES)
         view = memoryview(data)

@@ -1,1 +1,1 @@
-"""The cluster in a browser: an unprivileged process that knows the control socket and nothing else of the daemon."""
+"""The web interface of the cluster: an unprivileged server that reaches the daemon only through its control socket."""

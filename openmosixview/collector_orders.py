@@ -1,7 +1,7 @@
-"""Addresses of the collector and of what it collected: lamp, orders, series, moments, exports, metrics.
+"""HTTP routes for the collector and its history: commands, time series, process snapshots, exports and metrics.
 
-Owns the way from a history to the pages. Every question opens the history anew, in a thread: the collector is
-another process and may save or stop at any moment.
+Each request opens the database anew, in a thread, because the collector is a separate process that may save or stop at
+any time.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ ORDERS = ("start", "stop", "checkpoint", "save")
 
 
 class CollectorOrders:
-    """Handlers of one view."""
+    """Request handlers for /api/collector, /api/history and /metrics."""
 
     def __init__(self, view: View) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:
-        """Add the routes."""
+        """Register the routes with `app`."""
         app.router.add_post("/api/collector", self._order)
         app.router.add_get("/api/history", self._span)
         app.router.add_get("/api/history/series", self._series)
@@ -68,7 +68,7 @@ class CollectorOrders:
             return {"span": reading.span(connection), "nodes": reading.node_facts(connection), "now": time.time()}
 
         try:
-            body = await self._asked(request, ask)
+            body = await self._query_history(request, ask)
         except MosixError as error:
             body = {"span": None, "nodes": {}, "now": time.time(), "why": error.message, "code": error.code}
         return web.json_response(body | {"saved": self._view.collector.saved()})
@@ -79,7 +79,7 @@ class CollectorOrders:
         def ask(connection: sqlite3.Connection) -> dict[str, Any]:
             return reading.series(connection, start, end) | reading.events(connection, start, end)
 
-        return web.json_response(await self._asked(request, ask))
+        return web.json_response(await self._query_history(request, ask))
 
     async def _moments(self, request: web.Request) -> web.Response:
         def ask(connection: sqlite3.Connection) -> dict[str, Any]:
@@ -88,11 +88,11 @@ class CollectorOrders:
             node = int(query_number(request, "node", own if own in nodes else min(nodes, default=0)))
             return {"nodes": nodes, "node": node, "moments": reading.moments(connection, node)}
 
-        return web.json_response(await self._asked(request, ask))
+        return web.json_response(await self._query_history(request, ask))
 
     async def _processes(self, request: web.Request) -> web.Response:
         node, t = int(query_number(request, "node", 0)), int(query_number(request, "t", 2**40))
-        found = await self._asked(request, lambda connection: reading.processes_at(connection, node, t))
+        found = await self._query_history(request, lambda connection: reading.processes_at(connection, node, t))
         for row in found["rows"]:
             is_quiet = is_idle(row.get("state", ""), row["cpu_percent"]) or is_helper(row.get("command", ""))
             row["active"] = bool(row["node"]) or not is_quiet
@@ -100,12 +100,12 @@ class CollectorOrders:
 
     async def _csv(self, request: web.Request) -> web.Response:
         start, end = _range(request)
-        text = await self._asked(request, lambda connection: "".join(reading.as_csv(connection, start, end)))
+        text = await self._query_history(request, lambda connection: "".join(reading.as_csv(connection, start, end)))
         return web.Response(text=text, content_type="text/csv", headers=_attachment("csv"))
 
     async def _json(self, request: web.Request) -> web.Response:
         start, end = _range(request)
-        body = await self._asked(request, lambda connection: reading.as_json(connection, start, end))
+        body = await self._query_history(request, lambda connection: reading.as_json(connection, start, end))
         return web.json_response(body, headers=_attachment("json"))
 
     async def _metrics(self, _request: web.Request) -> web.Response:
@@ -119,7 +119,7 @@ class CollectorOrders:
         try:
             report = await self._view.client.request("report")
         except MosixError:
-            return ""  # no daemon, as openmosix_daemon_up says, or one of an earlier release
+            return ""  # no daemon (openmosix_daemon_up shows that), or an older one without `report`
         rows = [row for counts in report["nodes"].values() for row in counts["rows"]]
         uids = {row["uid"] for row in rows}
         return counters_text(rows, await asyncio.to_thread(lambda: {uid: user_name(uid) for uid in uids}))
@@ -131,7 +131,7 @@ class CollectorOrders:
             return None
         return len(listed) if isinstance(listed, list) else None
 
-    async def _asked(self, request: web.Request, ask: Callable[[sqlite3.Connection], T]) -> T:
+    async def _query_history(self, request: web.Request, ask: Callable[[sqlite3.Connection], T]) -> T:
         path = self._view.collector.history_named(request.query.get("history", ""))
 
         def answer() -> T:

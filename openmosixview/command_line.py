@@ -1,6 +1,6 @@
-"""The frame of the view's commands: help with examples, one line instead of a traceback, exit statuses.
+"""Code shared by the openmosixview commands: help with examples, one-line errors and exit statuses.
 
-Owns nothing but that frame. Standard library only.
+Needs no third-party library.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ class _Parser(ArgumentParser):
 def parser_for(program: str, summary: str, examples: str) -> ArgumentParser:
     """A parser whose help begins with examples; usage errors end with status 2."""
     lines = "".join(f"  {line.strip()}\n" for line in examples.strip().splitlines())
-    made = _Parser(
+    arg_parser = _Parser(
         prog=program,
         description=f"{summary}\n\nExamples:\n{lines}",
         formatter_class=RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    made._examples = examples
-    made.add_argument("--version", action="version", version=f"{program} (openMosix) {VERSION}")
-    return made
+    arg_parser._examples = examples
+    arg_parser.add_argument("--version", action="version", version=f"{program} (openMosix) {VERSION}")
+    return arg_parser
 
 
 def run_command(program: str, body: Callable[[Sequence[str]], int], arguments: Sequence[str] | None) -> int:

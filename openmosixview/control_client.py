@@ -1,7 +1,6 @@
-"""Asynchronous client of the daemon's control socket, for the view and the collector.
+"""Asynchronous client for the daemon's control socket, used by the web server and the collector.
 
-Owns connections, their number and their deadlines. Says what the daemon says and decides nothing: who may do
-what is the daemon's business.
+It limits concurrent connections and applies timeouts. Permission checks are left to the daemon.
 """
 
 from __future__ import annotations
@@ -17,19 +16,19 @@ from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_REFUSED, EXIT_TI
 from omprotocol.timeouts import scaled
 
 AT_ONCE = 12
-"""Connections of one view; the daemon accepts 32 of one user, who also wants to use commands."""
+"""Limit on concurrent short requests. The daemon allows 32 connections per user, and commands need some too."""
 MOVES_AT_ONCE = 8
-"""Connections for orders that take long, so that these never keep the live table waiting."""
+"""A separate limit for long requests, so that they never delay updates of the live table."""
 ANSWER_S = scaled(10.0)
 
 
 class ControlClient:
-    """Asks the daemon behind `path`. Safe to use by many tasks at once."""
+    """Sends requests to the control socket at `path`. Safe for concurrent use by many tasks."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._places = asyncio.Semaphore(AT_ONCE)
-        self._long_places = asyncio.Semaphore(MOVES_AT_ONCE)
+        self._slots = asyncio.Semaphore(AT_ONCE)
+        self._long_slots = asyncio.Semaphore(MOVES_AT_ONCE)
 
     async def request(
         self,
@@ -38,8 +37,8 @@ class ControlClient:
         on_progress: Callable[[dict[str, Any]], None] | None = None,
         timeout_s: float = ANSWER_S,
     ) -> dict[str, Any]:
-        """The daemon's result. `timeout_s` bounds the wait for each line. Raises MosixError as the sync client."""
-        async with self._places if timeout_s <= ANSWER_S else self._long_places:
+        """Send a request and return its result. `timeout_s` applies to each line of the reply. Raises MosixError."""
+        async with self._slots if timeout_s <= ANSWER_S else self._long_slots:
             reader, writer = await self._connect(timeout_s)
             try:
                 line = json.dumps({"v": PROTOCOL_VERSION, "verb": verb, "args": dict(args or {})})

@@ -1,7 +1,6 @@
-"""What every request must pass before a handler sees it, and the headers every answer carries.
+"""Security middleware: checks Host, Origin, content type and session, and adds security headers to responses.
 
-Owns the checks of Host, Origin, content type and session. A page of another origin, a rebound name or a stranger
-on this machine gets no further than this file.
+It stops cross-origin requests, DNS rebinding and other local users before they reach a handler.
 """
 
 from __future__ import annotations
@@ -33,20 +32,20 @@ HEADERS = {
 }
 OPEN_PREFIXES = ("/static/",)
 OPEN_PATHS = frozenset({"/metrics"})
-"""Facts every local user may ask the daemon for; the Host is still checked."""
+"""Paths that need no session, since any local user can ask the daemon for this data. Host is still checked."""
 READING = frozenset({"GET", "HEAD"})
 
 
 @dataclass(frozen=True)
 class Guard:
-    """The checks. `names`: host names this view answers to beside the loopback ones."""
+    """Checks every request. `names` are the accepted host names in addition to the loopback ones."""
 
     sessions: Sessions
     names: frozenset[str] = frozenset()
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Refuse, or pass on; every answer leaves with the security headers."""
+        """Reject the request or pass it to the handler, and add the security headers to the response."""
         try:
             refusal = self.refusal(request)
             response = refusal if refusal is not None else await handler(request)
@@ -58,7 +57,7 @@ class Guard:
         return response
 
     def refusal(self, request: web.Request) -> web.Response | None:
-        """The answer to a request that must not go on, None for one that may."""
+        """Return the response if the request must not reach its handler, otherwise None."""
         host = request.headers.get("Host", "")
         if not self._answers_to(host):
             return _refused("This view does not answer to that host name.", 421)
@@ -87,7 +86,7 @@ class Guard:
             if self.sessions.is_known(request.cookies.get(cookie_name(request), "")):
                 raise web.HTTPSeeOther(request.path if request.path in PAGES else "/")
             return _locked(request)
-        # A page and not a redirect: a browser that came from elsewhere would not send a strict cookie along it.
+        # Use a meta refresh: after a cross-site navigation, a redirect would not carry the SameSite=Strict cookie.
         page = request.path if request.path in PAGES else "/"
         response = web.Response(
             text=f'<!doctype html><meta http-equiv="refresh" content="0;url={page}"><title>openMosixview</title>',
@@ -100,7 +99,7 @@ class Guard:
 
 
 def cookie_name(request: web.Request) -> str:
-    """One name per port: cookies of one host name are shared by all its ports."""
+    """Return the session cookie's name. It includes the port, because all ports of a host share their cookies."""
     try:
         port = urlsplit(f"//{request.headers.get('Host', '')}").port
     except ValueError:
@@ -118,7 +117,7 @@ def _is_same_origin(request: web.Request, host: str) -> bool:
 
 
 def _headers(request: web.Request) -> dict[str, str]:
-    # Pages and facts are of this moment; the files of the page may be kept, but are asked for every time.
+    # Pages and API responses are never cached. Static files may be, but are revalidated every time.
     return HEADERS | {"Cache-Control": "no-cache" if request.path.startswith(OPEN_PREFIXES) else "no-store"}
 
 

@@ -1,7 +1,4 @@
-"""Reading what pages send and answering them: JSON in, JSON out, errors with their message.
-
-Owns the checks of arguments that come from a browser. Errors of any kind become one sentence a page can show.
-"""
+"""Validates the arguments of API requests, and turns errors into JSON responses with a message for the user."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 @web.middleware
 async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Turn a MosixError into an answer with a fitting status."""
+    """Middleware that turns a MosixError into a JSON response with a matching HTTP status."""
     try:
         return await handler(request)
     except MosixError as error:
@@ -37,7 +34,7 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
 
 
 async def body_of(request: web.Request) -> dict[str, Any]:
-    """The object a page sent. Raises MosixError `bad-request`."""
+    """Return the request body, which must be a JSON object. Raises MosixError `bad-request`."""
     try:
         body = json.loads(await request.text())
     except (ValueError, RecursionError):
@@ -48,7 +45,7 @@ async def body_of(request: web.Request) -> dict[str, Any]:
 
 
 def whole(body: dict[str, Any], name: str, low: int, high: int) -> int:
-    """A whole number of the body. Raises MosixError `bad-request`."""
+    """Return the field `name`, which must be an integer within [low, high]. Raises MosixError `bad-request`."""
     value = body.get(name)
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
         raise bad(f"{name}: a whole number within {low}-{high} is expected.")
@@ -56,7 +53,7 @@ def whole(body: dict[str, Any], name: str, low: int, high: int) -> int:
 
 
 def word(body: dict[str, Any], name: str, allowed: tuple[str, ...]) -> str:
-    """One of some words. Raises MosixError `bad-request`."""
+    """Return the field `name`, which must be one of `allowed`. Raises MosixError `bad-request`."""
     value = body.get(name)
     if not isinstance(value, str) or value not in allowed:
         raise bad(f"{name}: one of {', '.join(allowed)} is expected.")
@@ -64,7 +61,7 @@ def word(body: dict[str, Any], name: str, allowed: tuple[str, ...]) -> str:
 
 
 def path_number(request: web.Request, name: str, high: int) -> int:
-    """A number in the address. Raises MosixError `bad-request`."""
+    """Return the URL path parameter `name` as an integer up to `high`. Raises MosixError `bad-request`."""
     text = request.match_info[name]
     if not text.isascii() or not text.isdecimal() or len(text) > 10 or int(text) > high:
         raise bad(f"{name}: a number is expected.")
@@ -72,7 +69,7 @@ def path_number(request: web.Request, name: str, high: int) -> int:
 
 
 def query_number(request: web.Request, name: str, default: float) -> float:
-    """A finite number of the query. Raises MosixError `bad-request`."""
+    """Return the query parameter `name` as a finite number. Raises MosixError `bad-request`."""
     try:
         value = float(request.query.get(name, default))
     except ValueError:
@@ -83,7 +80,7 @@ def query_number(request: web.Request, name: str, default: float) -> float:
 
 
 def bad(message: str) -> MosixError:
-    """The error for an order that makes no sense."""
+    """Build the error for an invalid request."""
     return MosixError("bad-request", message, EXIT_USAGE)
 
 

@@ -1,7 +1,7 @@
-"""Live facts for every open page: one question a second to the daemon, however many pages look.
+"""Publishes live updates to the open browser pages, by topic.
 
-Owns the last known cluster and the channels to the pages. A slow page gets the newest state of each topic and
-never a queue of old ones. Asks nothing while no page is open.
+The daemon is polled once a second however many pages are open, and not at all while none is. A slow page gets only the
+latest state of each topic, never a backlog.
 """
 
 from __future__ import annotations
@@ -18,31 +18,31 @@ from openmosixview.core.cluster_figures import cluster_figures, with_details
 
 PERIOD_S = 1.0
 MAX_PAGES = 32
-"""Open pages of one view; more are asked to wait."""
+"""Limit on open pages. Further ones are refused as `busy`."""
 
 
 class Page:
-    """What one open page has not been told yet, newest only."""
+    """The pending updates of one open page. Only the latest per topic is kept."""
 
     def __init__(self) -> None:
-        self._news: dict[str, str] = {}
+        self._pending: dict[str, str] = {}
         self._wake = asyncio.Event()
 
     def tell(self, topic: str, body: str) -> None:
-        """Replace what the page would be told of this topic."""
-        self._news[topic] = body
+        """Queue an update, replacing any pending one for this topic."""
+        self._pending[topic] = body
         self._wake.set()
 
     async def news(self) -> dict[str, str]:
-        """What is new by topic; waits until there is something."""
+        """Wait for updates and return them by topic."""
         await self._wake.wait()
         self._wake.clear()
-        news, self._news = self._news, {}
+        news, self._pending = self._pending, {}
         return news
 
 
 class Live:
-    """The topics all pages follow: `cluster`, and whatever else is told."""
+    """Polls the daemon for the topic `cluster`, and broadcasts it and any other topic to all open pages."""
 
     def __init__(self, client: ControlClient, period_s: float = PERIOD_S) -> None:
         self.cluster: dict[str, Any] = {"state": "loading", "message": "", "nodes": [], "all": None, "own_node": 0}
@@ -51,32 +51,32 @@ class Live:
         self._pages: set[Page] = set()
         self._last: dict[str, str] = {}
         self._details: dict[str, Any] = {}
-        self._someone = asyncio.Event()
-        self._now = asyncio.Event()
+        self._has_pages = asyncio.Event()
+        self._poll_now = asyncio.Event()
 
     @asynccontextmanager
     async def page(self) -> AsyncIterator[Page]:
-        """A page that follows all topics, told at once what is known. Raises MosixError `busy`."""
+        """Subscribe a page to all topics, starting with their current state. Raises MosixError `busy`."""
         if len(self._pages) >= MAX_PAGES:
             raise MosixError("busy", "Too many pages of this view are open: close some.")
         page = Page()
         for topic, body in self._last.items():
             page.tell(topic, body)
         self._pages.add(page)
-        self._someone.set()
+        self._has_pages.set()
         try:
             yield page
         finally:
             self._pages.discard(page)
             if not self._pages:
-                self._someone.clear()
+                self._has_pages.clear()
 
     async def watched(self) -> None:
-        """Return while, or as soon as, a page is open."""
-        await self._someone.wait()
+        """Wait until at least one page is open."""
+        await self._has_pages.wait()
 
     def tell(self, topic: str, body: Any) -> None:
-        """Tell all pages, if it is not what they know already."""
+        """Broadcast the new state of a topic, unless it is unchanged."""
         text = json.dumps(body, separators=(",", ":"))
         if self._last.get(topic) != text:
             self._last[topic] = text
@@ -84,17 +84,17 @@ class Live:
                 page.tell(topic, text)
 
     def look_now(self) -> None:
-        """Ask the daemon before the next second is over, because something was changed."""
-        self._now.set()
+        """Poll the daemon now instead of at the next interval. Call it after changing something."""
+        self._poll_now.set()
 
     async def run(self) -> None:
-        """Follow the cluster while somebody looks, until cancelled."""
+        """Poll the daemon whenever a page is open, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_details())
             tasks.create_task(self._follow_table())
 
     async def _follow_details(self) -> None:
-        """Apart from the table, because the daemon asks the other nodes for these and may wait for a silent one."""
+        """Poll `node.details` apart from the table: the daemon asks the other nodes for it, and may have to wait."""
         while True:
             await self.watched()
             try:
@@ -110,15 +110,15 @@ class Live:
         while True:
             await self.watched()
             self.tell("cluster", await self.look())
-            self._now.clear()
+            self._poll_now.clear()
             try:
                 async with asyncio.timeout(self._period_s):
-                    await self._now.wait()
+                    await self._poll_now.wait()
             except TimeoutError:
                 pass
 
     async def look(self) -> dict[str, Any]:
-        """The cluster now. Without a daemon: the last known rows under a state that says so."""
+        """Fetch the cluster's state. If the daemon fails, return the last known rows with an error state."""
         try:
             table = await self._client.request("node.table", {"heard": True})
             states = await self._states()

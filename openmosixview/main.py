@@ -1,7 +1,7 @@
 """The commands openmosixview, openmosixprocs, openmosixanalyzer, openmosixhistory and openmosixmigmon.
 
-Owns serving one view until interrupted: where it listens, the address it prints, new addresses on Enter. Each
-command is the same view opened at another page.
+All five run the same web server, called the view, until interrupted; they differ only in the start page. The server
+prints a login URL at startup, and a new one whenever the user presses Enter.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from openmosixview.view import View
 from openmosixview.web_app import make_app
 
 PORT = 8334
-"""Tried first; another free one is taken when it is in use."""
+"""The default port. If it is in use, any free port is taken."""
 CLOSE_S = 2.0
 SUMMARIES = {
     "openmosixview": ("/", "See and steer the cluster in a browser."),
@@ -43,47 +43,47 @@ SUMMARIES = {
 
 
 def view_main(arguments: Sequence[str] | None = None) -> int:
-    """openmosixview; returns its exit status."""
+    """Run openmosixview and return its exit status."""
     return _main("openmosixview", arguments)
 
 
 def procs_main(arguments: Sequence[str] | None = None) -> int:
-    """openmosixprocs; returns its exit status."""
+    """Run openmosixprocs and return its exit status."""
     return _main("openmosixprocs", arguments)
 
 
 def analyzer_main(arguments: Sequence[str] | None = None) -> int:
-    """openmosixanalyzer; returns its exit status."""
+    """Run openmosixanalyzer and return its exit status."""
     return _main("openmosixanalyzer", arguments)
 
 
 def history_main(arguments: Sequence[str] | None = None) -> int:
-    """openmosixhistory; returns its exit status."""
+    """Run openmosixhistory and return its exit status."""
     return _main("openmosixhistory", arguments)
 
 
 def migmon_main(arguments: Sequence[str] | None = None) -> int:
-    """openmosixmigmon; returns its exit status."""
+    """Run openmosixmigmon and return its exit status."""
     return _main("openmosixmigmon", arguments)
 
 
 def parser(program: str) -> ArgumentParser:
-    """The options of one of the commands."""
-    made = parser_for(
+    """Build the argument parser of the command `program`."""
+    arg_parser = parser_for(
         program,
         SUMMARIES[program][1],
         f"""{program}                       serve on this machine, open a browser
            {program} --no-browser          only print the address
            ssh -L {PORT}:127.0.0.1:{PORT} NODE {program} --no-browser     from another machine""",
     )
-    made.add_argument("--port", type=int, help=f"port to listen on (default {PORT}, or another one when it is taken)")
-    made.add_argument("--no-browser", action="store_true", help="do not open a browser")
-    made.add_argument("--listen", default="127.0.0.1", metavar="ADDRESS", help="address to listen on (needs TLS)")
-    made.add_argument("--name", action="append", default=[], help="a host name this view answers to, may be repeated")
-    made.add_argument("--certificate", type=Path, help="TLS certificate (PEM), with its chain")
-    made.add_argument("--private-key", type=Path, help="its key (PEM)")
-    made.add_argument("--collector-directory", type=Path, help="where the collector keeps its history")
-    return made
+    arg_parser.add_argument("--port", type=int, help=f"port to listen on (default {PORT}, or another one when it is taken)")
+    arg_parser.add_argument("--no-browser", action="store_true", help="do not open a browser")
+    arg_parser.add_argument("--listen", default="127.0.0.1", metavar="ADDRESS", help="address to listen on (needs TLS)")
+    arg_parser.add_argument("--name", action="append", default=[], help="a host name this view answers to, may be repeated")
+    arg_parser.add_argument("--certificate", type=Path, help="TLS certificate (PEM), with its chain")
+    arg_parser.add_argument("--private-key", type=Path, help="its key (PEM)")
+    arg_parser.add_argument("--collector-directory", type=Path, help="where the collector keeps its history")
+    return arg_parser
 
 
 def _main(program: str, arguments: Sequence[str] | None) -> int:
@@ -181,10 +181,10 @@ def _on_enter(loop: asyncio.AbstractEventLoop, address: object) -> None:
 
 
 def _open_browser(address: str, directory: Path) -> None:
-    """Open a browser where there is a screen for one. Root's browser is not opened: it is nobody's daily one.
+    """Open `address` in a browser if there is a display. Not done for root, whose browser is not the everyday one.
 
-    Other users see the arguments of every process: the browser is given a file of `directory`, which only its owner
-    reads, that leads to the address.
+    The address contains the login token, and other users can read a process's arguments. So the browser is given a
+    private file in `directory` that redirects to the address.
     """
     has_screen = os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
     opener = shutil.which("xdg-open")
@@ -194,7 +194,7 @@ def _open_browser(address: str, directory: Path) -> None:
     page.touch(0o600)
     page.write_text(f'<!doctype html><meta http-equiv="refresh" content="0;url={address}"><title>openMosixview</title>')
     with contextlib.suppress(OSError):
-        # A session of its own, and no child of ours: it may live as long as the browser.
+        # Detach the opener from this process and its session, since it may run as long as the browser.
         subprocess.run(
             ["setsid", "--fork", opener, str(page)],
             stdin=subprocess.DEVNULL,

@@ -1,6 +1,6 @@
-"""Moves of processes ordered by pages: running ones with their progress, and how the last ones ended.
+"""Tracks the migrations requested from the browser: the progress of running ones and the results of recent ones.
 
-Owns the tasks that wait for the daemon. A closed page ends no move.
+Each runs in a task of the server, so closing the page does not affect it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from openmosixview.control_client import ControlClient
 from openmosixview.live import Live
 
 SILENCE_S = 600.0
-"""Longest time without a word from the daemon, which has its own deadlines for every step."""
+"""Timeout between two messages from the daemon, which has its own deadline for every step."""
 MAX_RUNNING = 64
 MAX_ENDED = 20
 
@@ -23,7 +23,7 @@ Ended = Callable[[dict[str, Any]], None]
 
 
 class Moves:
-    """The moves of one view; `spawn` starts a task the view owns, `ended` hears of every end."""
+    """Starts and tracks migrations. `spawn` starts a background task; `ended` is called when a migration ends."""
 
     def __init__(self, client: ControlClient, live: Live, spawn: Spawn, ended: Ended) -> None:
         self._client = client
@@ -34,9 +34,10 @@ class Moves:
         self._moves: dict[int, dict[str, Any]] = {}
 
     def start(self, home: int, who: dict[str, int], to: int | str, command: str) -> int:
-        """Begin to move the process `who` of node `home` (0: this one) and return the number of the move.
+        """Start migrating a process of node `home` (0: this node), and return the ID of the migration.
 
-        Raises MosixError when it moves already or too many do.
+        `who` identifies the process: its `pid` and, on another node, its `start` time. Raises MosixError `busy` if the
+        process is already migrating or too many migrations are running.
         """
         pid = who["pid"]
         running = [move for move in self._moves.values() if move["state"] == "running"]
@@ -48,7 +49,7 @@ class Moves:
         move: dict[str, Any] = {"id": number, "home": home, "pid": pid, "to": to, "command": command[:80]}
         self._moves[number] = move | {"state": "running", "phase": "starting", "bytes": 0, "message": ""}
         self._forget_old()
-        self._tell()
+        self._publish()
         self._spawn(self._move(number, who, to))
         return number
 
@@ -63,7 +64,7 @@ class Moves:
             move["phase"] = str(body.get("phase", move["phase"]))[:40]
             sent = body.get("bytes")
             move["bytes"] = sent if isinstance(sent, int) else move["bytes"]
-            self._tell()
+            self._publish()
 
         try:
             result = await self._client.request(verb, args, progress, SILENCE_S)
@@ -75,7 +76,7 @@ class Moves:
             where = {"home": "home", "balance": "where the balancer wants it"}.get(str(to), f"to node {to}")
             name = f"Process {who['pid']}" + ("" if self._is_here(move["home"]) else f" of node {move['home']}")
             move |= {"state": "done", "message": f"{name} moved {where}{note}."}
-        self._tell()
+        self._publish()
         self._ended(move)
         self._live.look_now()
 
@@ -87,5 +88,5 @@ class Moves:
         for number in ended[:-MAX_ENDED]:
             del self._moves[number]
 
-    def _tell(self) -> None:
+    def _publish(self) -> None:
         self._live.tell("moves", list(self._moves.values()))

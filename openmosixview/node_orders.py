@@ -1,6 +1,6 @@
-"""Addresses below /api/nodes: one node's settings, and the orders of the node window, for one node or for all.
+"""HTTP routes below /api/nodes: read a node's settings, and change or evacuate one node or all nodes.
 
-Owns which settings a page may change. The daemon checks the order; for all nodes, every node answers for itself.
+This module lists the settings that a page may change. Each node's daemon checks the request itself.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ DONE = {"expel": "guests sent away", "bring": "processes brought home", "drain":
 
 
 class NodeOrders:
-    """Handlers of one view."""
+    """Request handlers for /api/nodes."""
 
     def __init__(self, view: View) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:
-        """Add the routes."""
+        """Register the routes with `app`."""
         app.router.add_get("/api/nodes/{node}", self._get)
         app.router.add_post("/api/nodes/{node}/set", self._set)
         app.router.add_post("/api/nodes/{node}/do", self._do)
@@ -70,7 +70,7 @@ class NodeOrders:
         async def order(node: int) -> dict[str, Any]:
             return await self._view.client.request("admin.set", {"node": node, "name": name, "value": value})
 
-        return await self._for(request, said, order)
+        return await self._apply(request, said, order)
 
     async def _do(self, request: web.Request) -> web.Response:
         action = word(await body_of(request), "action", EVACUATIONS)
@@ -78,12 +78,12 @@ class NodeOrders:
         async def order(node: int) -> dict[str, Any]:
             return await self._view.client.request(f"admin.{action}", {"node": node}, timeout_s=EVACUATION_S)
 
-        return await self._for(request, DONE[action], order)
+        return await self._apply(request, DONE[action], order)
 
-    async def _for(
+    async def _apply(
         self, request: web.Request, said: str, order: Callable[[int], Awaitable[dict[str, Any]]]
     ) -> web.Response:
-        """Order it of one node or of all that are up; one failure of many does not stop the others."""
+        """Run `order` on the node in the URL, or on all nodes that are up. One failure does not stop the others."""
         if request.match_info["node"] != "all":
             node = path_number(request, "node", MAX_NODE)
             try:
@@ -100,7 +100,7 @@ class NodeOrders:
         if cluster["state"] != "ok":
             raise MosixError("no-daemon", cluster["message"])
         nodes = [row["node"] for row in cluster["nodes"] if row["up"]]
-        done, failed = await _each(nodes, order)
+        done, failed = await _apply_to_each(nodes, order)
         self._view.live.look_now()
         text = f"All nodes: {said} on {len(done)} of {len(nodes)}"
         if failed:
@@ -110,7 +110,7 @@ class NodeOrders:
         return web.json_response({"done": done, "failed": failed})
 
 
-async def _each(
+async def _apply_to_each(
     nodes: list[int], order: Callable[[int], Awaitable[dict[str, Any]]]
 ) -> tuple[list[int], dict[int, str]]:
     done: list[int] = []

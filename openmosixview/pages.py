@@ -1,7 +1,4 @@
-"""The pages of the view and the files they are made of.
-
-Owns the table from address to page. Files are served as they are; nothing is generated from what others said.
-"""
+"""HTTP routes for the HTML pages and static files. All are served unchanged; there is no templating."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ PAGES = {
 
 
 def add_pages(app: web.Application) -> None:
-    """Routes of all pages and of the files below /static/."""
+    """Register the routes of all pages and of the files below /static/."""
     for path, name in PAGES.items():
         app.router.add_get(path, _page(name))
     app.router.add_static("/static/", STATIC)

@@ -1,7 +1,7 @@
-"""Processes of this node, of another one, or of all, as one list.
+"""Merges the process lists of one or more nodes.
 
-Owns the joining: this node's processes are read here, so that they are seen without a daemon, too; those of other
-nodes are told by their daemons, which know who asks. Rows of others are checked field by field.
+Local processes are read from /proc, so they are visible even without a daemon. Those of other nodes come from their
+daemons, which are told the requesting user. Rows from other nodes are validated field by field.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ from openmosixview.live import Live
 from openmosixview.user import User
 
 REASONS_S = scaled(30.0)
-"""Looking for reasons reads much of /proc on a busy node."""
+"""Generous, because finding out why processes cannot move reads much of /proc on a busy node."""
 MAX_TOLD = 600
-"""Rows that another node tells at most."""
+"""Maximum number of rows requested from another node."""
 
 
 @dataclass
 class Listing:
-    """Rows in the wanted order, and how many there are: that match, in all, away. `failures`: node to why."""
+    """Sorted process rows, with the number of processes that match (`total`), exist (`all`) and are `away`.
+
+    `failures` maps each node that could not be listed to the error message.
+    """
 
     rows: list[ProcessRow] = field(default_factory=list)
     total: int = 0
@@ -40,36 +43,36 @@ class Listing:
 
 
 class ProcessLists:
-    """The processes of one cluster as one user sees them."""
+    """Lists the cluster's processes on behalf of one user."""
 
     def __init__(self, client: ControlClient, live: Live, user: User) -> None:
         self._client = client
         self._live = live
         self._user = user
-        self._look = ProcessLook()
-        self._looking = asyncio.Lock()
+        self._process_reader = ProcessLook()
+        self._reader_lock = asyncio.Lock()
 
     def is_here(self, node: int) -> bool:
-        """Whether this is the node of the view; 0 always is."""
+        """Whether `node` is the local node. 0 always is."""
         return node in (0, self._live.cluster["own_node"])
 
     def nodes_up(self) -> list[int]:
-        """Nodes whose processes can be asked for, this one included."""
+        """Return the nodes that are up, including this one, or [0] if none is known."""
         return [row["node"] for row in self._live.cluster["nodes"] if row["up"]] or [0]
 
     async def ask(self, node: int, verb: str, args: dict[str, Any]) -> dict[str, Any]:
-        """Ask about a process of a node. Raises MosixError."""
+        """Send a process request to the daemon of `node`. Raises MosixError."""
         if self.is_here(node):
             return await self._client.request(verb, args)
         return await self._client.request("node.ask", {"node": node, "verb": verb, "args": args}, timeout_s=REASONS_S)
 
     async def of(self, nodes: Sequence[int], wanted: Wanted, with_reasons: bool = False) -> Listing:
-        """One page of the processes of these nodes. A node that does not answer is a failure, the others are shown."""
+        """Return one page of the processes of `nodes`. A node that does not answer is listed in `failures`."""
         found = Listing()
 
         async def one(node: int) -> None:
             here = self.is_here(node)
-            listed = await (self._here(wanted, with_reasons) if here else self._there(node, wanted, with_reasons))
+            listed = await (self._list_local(wanted, with_reasons) if here else self._list_remote(node, wanted, with_reasons))
             found.rows += listed.rows
             found.total += listed.total
             found.all += listed.all
@@ -85,7 +88,7 @@ class ProcessLists:
         return found
 
     async def one(self, node: int, pid: int) -> ProcessRow:
-        """A process by its number. Raises MosixError `no-such-process`."""
+        """Return the process `pid` of `node`. Raises MosixError `no-such-process`."""
         if self.is_here(node):
             rows, _failure = await self._own_rows(False)
         else:
@@ -93,13 +96,13 @@ class ProcessLists:
         row = next((row for row in rows if row.pid == pid), None)
         if row is None:
             raise MosixError("no-such-process", f"Process {pid} has ended.", EXIT_NOT_FOUND)
-        return self._judged(row) if self.is_here(node) else row
+        return self._with_permission(row) if self.is_here(node) else row
 
-    async def _here(self, wanted: Wanted, with_reasons: bool) -> Listing:
+    async def _list_local(self, wanted: Wanted, with_reasons: bool) -> Listing:
         rows, failure = await self._own_rows(with_reasons)
         page, total = page_of(rows, replace(wanted, offset=0, count=wanted.offset + wanted.count))
         return Listing(
-            [self._judged(row, wanted.guests == "only") for row in page],
+            [self._with_permission(row, wanted.guests == "only") for row in page],
             total,
             len(rows),
             sum(1 for row in rows if row.node),
@@ -107,7 +110,7 @@ class ProcessLists:
             {0: failure} if failure else {},
         )
 
-    async def _there(self, node: int, wanted: Wanted, with_reasons: bool) -> Listing:
+    async def _list_remote(self, node: int, wanted: Wanted, with_reasons: bool) -> Listing:
         args = {
             "sort": wanted.sort,
             "down": wanted.descending,
@@ -129,7 +132,7 @@ class ProcessLists:
             return Listing(failures={node: error.message})
 
     async def _own_rows(self, with_reasons: bool) -> tuple[list[ProcessRow], str]:
-        """All processes of this node, and what is missing when the daemon does not answer."""
+        """Return all local processes, and the error message if the daemon could not say where they run."""
         failure = ""
         try:
             args = {"cantmove": with_reasons}
@@ -137,10 +140,10 @@ class ProcessLists:
         except MosixError as error:
             listed, failure = [], error.message
         places = {row["pid"]: row for row in listed if isinstance(row, dict) and isinstance(row.get("pid"), int)}
-        async with self._looking:
-            return await asyncio.to_thread(self._look.rows, places), failure
+        async with self._reader_lock:
+            return await asyncio.to_thread(self._process_reader.rows, places), failure
 
-    def _judged(self, row: ProcessRow, is_for_sending: bool = False) -> ProcessRow:
+    def _with_permission(self, row: ProcessRow, is_for_sending: bool = False) -> ProcessRow:
         is_steered_at_home = row.guest and not is_for_sending
         why_not = f"It is a guest: steer it at its home, node {row.guest}." if is_steered_at_home else ""
         why_not = why_not or self._user.why_not_process(row.uid)

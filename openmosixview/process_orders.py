@@ -1,7 +1,7 @@
-"""Addresses below /api/processes and /api/guests: lists, facts of one process, and what may be done to it.
+"""HTTP routes below /api/processes and /api/guests: process lists, details of one process, and actions on it.
 
-Owns what pages may ask and order. Signals and nice values for the user's own processes here are judged by the kernel,
-since they are sent as that user; everything else is judged by the daemon of the process's node.
+Signals and nice values for the user's own local processes are applied directly, so the kernel checks the permission.
+All other actions are checked by the daemon on the process's node.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from openmosixview.view import View
 MAX_PID = 2**22
 MAX_NODE = 65535
 DRAWN_NODES = 9
-"""Up to so many nodes migmon draws the processes of all; above, those of this node."""
+"""Up to this many nodes, migmon draws the processes of all nodes. In a larger cluster it draws only this node's."""
 DRAWN_PROCESSES = 40
 SIGNALS = {name: getattr(signal, name) for name in ("SIGTERM", "SIGKILL", "SIGSTOP", "SIGCONT", "SIGHUP", "SIGINT")}
 
 
 class ProcessOrders:
-    """Handlers of one view."""
+    """Request handlers for /api/processes, /api/guests and /api/drawn."""
 
     def __init__(self, view: View) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:
-        """Add the routes."""
+        """Register the routes with `app`."""
         router = app.router
         router.add_get("/api/processes", self._list)
         router.add_get("/api/drawn", self._drawn)
@@ -56,7 +56,7 @@ class ProcessOrders:
             text=query.get("text", "")[:200],
             node=int(query_number(request, "node", 0)) if query.get("node") else None,
             offset=int(query_number(request, "offset", 0)),
-            guests="none" if query.get("home") == "all" else "too",  # they are listed by their homes
+            guests="none" if query.get("home") == "all" else "too",  # a guest is already listed by its home
             active_only=query.get("active") == "1",
         )
         nodes = [_home(query_number(request, "home", 0))] if wanted.guests == "too" else lists.nodes_up()
@@ -75,11 +75,11 @@ class ProcessOrders:
         return web.json_response(body)
 
     async def _drawn(self, _request: web.Request) -> web.Response:
-        """What migmon draws: those away, and the busiest of those at home."""
+        """Return the processes that migmon draws: the migrated ones, and the busiest of those at home."""
         lists = self._view.lists
         nodes = lists.nodes_up()
         found = await lists.of(nodes if len(nodes) <= DRAWN_NODES else [0], Wanted(sort="work", guests="none"))
-        rows = [row for row in found.rows if row.node or _is_work(row)]
+        rows = [row for row in found.rows if row.node or _is_user_job(row)]
         at_home = [row for row in rows if not row.node][:DRAWN_PROCESSES]
         shown = [row for row in rows if row.node] + at_home
         drawn = [as_plain(row) | {"idle": not row.node and is_idle(row.state, row.cpu_percent)} for row in shown]
@@ -90,11 +90,11 @@ class ProcessOrders:
         pid, home = path_number(request, "pid", MAX_PID), _home(query_number(request, "home", 0))
         row = await self._view.lists.one(home, pid)
         body: dict[str, Any] = {"row": as_plain(row)}
-        body["facts"] = await self._asked(home, "process.get", {"pid": pid})
-        body["explain"] = await self._asked(home, "explain", {"pid": pid})
+        body["facts"] = await self._ask_or_error(home, "process.get", {"pid": pid})
+        body["explain"] = await self._ask_or_error(home, "explain", {"pid": pid})
         return web.json_response(body)
 
-    async def _asked(self, home: int, verb: str, args: dict[str, Any]) -> dict[str, Any]:
+    async def _ask_or_error(self, home: int, verb: str, args: dict[str, Any]) -> dict[str, Any]:
         try:
             return await self._view.lists.ask(home, verb, args)
         except MosixError as error:
@@ -118,9 +118,9 @@ class ProcessOrders:
         args = {"pid": pid, "set": {"lock": int(body["value"])}}
         if not self._view.lists.is_here(home):
             args["start"] = body["start"]
-        return await self._ordered(home, "process.set", args, "locked" if body["value"] else "unlocked")
+        return await self._act_through_daemon(home, "process.set", args, "locked" if body["value"] else "unlocked")
 
-    async def _ordered(self, home: int, verb: str, args: dict[str, Any], said: str) -> web.Response:
+    async def _act_through_daemon(self, home: int, verb: str, args: dict[str, Any], said: str) -> web.Response:
         name = self._name(home, args["pid"])
         try:
             facts = await self._view.lists.ask(home, verb, args)
@@ -137,36 +137,37 @@ class ProcessOrders:
         pid, home, body = await self._target(request)
         nice = whole(body, "value", -20, 19)
         said = f"nice value set to {nice}"
-        if self._is_for_the_daemon(home, pid):
+        if self._needs_daemon(home, pid):
             args = {"pid": pid, "start": body["start"], "value": nice}
-            return await self._ordered(home, "process.renice", args, said)
-        return self._done(pid, said, lambda: os.setpriority(os.PRIO_PROCESS, pid, nice))
+            return await self._act_through_daemon(home, "process.renice", args, said)
+        return self._act_directly(pid, said, lambda: os.setpriority(os.PRIO_PROCESS, pid, nice))
 
     async def _signal(self, request: web.Request) -> web.Response:
         pid, home, body = await self._target(request)
         name = word(body, "name", tuple(SIGNALS))
-        if self._is_for_the_daemon(home, pid):
+        if self._needs_daemon(home, pid):
             args = {"pid": pid, "start": body["start"], "name": name}
-            return await self._ordered(home, "process.signal", args, f"{name} sent")
+            return await self._act_through_daemon(home, "process.signal", args, f"{name} sent")
 
         def send() -> None:
             fd = os.pidfd_open(pid)
             try:
-                # Looked at again with the descriptor open: from here on the number cannot become another process.
+                # Check again with the pidfd open: from here on, PID reuse cannot redirect the signal.
                 same_process(pid, body["start"])
                 signal.pidfd_send_signal(fd, SIGNALS[name])
             finally:
                 os.close(fd)
 
-        return self._done(pid, f"{name} sent", send)
+        return self._act_directly(pid, f"{name} sent", send)
 
-    def _is_for_the_daemon(self, home: int, pid: int) -> bool:
-        """Processes of other nodes, and what an administrator who is not root may do to those of others."""
+    def _needs_daemon(self, home: int, pid: int) -> bool:
+        """Whether the daemon must act: on another node, or for a non-root admin on the process of another user."""
         user = self._view.user
         return not self._view.lists.is_here(home) or (user.is_admin and user.uid not in (0, owner_of(pid)))
 
-    def _done(self, pid: int, said: str, act: Callable[[], None]) -> web.Response:
-        """Do it as the user of the view, whom the kernel judges."""
+    def _act_directly(self, pid: int, said: str, act: Callable[[], None]) -> web.Response:
+        """Run `act` directly as the server's user, leaving the permission check to the kernel, and report the result.
+        """
         try:
             act()
         except OSError as error:
@@ -183,11 +184,11 @@ class ProcessOrders:
         home = whole({"home": 0} | body, "home", 0, MAX_NODE) or self._view.live.cluster["own_node"]
         start = whole(body, "start", 0, 2**62)
         if self._view.lists.is_here(home):
-            same_process(pid, start)  # for other nodes their daemon looks
+            same_process(pid, start)  # on other nodes, the daemon checks this
         return pid, home, body
 
     async def _guests(self, _request: web.Request) -> web.Response:
-        """The guests of every node; `home` is where each is, `guest` where it belongs."""
+        """Return the guests of all nodes. In these rows, `home` is the hosting node and `guest` is the home node."""
         lists = self._view.lists
         found = await lists.of(lists.nodes_up(), Wanted(sort="home", descending=False, guests="only"))
         body = {"guests": [as_plain(row) for row in found.rows], "total": found.total, "failures": found.failures}
@@ -197,14 +198,14 @@ class ProcessOrders:
         pid, home, body = await self._target(request)
         to = word(body, "to", ("home", "balance"))
         said = "asked to go home" if to == "home" else "asked to go where it is best"
-        return await self._ordered(home, "guest.send", {"pid": pid, "start": body["start"], "to": to}, said)
+        return await self._act_through_daemon(home, "guest.send", {"pid": pid, "start": body["start"], "to": to}, said)
 
 
 def _home(node: float) -> int:
     return int(min(max(node, 0), MAX_NODE))
 
 
-def _is_work(row: ProcessRow) -> bool:
-    """Whether somebody might want to move it: neither init, nor a view, nor a part of openMosix itself."""
+def _is_user_job(row: ProcessRow) -> bool:
+    """Whether a user might want to move the process. Excludes init, this server and openMosix's own helpers."""
     is_ours = is_helper(row.command, row.name)
     return row.pid != 1 and not is_ours and (not row.why_not or row.uid >= FIRST_ORDINARY_UID)

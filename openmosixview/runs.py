@@ -1,7 +1,7 @@
-"""Programs run from the advanced execution window, with mosrun's settings.
+"""Runs programs through mosrun for the "advanced execution" window, and keeps their output and exit statuses.
 
-Owns the child processes, their output (cut) and their exit statuses. Programs run as the user of the view, in
-sessions of their own, and end with the view: somebody who wants more starts them in a terminal.
+Each program runs as the server's user in its own session, and is terminated when the server exits. Start a job from a
+terminal if it must outlive the server.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from omprotocol.static_map import MAX_NODE
 from openmosixview.json_requests import bad, whole
 
 OUTPUT_BYTES = 128 << 10
-"""Output kept per program: its end."""
+"""How many bytes of each program's latest output are kept."""
 MAX_RUNNING = 256
-"""One program on every node of a large cluster."""
+"""Enough for one program on every node of a large cluster."""
 MAX_KEPT = 256
 END_S = 5.0
 """How long a program may take to end after SIGTERM."""
@@ -36,13 +36,16 @@ Spawn = Callable[[Awaitable[None]], None]
 
 
 def mosrun_words(order: Mapping[str, Any]) -> list[str]:
-    """The command line of an order, without mosrun itself. Raises MosixError `bad-request`.
+    """Translate a run request into mosrun's arguments. Raises MosixError `bad-request`.
 
-    `command` a line as in a shell without its magic, `argv0` what the program is called instead of its path; `place`
-    free, home, nomig, keep (the lock of the view) or nodes (then `nodes`, a list such as 1-3,7, with `force` whether
-    an absent node is no failure and `unlock` whether it may migrate on from there); `decay` "", cpu, io, none, slow,
-    fast or own (then `rate` of 1000 is kept every `interval_s` seconds), with `exec` "", ends or stays, what becomes
-    of it when the program executes another one, and `children` "", no or yes, whether they inherit it.
+    Fields of the request:
+    command: the command line, with shell quoting but no expansion.
+    argv0: replaces the program's argv[0].
+    place: free, home, nomig, keep (inherit the server's lock setting) or nodes.
+    nodes, force, unlock: for place "nodes", a list such as 1-3,7; run even if none is available; allow later moves.
+    decay: "", cpu, io, none, slow, fast or own (keep `rate` thousandths every `interval_s` seconds).
+    exec: "", ends or stays; what happens to the decay setting at the program's next exec.
+    children: "", no or yes; whether children inherit the decay setting.
     """
     line, place = order.get("command"), order.get("place", "free")
     if not isinstance(line, str) or len(line) > 4096 or "\0" in line:
@@ -73,10 +76,11 @@ def mosrun_words(order: Mapping[str, Any]) -> list[str]:
 def parallel_words(
     order: Mapping[str, Any], rows: Sequence[Mapping[str, Any]]
 ) -> tuple[dict[int, list[str]], list[int]]:
-    """The command lines of an order for many nodes at once, by node, and the nodes meant that are down.
+    """Translate a parallel run request. Returns mosrun's arguments by node, and the selected nodes that are down.
 
-    Meant are the nodes of `rows` (`node`, `up`) from `first` to `last`, or with `inverse` all others. The program
-    stays where it is put. Raises MosixError `bad-request`, also when no node is meant, and `node-down` when none is up.
+    The request selects the nodes in `rows` from `first` to `last`, or with `inverse` all others. Each program is locked
+    to its node. Raises MosixError `bad-request` (also for an empty selection), or `node-down` if no selected node is
+    up.
     """
     first, last = (whole(dict(order), name, 1, MAX_NODE) for name in ("first", "last"))
     if first > last:
@@ -114,7 +118,7 @@ def _flags(order: Mapping[str, Any], **flags: str) -> list[str]:
 
 
 class Run:
-    """One program; `node` is the one it was put on by an order for many, else 0."""
+    """One started program. `node` is its target node in a parallel run, otherwise 0."""
 
     def __init__(self, number: int, words: list[str], node: int = 0) -> None:
         self.number = number
@@ -127,7 +131,7 @@ class Run:
         self.message = ""
 
     def keep(self, chunk: bytes) -> None:
-        """Append output; the beginning goes when it is too much."""
+        """Append output, dropping the oldest bytes beyond OUTPUT_BYTES."""
         self.output += chunk
         surplus = len(self.output) - OUTPUT_BYTES
         if surplus > 0:
@@ -140,7 +144,7 @@ class Run:
         return self.status is None and not self.message
 
     def as_plain(self, with_output: bool) -> dict[str, Any]:
-        """The run for JSON. `status` None while it runs; negative: the signal that ended it."""
+        """Return the run as a JSON object. `status` is None while it runs, and negative if a signal ended it."""
         plain: dict[str, Any] = {"id": self.number, "command": self.command, "pid": self.pid, "status": self.status}
         plain |= {"message": self.message, "is_running": self.is_running, "node": self.node}
         plain["written_bytes"] = self.dropped_bytes + len(self.output)
@@ -150,7 +154,7 @@ class Run:
 
 
 class Runs:
-    """All programs of one view."""
+    """The programs started by this server."""
 
     def __init__(self, spawn: Spawn, ended: Callable[[Run], None], mosrun: list[str] | None = None) -> None:
         self._spawn = spawn
@@ -160,7 +164,7 @@ class Runs:
         self._runs: dict[int, Run] = {}
 
     def start(self, lines: Mapping[int, list[str]]) -> list[Run]:
-        """Begin a program per node (0: wherever it is best), all or none. Raises MosixError `busy`."""
+        """Start one program per entry of `lines` (key: node, or 0), either all or none. Raises MosixError `busy`."""
         running = sum(1 for run in self._runs.values() if run.is_running)
         if running + len(lines) > MAX_RUNNING:
             message = (
@@ -187,7 +191,7 @@ class Runs:
         return [run.as_plain(False) for run in reversed(self._runs.values())]
 
     def stop(self, number: int) -> None:
-        """Ask a program and its children to end. Raises MosixError."""
+        """Send SIGTERM to a program's process group. Raises MosixError."""
         run = self.get(number)
         if run.pid and run.status is None:
             _signal_group(run.pid, signal.SIGTERM)
@@ -219,7 +223,7 @@ class Runs:
 
 
 def mosrun_command() -> list[str]:
-    """How to start mosrun: the one installed beside this program, else the one of the PATH."""
+    """Return the command for mosrun: the one next to this interpreter if it exists, otherwise the one in PATH."""
     beside = Path(sys.executable).with_name("mosrun")
     return [str(beside)] if beside.exists() else ["mosrun"]
 

@@ -1,7 +1,7 @@
-"""Who may use this view: one-time tokens in the printed address, exchanged for session cookies.
+"""Authentication: the one-time token in the printed URL is exchanged for a session cookie.
 
-Owns tokens and sessions in memory; both end with the process. A token works once and for an hour, so an address
-left in a log or a history opens nothing.
+Tokens and sessions exist only in memory. A token works once and expires after an hour, so a used URL in a log or a
+browser history grants no access.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from hashlib import sha256
 TOKEN_LIFE_S = 3600.0
 MAX_TOKENS = 16
 MAX_SESSIONS = 64
-"""Browsers at once; the one that was not used for longest is forgotten first."""
+"""Limit on sessions. The least recently used one is dropped first."""
 TOKEN_BYTES = 32
 
 
@@ -26,7 +26,7 @@ class Sessions:
         self._sessions: dict[bytes, float] = {}
 
     def new_token(self) -> str:
-        """A fresh token for an address."""
+        """Create a one-time token for a login URL."""
         token = secrets.token_urlsafe(TOKEN_BYTES)
         while len(self._tokens) >= MAX_TOKENS:
             del self._tokens[next(iter(self._tokens))]
@@ -34,7 +34,7 @@ class Sessions:
         return token
 
     def exchange(self, token: str) -> str | None:
-        """The cookie of a new session, None for a token that is wrong, used or too old."""
+        """Redeem a token. Returns the new session's cookie, or None if the token is unknown, used or expired."""
         until = self._tokens.pop(_digest(token), None)
         if until is None or self._clock() >= until:
             return None
@@ -58,5 +58,5 @@ class Sessions:
 
 
 def _digest(secret: str) -> bytes:
-    # Looked up by digest: how long a comparison takes then says nothing about the secret.
+    # Secrets are looked up by digest, so the timing of a comparison reveals nothing about them.
     return sha256(secret.encode("utf-8", "surrogatepass")).digest()

@@ -1,6 +1,6 @@
-"""Who runs this view, and why some things are not for them.
+"""The user who runs the server, and the explanations shown for actions that this user may not take.
 
-Owns the question only to show it: the daemon judges every order by itself.
+This is for display only. The daemon checks the permission for every request itself.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ ADMIN_GROUP = "openmosix"
 
 @dataclass(frozen=True)
 class User:
-    """The user of this process; `why_not` is empty for an administrator of the cluster."""
+    """The user of this process. `why_not` explains why administration is denied, and is empty if it is allowed."""
 
     uid: int
     name: str

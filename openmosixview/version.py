@@ -1,3 +1,3 @@
-"""The version of the view, shown in its about box."""
+"""The version of openmosixview, shown in its About dialog."""
 
 VERSION = "0.2.0"

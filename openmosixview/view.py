@@ -1,6 +1,6 @@
-"""One running view: its client, its live facts, its moves and runs, and the tasks that serve them.
+"""The state of one running web server (the "view"): daemon client, live updates, migrations and started programs.
 
-Owns the lifetime of everything behind the pages, and the last action's outcome for the status bar.
+It owns all background tasks, and publishes the result of the last action for the status bar.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ COLLECTOR_PERIOD_S = 2.0
 
 @dataclass
 class View:
-    """What the handlers share. `start` and `stop` belong to one task."""
+    """The state shared by all request handlers. Call `start` and `stop` from the same task."""
 
     paths: Paths
     collector_dir: Path
@@ -50,17 +50,17 @@ class View:
         self.live.tell("collector", self.collector.state())
 
     def said(self, text: str, ok: bool = True) -> None:
-        """Tell all status bars what was done and how it ended."""
+        """Show the result of an action in the status bar of every open page."""
         self.live.tell("said", {"text": text[:300], "ok": ok, "at": round(time.time(), 3)})
 
     async def start(self) -> None:
-        """Begin to serve; returns when tasks can be spawned."""
+        """Start the background tasks. Returns once further tasks can be spawned."""
         ready = asyncio.Event()
         self._running = asyncio.create_task(self._run(ready))
         await ready.wait()
 
     async def stop(self) -> None:
-        """End all tasks and the programs they watch."""
+        """Cancel all background tasks, and terminate the programs started from the browser."""
         if self._running is not None:
             self._running.cancel()
             with contextlib.suppress(asyncio.CancelledError):

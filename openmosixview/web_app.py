@@ -1,6 +1,6 @@
-"""The web application: the guard in front, the pages, the live events, and the orders.
+"""Assembles the web application from the security middleware, the pages, the event stream and the API routes.
 
-Owns how they are put together. What an order does is in the file of its kind.
+The routes for nodes, processes and the collector are in the `*_orders` modules.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from openmosixview.version import VERSION
 from openmosixview.view import View
 
 BODY_BYTES = 64 << 10
-"""Longest order."""
+"""Maximum size of a request body."""
 PING_S = 15.0
-"""How often an open page hears that the view still lives when nothing changes."""
+"""Interval between keep-alive messages on an idle event stream."""
 
 
 def make_app(view: View, names: frozenset[str] = frozenset()) -> web.Application:
-    """The application of one view, which answers to loopback names and to `names`."""
+    """Build the application for `view`. It accepts the loopback host names and those in `names`."""
     guard = Guard(view.sessions, names)
     app = web.Application(middlewares=[guard.middleware, errors_as_json], client_max_size=BODY_BYTES)
     add_pages(app)
@@ -49,13 +49,13 @@ def make_app(view: View, names: frozenset[str] = frozenset()) -> web.Application
 
 
 class _General:
-    """Live events, the about box, and programs to run."""
+    """Request handlers for the event stream, the About dialog, logout and running programs."""
 
     def __init__(self, view: View) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:
-        """Add the routes."""
+        """Register the routes with `app`."""
         app.router.add_get("/events", self._events)
         app.router.add_get("/api/about", self._about)
         app.router.add_post("/api/exit", self._exit)

@@ -1,1 +1,1 @@
-"""The collector: samples of all nodes in one embedded database, and the program that takes them."""
+"""The collector: a program that samples all nodes and stores the samples in an SQLite database, the "history"."""

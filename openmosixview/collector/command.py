@@ -1,6 +1,6 @@
-"""The command `openmosixcollector`: start, stop, checkpoint, save, export.
+"""The command `openmosixcollector`: start, stop, checkpoint, save and export.
 
-Owns its arguments and becoming a daemon. Without an option it prints a short help, as the original did.
+This module parses the arguments and daemonises. Without options it prints its help, as the original did.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def parser() -> ArgumentParser:
-    """The options of openmosixcollector."""
-    made = parser_for(
+    """Build the argument parser of openmosixcollector."""
+    arg_parser = parser_for(
         PROGRAM,
         "Collect load, memory, migrations and processes of the cluster for openmosixanalyzer and openmosixhistory.",
         """openmosixcollector -d                    start in the background
@@ -44,7 +44,7 @@ def parser() -> ArgumentParser:
            openmosixcollector -r                    save the history, begin a new one
            openmosixcollector --export csv          print what was collected""",
     )
-    what = made.add_mutually_exclusive_group()
+    what = arg_parser.add_mutually_exclusive_group()
     what.add_argument("-d", dest="start", action="store_true", help="start as a daemon")
     what.add_argument("--foreground", action="store_true", help="collect until interrupted, messages on standard error")
     what.add_argument("-k", dest="stop", action="store_true", help="stop the daemon")
@@ -54,9 +54,9 @@ def parser() -> ArgumentParser:
     what.add_argument("-r", dest="save", action="store_true", help="save the history and begin a new one")
     what.add_argument("--state", action="store_true", help="say whether it runs; status 0 when it does, else 1")
     what.add_argument("--export", choices=("csv", "json"), help="print the history")
-    made.add_argument("--hours", type=float, default=0.0, help="export only the last so many hours")
-    made.add_argument("--directory", type=Path, help="where the history is (default: your own state directory)")
-    return made
+    arg_parser.add_argument("--hours", type=float, default=0.0, help="export only the last so many hours")
+    arg_parser.add_argument("--directory", type=Path, help="where the history is (default: your own state directory)")
+    return arg_parser
 
 
 def _collector(arguments: Sequence[str]) -> int:
@@ -125,29 +125,29 @@ async def _until_signalled(sampler: Sampler, ready: Callable[[], None]) -> None:
 
 
 def _background(control: CollectorControl, paths: Paths) -> int:
-    """Fork twice; the command returns when the collector collects, or with its error."""
+    """Daemonise with a double fork. The parent returns once the collector is running, or raises its startup error."""
     if control.running_pid():
         raise MosixError("running", "A collector is running already.")
     read_fd, write_fd = os.pipe()
     if os.fork():
         os.close(write_fd)
-        with os.fdopen(read_fd, "rb") as verdict:
-            said = verdict.read(4096).decode("utf-8", "replace")
+        with os.fdopen(read_fd, "rb") as status_pipe:
+            reply = status_pipe.read(4096).decode("utf-8", "replace")
         os.wait()
-        if said != "+":
-            raise MosixError("failed", said or "The collector ended before it was ready: see the system's log.")
+        if reply != "+":
+            raise MosixError("failed", reply or "The collector ended before it was ready: see the system's log.")
         return EXIT_OK
     os.close(read_fd)
     os.setsid()
     if os.fork():
         os._exit(0)
-    _leave_terminal()
+    _detach_from_terminal()
     _log_to_syslog()
-    verdict_fd = [write_fd]
+    status_fd = [write_fd]
 
     def report(text: str) -> None:
-        if verdict_fd:
-            fd = verdict_fd.pop()
+        if status_fd:
+            fd = status_fd.pop()
             os.write(fd, text.encode())
             os.close(fd)
 
@@ -159,7 +159,7 @@ def _background(control: CollectorControl, paths: Paths) -> int:
     os._exit(status)
 
 
-def _leave_terminal() -> None:
+def _detach_from_terminal() -> None:
     os.chdir("/")
     os.umask(0o077)
     null = os.open(os.devnull, os.O_RDWR)

@@ -1,7 +1,7 @@
-"""The collector as others see it: is it running, start it, stop it, set a checkpoint, save the history.
+"""Controls a collector from another process: state, start, stop, checkpoint and save.
 
-Owns the directory, the lock that says that a collector runs, and the names of saved histories. The lock and not
-a number in a file is the truth: a PID of yesterday is never signalled.
+A running collector holds a lock on its PID file. The PID is used only while that lock is held, so a stale PID is never
+signalled.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _SAVED_NAME = re.compile(r"history-[0-9]{8}-[0-9]{6}\.db")
 
 
 def default_directory(paths: Paths) -> Path:
-    """Where the collector of this user keeps its files: never a shared place such as /tmp."""
+    """Return this user's directory for the collector's files. It is never a shared directory such as /tmp."""
     if os.geteuid() == 0:
         return paths.state_dir / "collector"
     base = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state"
@@ -41,18 +41,18 @@ def default_directory(paths: Paths) -> Path:
 
 
 class CollectorControl:
-    """The collector of one directory. All methods block for a moment."""
+    """Controls the collector that uses `directory`. All methods may block."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     @property
     def history(self) -> Path:
-        """The running history."""
+        """The path of the current history database."""
         return self.directory / FILE_NAME
 
     def take_lock(self) -> int:
-        """Become the collector of this directory: the descriptor to keep open. Raises MosixError `running`."""
+        """Take the collector's lock. Returns the descriptor, which must stay open. Raises MosixError `running`."""
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         fd = os.open(self.directory / LOCK_NAME, flags, 0o600)
@@ -81,7 +81,7 @@ class CollectorControl:
         return 0
 
     def state(self) -> dict[str, Any]:
-        """For the lamp: `state` on, late or off, with a word why."""
+        """Return the `state` ("on", "late" or "off") and a `message`, for the status indicator."""
         if not self.running_pid():
             return {"state": "off", "message": "The collector is off."}
         try:
@@ -99,15 +99,15 @@ class CollectorControl:
         return {"state": "on", "message": "The collector is on."}
 
     def start(self) -> str:
-        """Start a collector in the background. Raises MosixError with its words when it does not start."""
+        """Start a collector in the background. Raises MosixError with the collector's message if it fails."""
         words = [sys.executable, "-m", "openmosixview.collector.command", "-d", "--directory", str(self.directory)]
         try:
             ended = subprocess.run(words, capture_output=True, text=True, timeout=START_S, check=False, cwd="/")
         except subprocess.TimeoutExpired:
             raise MosixError("timeout", "The collector did not start in time.", EXIT_TIMEOUT) from None
         if ended.returncode:
-            said = ended.stderr.strip().splitlines()
-            raise MosixError("failed", said[-1] if said else "The collector did not start.", ended.returncode)
+            error_lines = ended.stderr.strip().splitlines()
+            raise MosixError("failed", error_lines[-1] if error_lines else "The collector did not start.", ended.returncode)
         return "collector started"
 
     def stop(self) -> str:
@@ -129,12 +129,12 @@ class CollectorControl:
         return "collector stopped"
 
     def checkpoint(self, text: str = "") -> str:
-        """Set a mark in the graphs. Raises MosixError."""
+        """Add a checkpoint, a labelled mark in the graphs. Raises MosixError."""
         self._on_history(lambda connection: add_mark(connection, round(time.time(), 3), text or "checkpoint"))
         return "checkpoint set"
 
     def save(self) -> str:
-        """Save the history under a name with the date and begin a new one. Raises MosixError."""
+        """Save the history under a timestamped name and start a new one. Raises MosixError."""
         name = f"history-{time.strftime('%Y%m%d-%H%M%S')}.db"
         saved = self.directory / SAVED_DIRECTORY / name
         if saved.exists():
@@ -151,7 +151,7 @@ class CollectorControl:
         return sorted((name for name in names if _SAVED_NAME.fullmatch(name)), reverse=True)
 
     def history_named(self, name: str) -> Path:
-        """The running history for "", a saved one by its name. Raises MosixError `no-history`."""
+        """Return the path of a saved history, or of the current one for "". Raises MosixError `no-history`."""
         if not name:
             return self.history
         if not _SAVED_NAME.fullmatch(name):

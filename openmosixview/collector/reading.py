@@ -1,6 +1,6 @@
-"""Reading a history: series for graphs, marks, moves, processes at a moment, exports.
+"""Queries on the history database: time series, checkpoints, migrations, process snapshots and exports.
 
-Owns every question to a history. Answers are bounded: a long time comes in fewer, coarser points.
+Results for display are bounded in size: a long time range is returned at a coarser resolution.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from openmosixview.collector.writing import STEPS_S
 
 MAX_POINTS = 720
-"""Points of one line in a graph; more cannot be seen."""
+"""Maximum points per line of a graph. More would not be visible."""
 MAX_EVENTS = 2000
 MAX_MOMENTS = 5000
 MAX_BODY_BYTES = 4 << 20
 
 
 def span(connection: sqlite3.Connection) -> tuple[int, int] | None:
-    """First and last second with samples, None for an empty history."""
+    """Return the times of the first and last sample, or None if the history is empty."""
     rows = [
         connection.execute("SELECT min(t), max(t) FROM samples WHERE step = ?", (step,)).fetchone() for step in STEPS_S
     ]
@@ -33,10 +33,10 @@ def span(connection: sqlite3.Connection) -> tuple[int, int] | None:
 
 
 def series(connection: sqlite3.Connection, start: int, end: int) -> dict[str, Any]:
-    """Loads and memory of every node within [start, end], in per mille, in steps that give MAX_POINTS at most.
+    """Return each node's load and memory use within [start, end], in per mille and in at most MAX_POINTS steps.
 
-    {"step", "start", "nodes": {number: {"load": [[t, avg, min, max], …], "mem": […]}}}; load 1000 is one
-    runnable process per processor.
+    The result is {"step", "start", "end", "nodes": {number: {"load": [[t, avg, min, max], …], "mem": […]}}}. A load of
+    1000 is one runnable process per processor.
     """
     step = STEPS_S[0]
     while (end - start) / step > MAX_POINTS:
@@ -56,14 +56,14 @@ def series(connection: sqlite3.Connection, start: int, end: int) -> dict[str, An
 
 
 def node_facts(connection: sqlite3.Connection) -> dict[int, dict[str, Any]]:
-    """The last known facts of every node in the history."""
+    """Return the last recorded address, CPU count, speed and memory size of every node."""
     rows = connection.execute("SELECT node, max(t), address, cpus, speed, total_bytes FROM nodes GROUP BY node")
     names = ("address", "cpus", "speed", "total_bytes")
     return {row[0]: dict(zip(names, row[2:], strict=True)) for row in rows}
 
 
 def events(connection: sqlite3.Connection, start: int, end: int) -> dict[str, Any]:
-    """Checkpoints and migrations within [start, end], the latest MAX_EVENTS."""
+    """Return the checkpoints and the latest MAX_EVENTS migrations within [start, end]."""
     marks = connection.execute("SELECT t, text FROM marks WHERE t BETWEEN ? AND ? ORDER BY t", (start, end))
     moves = connection.execute(
         "SELECT number, t, home, pid, from_node, to_node, command, frozen_ms FROM moves"
@@ -78,18 +78,18 @@ def events(connection: sqlite3.Connection, start: int, end: int) -> dict[str, An
 
 
 def process_nodes(connection: sqlite3.Connection) -> list[int]:
-    """Nodes whose processes are known at some moment."""
+    """Return the nodes that have at least one process snapshot."""
     return [row[0] for row in connection.execute("SELECT DISTINCT node FROM processes ORDER BY node")]
 
 
 def moments(connection: sqlite3.Connection, node: int) -> list[int]:
-    """The moments at which the processes of a node are known, oldest first, the newest MAX_MOMENTS."""
+    """Return the times of a node's latest MAX_MOMENTS process snapshots, oldest first."""
     rows = connection.execute("SELECT t FROM processes WHERE node = ? ORDER BY t DESC LIMIT ?", (node, MAX_MOMENTS))
     return [row[0] for row in reversed(rows.fetchall())]
 
 
 def processes_at(connection: sqlite3.Connection, node: int, t: int) -> dict[str, Any]:
-    """The processes of a node at the last known moment not after t. Raises MosixError `no-sample`."""
+    """Return a node's last process snapshot at or before `t`. Raises MosixError `no-sample`."""
     row = connection.execute(
         "SELECT t, body FROM processes WHERE node = ? AND t <= ? ORDER BY t DESC LIMIT 1", (node, t)
     ).fetchone()
@@ -112,7 +112,7 @@ def as_csv(connection: sqlite3.Connection, start: int, end: int) -> Iterator[str
 
 
 def as_json(connection: sqlite3.Connection, start: int, end: int) -> dict[str, Any]:
-    """The same as one object, with nodes, checkpoints and migrations."""
+    """Return all samples within [start, end] as one JSON object, with nodes, checkpoints and migrations."""
     names = ("t", "step_s", "node", "load", "load_min", "load_max", "mem", "mem_min", "mem_max")
     samples = [dict(zip(names, row, strict=True)) for row in _exported(connection, start, end)]
     facts = node_facts(connection)

@@ -1,7 +1,6 @@
-"""Taking samples: every ten seconds all nodes and their migrations, in turn the processes of each.
+"""The sampling loop: every ten seconds, all nodes' loads and migrations, and the process lists in rotation.
 
-Owns the rhythm and what happens when the daemon or the disk does not answer: a gap in the history, one line in
-the log, and no other consequence.
+If the daemon or the disk fails, the only consequences are a gap in the history and one line in the log.
 """
 
 from __future__ import annotations
@@ -31,17 +30,17 @@ from openmosixview.core.cluster_figures import cluster_figures
 log = logging.getLogger(__name__)
 
 ASIDE_S = 4.0
-"""How long may be waited for migrations, and for processes: both together must not delay the next sample of loads."""
+"""Timeout for fetching migrations, and for fetching processes. Together they must not delay the next sample."""
 PROCESSES_S = 60
 TOLD_PROCESSES = 20
-"""Processes of another node in one sample: those away, then the busiest."""
+"""Processes recorded per snapshot of another node: migrated ones first, then the busiest."""
 THIN_EVERY = 180
 CURSOR = ("life", "serial")
 KEPT_FIELDS = ("pid", "user", "node", "nmigs", "state", "nice", "cpu_percent", "rss_bytes", "time_s", "command")
 
 
 class Sampler:
-    """Fills one history. `clock` gives Unix time in seconds."""
+    """Takes samples and writes them to one history database. `clock` returns Unix time in seconds."""
 
     def __init__(
         self, client: ControlClient, connection: sqlite3.Connection, clock: Callable[[], float] = time.time
@@ -50,19 +49,19 @@ class Sampler:
         self._client = client
         self._connection = connection
         self._clock = clock
-        self._look = ProcessLook()
+        self._process_reader = ProcessLook()
         self._processes_at: dict[int, int] = {}
         self._count = 0
 
     async def run(self) -> None:
-        """Sample until cancelled, at full multiples of the step."""
+        """Sample at every multiple of the sampling interval, until cancelled."""
         while True:
             await self.sample()
             step = STEPS_S[0]
             await asyncio.sleep(step - self._clock() % step)
 
     async def sample(self) -> None:
-        """One round. What fails is noted in `failure` and in the log; nothing is raised."""
+        """Take one sample. An error is logged and stored in `failure` instead of being raised."""
         t = int(self._clock()) // STEPS_S[0] * STEPS_S[0]
         try:
             table = cluster_figures(await self._client.request("node.table", {"heard": True}))
@@ -83,7 +82,7 @@ class Sampler:
         try:
             statement(self._connection, *args)
         except sqlite3.OperationalError as error:
-            # A full disk is not a full history: nothing is dropped for it.
+            # Drop old samples only if the database has reached its size limit, not if the disk is full.
             is_full = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
             if not is_full or not is_at_largest_size(self._connection) or not drop_oldest(self._connection):
                 raise
@@ -91,25 +90,25 @@ class Sampler:
 
     async def _moves(self) -> None:
         seen = seen_moves(self._connection)
-        told = (await self._client.request("moves", {"seen": seen}, timeout_s=ASIDE_S)).get("nodes", {})
-        news = {node: new for node, new in told.items() if seen.get(node) != {name: new[name] for name in CURSOR}}
-        if news:
-            self._write(add_moves, self._clock(), news)
+        answers = (await self._client.request("moves", {"seen": seen}, timeout_s=ASIDE_S)).get("nodes", {})
+        changed = {node: new for node, new in answers.items() if seen.get(node) != {name: new[name] for name in CURSOR}}
+        if changed:
+            self._write(add_moves, self._clock(), changed)
 
     async def _processes(self, t: int, own: int, nodes: Sequence[int]) -> None:
-        """This node's processes once a minute, and of the others one in each round that is due: many cost no more."""
+        """Snapshot this node's processes once a minute, and at most one other node's per sample, to bound the cost."""
         if t - self._processes_at.get(own, 0) >= PROCESSES_S:
             self._processes_at[own] = t
             listed = (await self._client.request("process.list")).get("processes", [])
             places = {row["pid"]: row for row in listed if isinstance(row, dict) and isinstance(row.get("pid"), int)}
-            self._keep(own, t, [as_plain(row) for row in await asyncio.to_thread(self._look.rows, places)])
+            self._store_processes(own, t, [as_plain(row) for row in await asyncio.to_thread(self._process_reader.rows, places)])
         node = min((node for node in nodes if node != own), key=lambda node: self._processes_at.get(node, 0), default=0)
         if node and t - self._processes_at.get(node, 0) >= PROCESSES_S:
             self._processes_at[node] = t
             args = {"node": node, "verb": "process.table", "args": {"sort": "work", "count": TOLD_PROCESSES}}
-            self._keep(node, t, (await self._client.request("node.ask", args, timeout_s=ASIDE_S))["rows"])
+            self._store_processes(node, t, (await self._client.request("node.ask", args, timeout_s=ASIDE_S))["rows"])
 
-    def _keep(self, node: int, t: int, rows: list[dict[str, Any]]) -> None:
+    def _store_processes(self, node: int, t: int, rows: list[dict[str, Any]]) -> None:
         self._write(add_processes, node, t, [{name: row[name] for name in KEPT_FIELDS} for row in rows])
 
     def _failed(self, why: str) -> None:

@@ -1,7 +1,6 @@
-"""The file format of a history: tables, version, limits.
+"""The history database: its tables, schema version and size limit, and how it is opened.
 
-Owns opening a history and saying clearly why it cannot be opened. A history is one SQLite file in WAL mode: a
-killed collector leaves a file that the next one goes on with.
+A history is one SQLite file in WAL mode, so a new collector can continue the file of one that was killed.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ VERSION = 2
 APPLICATION_ID = 0x6F6D6F78
 MAX_BYTES = 256 << 20
 PAGE_BYTES = 1024
-"""Small pages: a sample of 64 nodes changes one or two of them, and every change is written twice."""
+"""Small pages keep writes low: a sample of 64 nodes changes one or two, and WAL mode writes each change twice."""
 WAIT_S = scaled(10.0)
 """How long a writer may wait for another one."""
 FILE_NAME = "history.db"
 SAVED_DIRECTORY = "saved"
 
-# Time in front: all samples of one moment lie in one or two pages, so that a sample costs few bytes of writing.
+# Time precedes node in the key, so the samples of one moment share one or two pages and few bytes are written.
 _TABLES = """
 CREATE TABLE samples(
     step INTEGER NOT NULL, t INTEGER NOT NULL, node INTEGER NOT NULL,
@@ -57,7 +56,7 @@ DROP TABLE old_processes;
 
 
 def open_history(path: Path, create: bool = False) -> sqlite3.Connection:
-    """A connection in autocommit mode. Blocks. Raises MosixError `no-history`, `history-version`, `history`."""
+    """Open a history in autocommit mode. Blocks. Raises MosixError `no-history`, `history-version` or `history`."""
     if not create and not path.exists():
         raise MosixError("no-history", f"There is no history yet ({path}): start the collector.", EXIT_NOT_FOUND)
     try:
@@ -105,7 +104,7 @@ def _prepare(connection: sqlite3.Connection, path: Path, create: bool) -> None:
             "it is left as it is; move it away to begin a new one."
         )
         raise MosixError("history-version", message, EXIT_FAILED)
-    # A kill loses nothing; a power failure at most the last seconds.
+    # With this setting a killed collector loses nothing, and a power failure loses at most the last few seconds.
     connection.execute("PRAGMA synchronous = NORMAL")
     connection.execute(f"PRAGMA max_page_count = {MAX_BYTES // PAGE_BYTES}")
 

@@ -1,7 +1,6 @@
-"""Writing a history: samples, marks, moves, thinning, saving.
+"""Writes to the history database: samples, checkpoints, migrations, downsampling and saving.
 
-Owns every statement that changes a history. Each is one transaction: a collector killed at any moment leaves
-either all of it or nothing.
+Each change is one transaction, so a collector that is killed never leaves a partial change.
 """
 
 from __future__ import annotations
@@ -18,23 +17,23 @@ from typing import Any
 from omprotocol.errors import MosixError
 
 STEPS_S = (10, 120, 900)
-"""Seconds between samples: as taken, and after each thinning."""
+"""Seconds between samples: as recorded, and after each stage of downsampling."""
 KEPT_S = (12 * 3600, 14 * 86400, 400 * 86400)
-"""How long samples of each step are kept before they are thinned, or dropped at the end."""
+"""How long the samples of each step are kept before they are downsampled or, in the last step, deleted."""
 PROCESSES_KEPT_S = (3 * 86400, 30 * 86400)
 PROCESSES_COARSE_S = 900
 MAX_PROCESSES = 200
 MAX_MARKS = 1000
 SPARE_PAGES = 16
-"""A transaction that needs so many pages may fail before the file has its very largest size."""
+"""A transaction can fail as "full" while the file is still up to this many pages below its limit."""
 MAX_MOVES = 100_000
 DROPPED_AT_ONCE = 0.1
-"""The share of the oldest samples that goes when the file has reached its largest size."""
+"""The fraction of the recorded time span that is deleted, oldest first, when the file reaches its size limit."""
 
 
 @contextmanager
 def transaction(connection: sqlite3.Connection) -> Iterator[None]:
-    """Everything inside, or nothing."""
+    """Run the block in one transaction, and roll it back on any exception."""
     connection.execute("BEGIN IMMEDIATE")
     try:
         yield
@@ -46,7 +45,7 @@ def transaction(connection: sqlite3.Connection) -> Iterator[None]:
 
 
 def add_samples(connection: sqlite3.Connection, t: int, rows: Sequence[Mapping[str, Any]]) -> None:
-    """One sample of every node that is up; `rows` as of cluster_figures. Loads and memory in per mille."""
+    """Record load and memory use, in per mille, of every node that is up. `rows` come from `cluster_figures`."""
     with transaction(connection):
         for row in rows:
             if not row["up"]:
@@ -66,22 +65,23 @@ def add_samples(connection: sqlite3.Connection, t: int, rows: Sequence[Mapping[s
 
 
 def add_processes(connection: sqlite3.Connection, node: int, t: int, rows: Iterable[Mapping[str, Any]]) -> None:
-    """The processes of a node at one moment; those away first, then the busiest, at most MAX_PROCESSES."""
+    """Record a snapshot of at most MAX_PROCESSES processes of a node: migrated ones first, then the busiest."""
     kept = sorted(rows, key=lambda row: (row["node"] == 0, -row["cpu_percent"], row["pid"]))[:MAX_PROCESSES]
     body = zlib.compress(json.dumps(kept, separators=(",", ":")).encode())
     connection.execute("INSERT OR REPLACE INTO processes VALUES(?, ?, ?)", (node, t, body))
 
 
 def seen_moves(connection: sqlite3.Connection) -> dict[str, dict[str, Any]]:
-    """How far the migrations of each node are recorded, as the daemon's verb `moves` wants it."""
+    """Return each node's cursor of recorded migrations, in the form that the daemon's `moves` request expects."""
     rows = connection.execute("SELECT node, life, serial FROM seen")
     return {str(node): {"life": life, "serial": serial} for node, life, serial in rows}
 
 
 def add_moves(connection: sqlite3.Connection, now: float, told: Mapping[str, Mapping[str, Any]]) -> None:
-    """The migrations of an answer of the verb `moves`; each gets the next number, and none is recorded twice.
+    """Record the migrations in an answer to `moves`, numbered consecutively, and advance the cursors.
 
-    Of a node that was never asked before, those count that happened since the last sample.
+    The cursors prevent duplicates. For a node without a cursor, only migrations of the last sampling interval are
+    recorded.
     """
     known, rows = seen_moves(connection), []
     for node, news in told.items():
@@ -97,7 +97,7 @@ def add_moves(connection: sqlite3.Connection, now: float, told: Mapping[str, Map
 
 
 def add_mark(connection: sqlite3.Connection, t: float, text: str) -> None:
-    """A checkpoint: a mark in the graphs."""
+    """Record a checkpoint, a labelled mark in the graphs."""
     with transaction(connection):
         connection.execute("INSERT OR REPLACE INTO marks VALUES(?, ?)", (t, text[:80]))
         connection.execute(
@@ -106,7 +106,7 @@ def add_mark(connection: sqlite3.Connection, t: float, text: str) -> None:
 
 
 def thin(connection: sqlite3.Connection, now: int) -> None:
-    """Turn old samples into coarser ones, and drop the oldest."""
+    """Downsample old samples and process snapshots, and delete expired data."""
     with transaction(connection):
         for step, coarse, kept_s in zip(STEPS_S, STEPS_S[1:], KEPT_S, strict=False):
             before = (now - kept_s) // coarse * coarse
@@ -134,13 +134,13 @@ def thin(connection: sqlite3.Connection, now: int) -> None:
 
 
 def is_at_largest_size(connection: sqlite3.Connection) -> bool:
-    """Whether the file has grown as far as it may."""
+    """Whether the database has reached its size limit, or is within SPARE_PAGES of it."""
     pages = connection.execute("PRAGMA page_count").fetchone()[0]
     return bool(pages + SPARE_PAGES >= connection.execute("PRAGMA max_page_count").fetchone()[0])
 
 
 def drop_oldest(connection: sqlite3.Connection) -> int:
-    """Make room in a file that has reached its largest size; returns how many rows went."""
+    """Delete the oldest samples to make room in a full database. Returns the number of rows deleted."""
     dropped = 0
     for step in reversed(STEPS_S):
         first, last = connection.execute("SELECT min(t), max(t) FROM samples WHERE step = ?", (step,)).fetchone()
@@ -154,9 +154,9 @@ def drop_oldest(connection: sqlite3.Connection) -> int:
 
 
 def save_and_begin_anew(connection: sqlite3.Connection, saved: Path) -> None:
-    """Copy the history to a new file `saved`, then empty it. Nothing is emptied unless the copy is complete.
+    """Copy the history to the new file `saved`, then empty it. Nothing is deleted unless the copy is complete.
 
-    Samples taken meanwhile stay in the running history. Raises MosixError `history`.
+    Samples taken during the copy stay in the current history. Raises MosixError `history`.
     """
     saved.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     last = connection.execute("SELECT coalesce(max(t), 0) FROM samples").fetchone()[0]
@@ -168,7 +168,7 @@ def save_and_begin_anew(connection: sqlite3.Connection, saved: Path) -> None:
         draft.unlink(missing_ok=True)
         connection.execute("VACUUM INTO ?", (str(draft),))
         draft.chmod(0o600)
-        os.link(draft, saved)  # a rename would replace a file of that name
+        os.link(draft, saved)  # unlike rename, link never replaces an existing file
     except (sqlite3.Error, OSError) as error:
         raise MosixError("history", f"The history could not be saved as {saved}: {error}; it goes on.") from None
     finally:

@@ -1,1 +1,1 @@
-"""The pure parts of the view: figures, tables and series computed from values."""
+"""The parts of the web interface that do no I/O: cluster statistics and the text of the metrics."""

@@ -1,7 +1,7 @@
-"""What the main table shows, computed from the rows of the daemon's `node.table`.
+"""Computes the values in the main table from the daemon's `node.table`.
 
-Owns the formulas behind "overall load", "used memory" and "load-balancing efficiency", which the original never
-documented; the help page tells them to users. Pure; rows of strangers are read field by field and never trusted.
+Defines the formulas for "overall load", "used memory" and "load-balancing efficiency". The original never documented
+them; the help page explains ours. No I/O. Rows come from other nodes, so each field is validated.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ LOAD_PER_PROCESS = 100
 """A load of 100 is one runnable process on one processor of the yardstick's speed."""
 FLAG_BITS = (("stay", 4), ("lstay", 8), ("block", 16), ("quiet", 32), ("nomfs", 64))
 STOPPED = 128
-"""Switches of a node in its status word (openMosix's own bits)."""
+"""Flags in a node's status word, with the bit values of openMosix."""
 MAX_SPEED = 65535
 
 
 def cluster_figures(table: Mapping[str, Any], states: Mapping[int, str] | None = None) -> dict[str, Any]:
-    """The rows to show and the row of all nodes; `states` gives a word of membership per node number.
+    """Return one row per node and a row of totals. `states` maps node numbers to membership states.
 
-    Memory in bytes, loads and uses in per cent of the node (0-100), `load` in openMosix units.
+    Memory is in bytes, `*_percent` is relative to the node's capacity (0-100), and `load` is in openMosix units.
     """
     yardstick = _number(table.get("yardstick"), 1) or 1
     raw_rows = table.get("nodes")
@@ -36,7 +36,7 @@ def cluster_figures(table: Mapping[str, Any], states: Mapping[int, str] | None =
 
 
 def node_figures(row: Mapping[str, Any], yardstick: int, state: str = "") -> dict[str, Any]:
-    """One node. What a silent node did not say is 0."""
+    """Return the row of one node. Missing values, as for a node that does not answer, are 0."""
     is_up = row.get("up") is True
     speed, cpus, load = (_number(row.get(name)) for name in ("speed", "cpus", "load"))
     total, free = _number(row.get("tmem")), _number(row.get("mem"))
@@ -85,7 +85,7 @@ def _total(counts: Sequence[int | None]) -> int | None:
 
 
 def all_nodes(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """The row of the whole cluster, of the nodes that are up."""
+    """Return the totals over all nodes that are up."""
     up = [row for row in rows if row["up"]]
     cpus = sum(row["cpus"] for row in up)
     total, used = sum(row["total_bytes"] for row in up), sum(row["used_bytes"] for row in up)
@@ -103,10 +103,10 @@ def all_nodes(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
 
 
 def efficiency(nodes: Sequence[tuple[int, float]]) -> int:
-    """How well the work is spread, in per cent; nodes as (processors, runnable processes per processor).
+    """Return how well the work is spread, in percent. `nodes` holds (processors, runnable processes per processor).
 
-    Work that waits on a node for a processor although the average of the cluster is lower counts as badly
-    placed: 100 means that none does, 0 that all does. A cluster with nothing to do is balanced.
+    Work counts as misplaced if it waits for a processor on a node whose load is above the cluster's average. 100 means
+    that no work is misplaced, 0 that all is. An idle cluster scores 100.
     """
     cpus = sum(count for count, _ in nodes)
     work = sum(count * max(0.0, busy) for count, busy in nodes)
@@ -118,7 +118,7 @@ def efficiency(nodes: Sequence[tuple[int, float]]) -> int:
 
 
 def runnable_per_cpu(load: int, speed: int, yardstick: int) -> float:
-    """Runnable processes per processor, back from a load in units of the yardstick."""
+    """Convert a load, which is normalised to the yardstick speed, back to runnable processes per processor."""
     return load * speed / (LOAD_PER_PROCESS * max(1, yardstick))
 
 

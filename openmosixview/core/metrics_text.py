@@ -1,7 +1,4 @@
-"""The cluster as Prometheus metrics: base units, one number per node, no PIDs.
-
-Owns names and the text format. Pure.
-"""
+"""Formats the cluster's state as Prometheus metrics, in base units and without per-process labels. No I/O."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ _SWITCH = "openmosix_node_switch"
 
 
 def metrics_text(cluster: Mapping[str, Any], processes_away: int | None, guests: int | None) -> str:
-    """The exposition text of a state as Live gives it; None counts are left out."""
+    """Return the gauges for a cluster state from `Live.look`. Counts that are None are left out."""
     is_up = cluster["state"] == "ok"
     lines = _gauge("openmosix_daemon_up", "Whether the daemon of this machine answers.", [("", int(is_up))])
     if not is_up:
@@ -46,7 +43,7 @@ def metrics_text(cluster: Mapping[str, Any], processes_away: int | None, guests:
 
 
 def counters_text(rows: Sequence[Mapping[str, Any]], user_names: Mapping[int, str]) -> str:
-    """The exposition text of the rows of the daemon's `report`, labelled by user, home node and destination or host."""
+    """Return the counters for the rows of the daemon's `report`, labelled by user, home, and destination or host."""
     moves: Counter[str] = Counter()
     failures: Counter[str] = Counter()
     cpu_s: defaultdict[str, float] = defaultdict(float)

@@ -116,7 +116,7 @@ function printOnly(element) {
   for (const other of charts.children) other.classList.remove("no-print");
 }
 
-// Load and memory of the whole cluster: nodes weigh by their processors, or by their memory.
+// Load or memory of the whole cluster: the average of the nodes, weighted by CPU count or by memory size.
 function clusterLine() {
   const sums = new Map();
   for (const [node, lines] of Object.entries(answer.nodes)) {
@@ -166,7 +166,7 @@ function draw() {
   text(range, `${moment(answer.start)} – ${moment(answer.end)}`);
 }
 
-// The newest first; what the graphs mark with a triangle, in words.
+// List the migrations that the graphs mark with triangles, newest first.
 function listMoves(moves) {
   const newest = moves.slice(-LISTED_MOVES).reverse();
   moved.hidden = !newest.length;
@@ -235,7 +235,7 @@ async function refresh() {
   const last = view.history ? known.span[1] : Math.max(known.now, known.span[1]);
   if (view.length !== null) {
     view.end = Math.ceil(last);
-    // Not more than was collected: a young history fills its graph.
+    // Do not start before the first sample, so that a short history fills the graph.
     const first = Math.min(known.span[0], view.end - SHORTEST_S);
     view.start = view.length ? Math.max(view.end - view.length, first) : first;
   }
@@ -281,7 +281,7 @@ histories.addEventListener("change", () => {
   lengths.value = String(view.length);
   refresh();
 });
-// Paper is light: the graphs are drawn again for it, and for the screen afterwards.
+// Redraw the graphs on white for printing, and in the screen's colours afterwards.
 addEventListener("beforeprint", () => parts.forEach(({ chart }) => chart.draw(2, true)));
 addEventListener("afterprint", () => draw());
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw);

@@ -1,4 +1,4 @@
-// Talking to the view: questions, orders, and the stream of live facts.
+// Client for the server's API: GET and POST requests, and the stream of live updates.
 
 export class Refusal extends Error {
   constructor(status, error) {
@@ -46,7 +46,7 @@ export async function post(path, body) {
   return answer(response);
 }
 
-// Topics: cluster, moves, said, collector, user, and connection, which is this file's own.
+// The server sends the topics cluster, moves, said, collector and user. This module adds the topic connection.
 const listeners = new Map();
 const last = new Map();
 
@@ -80,7 +80,7 @@ function receive(event) {
 
 let source = null;
 
-// A browser allows six connections to one server: a page that nobody sees gives its own back.
+// Browsers allow six connections per server, so a hidden page closes its event stream.
 document.addEventListener("visibilitychange", () => {
   if (!source) return;
   source.close();
@@ -96,7 +96,7 @@ export function connect() {
     const isClosed = source.readyState === EventSource.CLOSED && !document.hidden;
     tell("connection", { state: "lost", message: GONE.message });
     if (!isClosed) return;
-    // A closed source does not try again by itself: the view refused. Ask why, and try later.
+    // The server refused the stream, and a closed EventSource does not reconnect. Find out why, and retry later.
     try {
       await get("/api/runs");
     } catch (refusal) {

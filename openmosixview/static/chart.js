@@ -1,4 +1,4 @@
-// Lines over time on a canvas: range, gaps, marks, migrations, a cross-hair, zooming with mouse and keyboard.
+// A time-series chart on a canvas, with min/max band, gaps, checkpoints, migrations, cross-hair and zoom.
 
 import { h, text } from "./dom.js";
 import { moment } from "./format.js";
@@ -114,7 +114,7 @@ export class Chart {
       const label = mark.text.slice(0, 24);
       const width = pen.measureText(label).width;
       const left = x + 4 + width > this.width - RIGHT ? x - 4 - width : x + 4;
-      // A label that would lie over another one goes a line lower; below the third line it is left out.
+      // A label that would overlap another moves down a line. If three lines are taken, it is left out.
       const row = [0, 1, 2].find((line) => !taken.some((one) => one.row === line && left < one.right && left + width > one.left));
       if (row === undefined) continue;
       taken.push({ row, left: left - 6, right: left + width + 6 });

@@ -1,4 +1,4 @@
-// Building elements. Text of others is only ever set as text, never as markup.
+// Helpers to build DOM elements. Untrusted text is always set as text, never as markup.
 
 export function h(tag, props = {}, ...children) {
   return fill(document.createElement(tag), props, children);
@@ -22,7 +22,7 @@ function fill(element, props, children) {
   return element;
 }
 
-// Change text only when it differs: what does not change is neither laid out nor read aloud again.
+// Set the text only if it differs, to avoid needless layout and repeated screen reader announcements.
 export function text(element, value) {
   const words = String(value);
   if (element.textContent !== words) element.textContent = words;

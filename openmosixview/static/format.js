@@ -1,4 +1,4 @@
-// Numbers as people read them.
+// Formatting of sizes, times and states for display.
 
 export function bytes(value) {
   if (value < 1024) return `${value} B`;

@@ -1,4 +1,4 @@
-// The guests of every node: a card for each, with what it uses and its two buttons.
+// The window that lists the guests of all nodes: one card each, with resource usage and two buttons to move it.
 
 import { get, post } from "./api.js";
 import { h, replace, text } from "./dom.js";
@@ -16,7 +16,7 @@ export function openGuestsWindow() {
   made.body.append(problem, list);
   const cards = new Map();
 
-  // `home` is the node that tells of a guest, the one where it is; `guest` is the node it belongs to.
+  // In a guest's row, `home` is the hosting node, which reported it, and `guest` is its home node.
   const nameOf = (guest) => `${guest.home}/${guest.pid}/${guest.start}`;
 
   function card(guest) {

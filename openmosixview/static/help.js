@@ -1,4 +1,4 @@
-// The help page: its words are in help.html.
+// The help page. Its text is in help.html.
 
 import { startShell } from "./shell.js";
 

@@ -75,7 +75,7 @@ async function look() {
   const mine = (asked += 1);
   try {
     const found = await get(`/api/history/processes?node=${nodes.value}&t=${t}&history=${encodeURIComponent(histories.value)}`);
-    if (mine !== asked) return; // the slider has moved on
+    if (mine !== asked) return; // a newer request has replaced this one
     rows = found.rows;
     fillUsers();
     show();

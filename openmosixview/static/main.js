@@ -8,7 +8,7 @@ import { attempt, say, startShell } from "./shell.js";
 import { forbid } from "./window.js";
 
 const MAX_SPEED = 65535;
-const ANIMATED_AT_MOST = 50; // more bars than that move in steps: a slow machine stays fluid
+const ANIMATED_AT_MOST = 50; // with more nodes, bars are not animated, to spare slow machines
 const page = document.getElementById("page");
 const rows = new Map();
 const banner = h("div", { class: "banner", role: "alert", hidden: true });
@@ -95,7 +95,7 @@ function makeRow(node) {
   return { element, id, button, address, chips, speed, load, memory, guests, away, total, cpus, flags: "" };
 }
 
-// A slider and a number that say the same. What the user is changing is not overwritten by what arrives meanwhile.
+// A slider and a number field kept in sync. Live updates do not overwrite a value that the user is editing.
 function speedControl(node) {
   const label = `Speed of node ${node}`;
   const slider = h("input", { type: "range", min: "1", max: String(MAX_SPEED), "aria-label": `${label}, slider` });

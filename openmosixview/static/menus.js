@@ -1,4 +1,4 @@
-// Drop-down menus: mouse, and arrow keys as in any desktop program.
+// Drop-down menus, operated by mouse or arrow keys.
 
 import { h } from "./dom.js";
 

@@ -1,4 +1,4 @@
-// openmosixmigmon: the nodes as a picture, with processes at them. Drag a process to a node, or use the keyboard.
+// openmosixmigmon: draws the nodes and their processes. Drag a process to a node to move it, or use the keyboard.
 
 import { follow, get, known, post } from "./api.js";
 import { h, replace, s, text } from "./dom.js";
@@ -7,7 +7,7 @@ import { openProcessWindow } from "./process_window.js";
 import { attempt, say, startShell } from "./shell.js";
 
 const PERIOD_MS = 1500;
-const IDLE_AFTER_MS = 30000; // a process that pauses stays in the picture for so long
+const IDLE_AFTER_MS = 30000; // how long a process stays in the picture after it becomes idle
 const page = document.getElementById("page");
 const picture = s("svg", { class: "picture", role: "application", "aria-label": "Nodes and processes" });
 const banner = h("div", { class: "banner", role: "status", hidden: true });
@@ -24,7 +24,7 @@ replace(page, h("div", { class: "page-head" }, h("h1", {}, "Migration monitor"),
 let cluster = { nodes: [], own_node: 0, state: "loading" };
 let rows = [];
 let layout = { nodes: new Map(), processes: new Map(), height: 0 };
-let held = null; // { name, target, point }: a process taken by mouse or keyboard
+let held = null; // { name, target, point }: the process picked up with the mouse or keyboard
 let focused = 0;
 const nodeParts = new Map();
 const processParts = new Map();
@@ -233,7 +233,7 @@ function withoutIdle(all) {
 async function refresh() {
   try {
     const body = await get("/api/drawn");
-    // By number, so that processes keep their places while their use of the CPU changes.
+    // Sort by home and PID, so that processes keep their positions when their CPU usage changes.
     rows = withoutIdle(body.rows).sort((a, b) => a.home - b.home || a.pid - b.pid);
     text(summary, body.away === 1 ? "1 process away from home" : `${body.away} processes away from home`);
     showState(Object.values(body.failures).join(" "));

@@ -1,4 +1,4 @@
-// Where nodes and processes are drawn: nodes on a circle, or in a grid when there are many; processes in their nodes.
+// Layout for migmon: nodes on a circle, or in a grid if there are many, with processes inside their node's box.
 
 const CIRCLE_AT_MOST = 9;
 const TOP = 56;
@@ -35,7 +35,7 @@ function circle(width, height, count) {
   });
 }
 
-// The first box, this node's, takes the whole first line; the picture grows downwards as far as it must.
+// This node's box fills the first row. The picture grows downwards as needed.
 function grid(width, height, count) {
   const others = count - 1;
   const columns = Math.max(1, Math.min(others, Math.floor(width / BOX_WIDTH)));
@@ -52,7 +52,7 @@ function grid(width, height, count) {
   return count ? [{ x: 5, y: 5, width: width - 10, height: first }, ...rest] : [];
 }
 
-// PIDs are numbers of their home: two nodes may have the same.
+// A PID is unique only on its home node, so the key includes the home.
 export function nameOf(row) {
   return `${row.home}.${row.pid}`;
 }

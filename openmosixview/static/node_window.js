@@ -1,4 +1,4 @@
-// The window of one node, or of all nodes: its real state, and what can be ordered.
+// The window for one node or all nodes: current state, settings and actions.
 
 import { follow, get, known, post } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
@@ -7,7 +7,7 @@ import { onNode, settings } from "./settings.js";
 import { attempt } from "./shell.js";
 import { confirmed, copyLine, facts, forbid, openWindow } from "./window.js";
 
-// name, whether "yes" means the setting is off, words
+// Setting name, whether "yes" turns the setting off, title, description.
 const SWITCHES = [
   ["stay", true, "Automatic migration", "The balancer may move processes away from this node."],
   ["quiet", true, "Talk to other nodes", "Tells the others its load, and takes theirs into account."],
@@ -102,7 +102,7 @@ export function openNodeWindow(node) {
     );
   }
 
-  // Stopping empties the node and keeps it out of the cluster; its daemon goes on waiting for the order to start.
+  // Stopping evacuates the node and suspends migration. Its daemon keeps running, so it can be started again.
   function starting() {
     const what = isAll ? "all nodes" : `node ${node}`;
     start.addEventListener("click", () => order("stopped", false, "openMosix runs"));

@@ -1,4 +1,4 @@
-// The window of one process: what it is, where it is, why it does not move, and what can be done with it.
+// The window for one process: its details, where it runs, why it cannot move, and actions on it.
 
 import { follow, get, known, post } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";

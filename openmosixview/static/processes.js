@@ -109,7 +109,7 @@ function fill(made, row) {
   }
 }
 
-// A search finds every process.
+// A text search also covers idle processes and helpers.
 const isActiveOnly = () => !wanted.everything && !wanted.text;
 
 async function refresh() {
@@ -131,7 +131,7 @@ async function refresh() {
   show(answer);
 }
 
-// What the user points at, or has reached by keyboard, stays where it is while the others change their order.
+// While the pointer or the keyboard focus is in the table, keep the row order unless the set of rows changes.
 function show(answer) {
   const isPointed = body.matches(":hover") || body.contains(document.activeElement);
   const staysSorted = isPointed && answer.rows.length === rows.size && answer.rows.every((row) => rows.has(nameOf(row)));
@@ -217,8 +217,8 @@ search.addEventListener("input", () => change({ text: search.value.trim() }));
 everything.addEventListener("change", () => change({ everything: everything.checked }));
 reasons.addEventListener("change", () => change({ reasons: reasons.checked }));
 
-// The next look begins when the last one has been answered: a slow node is not asked more and more.
-// With ten thousand processes a look takes a second of the node's time: then there are fewer looks.
+// Schedule the next refresh only after the previous answer, so that requests do not pile up on a slow node. With ten
+// thousand processes a refresh costs the node a second, so slow answers also lengthen the interval.
 async function loop() {
   const began = performance.now();
   if (!pause.checked && !document.hidden) await refresh();

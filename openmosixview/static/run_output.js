@@ -1,4 +1,4 @@
-// What programs that were started write and how they end: one part for each, named by its node where there are many.
+// Shows the output and exit status of started programs: one section each, labelled by node in a parallel run.
 
 import { get } from "./api.js";
 import { h, text } from "./dom.js";
@@ -29,7 +29,7 @@ export function runOutput(list, onchange) {
   const runs = () => [...parts.values()].map((one) => one.run);
   const differs = (one, run) => one && (one.run.written_bytes !== run.written_bytes || one.run.is_running !== run.is_running);
 
-  // Only outputs that have grown are fetched: there may be hundreds.
+  // Fetch only the runs that have changed, since there may be hundreds.
   async function look() {
     const watched = parts;
     try {

@@ -1,4 +1,4 @@
-// Advanced execution: a program with mosrun's settings, its output and how it ended.
+// The "advanced execution" window: runs a program with mosrun's settings, and shows its output and exit status.
 
 import { known, post } from "./api.js";
 import { h, text } from "./dom.js";

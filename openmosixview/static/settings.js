@@ -1,4 +1,4 @@
-// The view's own settings, kept by this browser once they are saved (More, Save settings).
+// User preferences, stored in the browser's localStorage by "More > Save settings".
 
 const NAME = "openmosixview";
 const DEFAULTS = { ssh: true, user: "root", statusbar: true };
@@ -18,7 +18,7 @@ export function save() {
   localStorage.setItem(NAME, JSON.stringify(settings));
 }
 
-// What to type for a command on another node.
+// Build the command line that the user can copy to run `command` on another node.
 export function onNode(address, command, options = "") {
   if (!settings.ssh) return command || "";
   const user = /^[A-Za-z0-9._-]{1,64}$/.test(settings.user) ? settings.user : "root";

@@ -1,4 +1,4 @@
-// What all pages have: the navigation bar with its menus, running moves, the status bar.
+// The parts shared by all pages: navigation bar with menus, migrations in progress, and status bar.
 
 import { connect, follow, get, known, post } from "./api.js";
 import { attribute, h, icon, text } from "./dom.js";
@@ -9,7 +9,7 @@ import { save, settings } from "./settings.js";
 import { askWhat } from "./what.js";
 import { facts, openWindow } from "./window.js";
 
-// Path, name, icon, and the key of its explanation.
+// Path, label, icon, and the key of its help text in what.js.
 const PAGES = [
   ["/", "Cluster", "nodes", "cluster"],
   ["/processes", "Processes", "list", "procs"],
@@ -29,7 +29,7 @@ export function say(words, ok = true) {
   attribute(said, "data-ok", ok);
 }
 
-// Run an order of the user; what goes wrong is said in the status bar. True when it went well.
+// Run a user action and show any error in the status bar. Returns true on success.
 export async function attempt(order) {
   try {
     await order();
@@ -173,7 +173,7 @@ function showMoves(list) {
   for (const move of list) {
     if (dismissed.has(move.id)) continue;
     if (!shown.has(move.id)) {
-      // Moves that had ended before this page was opened are history, not news.
+      // Do not show moves that ended before this page was opened.
       if (move.state !== "running") {
         dismissed.add(move.id);
         continue;

@@ -1,4 +1,4 @@
-// "What is this": the next thing clicked, or reached with Tab and chosen with Enter, is explained instead of used.
+// "What is this" mode: the next element activated by mouse or keyboard is explained instead of triggered.
 
 import { h } from "./dom.js";
 import { openWindow } from "./window.js";

@@ -33,7 +33,7 @@ export function openWindow(title, { small = false, onclose = () => {} } = {}) {
   return { dialog, heading, body, foot, close: () => dialog.close(), isOpen: () => dialog.open };
 }
 
-// Ask before something that cannot be taken back; true when the user agrees.
+// Ask for confirmation. Resolves to true if the user agrees.
 export function confirmed(title, words, action, isDangerous = false) {
   return new Promise((resolve) => {
     let agreed = false;
@@ -59,7 +59,7 @@ export function copyLine(command, label) {
       await navigator.clipboard.writeText(command);
       button.lastChild.textContent = "Copied";
     } catch {
-      // Without permission for the clipboard the text is selected, for the user's own copy key.
+      // Without clipboard permission, select the text so that the user can copy it.
       getSelection().selectAllChildren(code);
       button.lastChild.textContent = "Selected";
     }
@@ -76,7 +76,7 @@ export function facts(pairs) {
   );
 }
 
-// A button that is disabled with a reason stays readable: the reason is its tooltip and its description.
+// Disable a control if `why` is not empty, and show `why` as its tooltip.
 export function forbid(control, why) {
   control.disabled = Boolean(why);
   if (why) control.title = why;

@@ -1,7 +1,7 @@
-"""What this machine can do, asked once per run.
+"""Probes for the pytest markers root, fuse, criu, lab, browser and history.
 
-Owns the questions behind the markers (root, fuse, criu, lab, browser, history): each answers with None (can) or with
-the reason why not, which becomes the text of the skip. Never leaves anything behind.
+Each probe returns None if this machine meets the requirement, or else the reason for skipping the test. Expensive
+probes are cached, and none leaves anything behind.
 """
 
 import ctypes
@@ -20,13 +20,13 @@ _NODE_NAMESPACES = 0x00020000 | 0x04000000 | 0x08000000 | 0x20000000 | 0x4000000
 
 
 def missing_root() -> str | None:
-    """Reason when not root."""
+    """Return a skip reason unless we run as root."""
     return None if os.geteuid() == 0 else "needs root"
 
 
 @functools.cache
 def missing_fuse() -> str | None:
-    """Reason when /dev/fuse cannot be opened for mounting."""
+    """Return a skip reason unless /dev/fuse can be opened for mounting."""
     if reason := missing_root():
         return reason
     try:
@@ -38,7 +38,7 @@ def missing_fuse() -> str | None:
 
 @functools.cache
 def missing_lab() -> str | None:
-    """Reason when a virtual node cannot be made here."""
+    """Return a skip reason unless a virtual node can be created here."""
     if reason := missing_root():
         return reason
     for command in ("ip", "nsenter"):
@@ -54,7 +54,7 @@ def missing_lab() -> str | None:
 
 @functools.cache
 def missing_criu() -> str | None:
-    """Reason when CRIU with libcriu of at least CRIU_MINIMUM is not in .criu."""
+    """Return a skip reason unless .criu holds CRIU and libcriu of at least CRIU_MINIMUM."""
     if reason := missing_lab():
         return reason
     binary, library = CHECKOUT / ".criu/bin/criu", CHECKOUT / ".criu/lib/libcriu.so.2"
@@ -69,7 +69,7 @@ def missing_criu() -> str | None:
 
 
 def missing_browser() -> str | None:
-    """Reason when there is no Chromium with its driver."""
+    """Return a skip reason unless Chromium and its driver are installed."""
     for command in ("chromium", "chromedriver"):
         if shutil.which(command) is None:
             return f"needs {command} (packages chromium and chromium-driver)"
@@ -77,7 +77,7 @@ def missing_browser() -> str | None:
 
 
 def missing_history() -> str | None:
-    """Reason when the checkout does not have the commit of the first release."""
+    """Return a skip reason unless the clone has the commit of the first release."""
     if shutil.which("git") is None:
         return "needs git"
     asked = subprocess.run(["git", "-C", CHECKOUT, "cat-file", "-e", FIRST_RELEASE], capture_output=True, check=False)
@@ -93,4 +93,4 @@ MARKERS = {
     "history": missing_history,
 }
 MAY_BE_MISSING = frozenset({"browser", "history"})
-"""What set-up cannot always provide, and no run fails for."""
+"""Requirements that setup cannot always provide. Their absence never fails a run."""

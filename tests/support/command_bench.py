@@ -1,6 +1,6 @@
-"""Commands against the real control server and administration, with a cluster and migration in memory.
+"""Runs commands against the real control server and admin service, with a fake cluster and fake migrations.
 
-Owns the set-up only: commands run in a thread of this process, so that hundreds of invocations stay quick.
+Commands run in a thread of the test process, so hundreds of invocations stay fast.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ WAIT_S = 60
 
 @dataclass
 class Outcome:
-    """How a command ended."""
+    """The exit status and the output of a command."""
 
     status: int
     out: str
@@ -36,7 +36,7 @@ class Outcome:
 
 @dataclass
 class CommandBench:
-    """A node to say things to."""
+    """An in-process node that tests run commands against."""
 
     run_dir: Path
     state_dir: Path
@@ -67,7 +67,7 @@ class _Text(StringIO):
 
 
 async def answer_facts(_verb: str, _args: Mapping[str, Any]) -> dict[str, Any]:
-    """Another node's answer."""
+    """Return the canned load, speed and memory figures of another node."""
     return {
         "load": 50, "speed": 15000, "cpus": 2, "util": 200, "mem": 10, "rmem": 5, "tmem": 20, "status": 11,
     }  # fmt: skip
@@ -75,7 +75,7 @@ async def answer_facts(_verb: str, _args: Mapping[str, Any]) -> dict[str, Any]:
 
 @contextlib.asynccontextmanager
 async def command_bench(base: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[CommandBench]:
-    """A served node 1 whose neighbour 2 answers and whose neighbour 3 is silent."""
+    """Serve node 1 of a fake cluster in which node 2 answers and node 3 does not."""
     run_dir, state_dir = base / "run", base / "state"
     run_dir.mkdir()
     state_dir.mkdir()

@@ -1,8 +1,7 @@
-"""Real daemons as processes, several on one machine without namespaces: each has a loopback address of its
-own.
+"""Runs several real daemons on one machine without namespaces, each on its own loopback address.
 
-Owns their directories, keys and configuration, and ending them whatever happened. Finds each other by
-seeds, so that no multicast on the loopback interface is needed.
+Creates their directories, keys and configuration, and cleans up after them. The daemons discover each other through
+seeds, so the loopback interface needs no multicast.
 """
 
 from __future__ import annotations
@@ -26,16 +25,16 @@ from omprotocol.paths import Paths
 
 DEADLINE_S = 60.0
 KEY = hashlib.sha256(b"test run %d" % os.getpid()).digest()
-"""The cluster key of this run: two runs on one machine hear each other, but are two clusters."""
+"""The cluster key of this test run. Concurrent runs may receive each other's packets, but form separate clusters."""
 GOSSIP_PORT = 25428
-"""Below the ports the kernel gives away, so that no other program has it by accident."""
+"""Below the ephemeral port range, so that no other program gets it by accident."""
 
 
 class OneDaemon:
-    """One daemon on address 127.a.b.`number`; a and b follow from the process id of the test run.
+    """One daemon on the address 127.a.b.`number`, where a and b derive from the PID of the test run.
 
-    A patient one never calls another dead, however slow the machine is. A twin has an address of another
-    network that gives the same node number.
+    With `is_patient`, the failure timeout is so long that a slow machine does not make peers look dead. With `is_twin`,
+    the address is in another network but maps to the same node number.
     """
 
     def __init__(
@@ -69,12 +68,12 @@ class OneDaemon:
         self.paths.cluster_key.chmod(mode)
 
     def environment(self) -> dict[str, str]:
-        """The environment in which commands and daemon use this node's directories."""
+        """Return the environment that points commands and the daemon at this node's directories."""
         roots = {"RUN": self.paths.run_dir, "STATE": self.paths.state_dir, "ETC": self.paths.etc_dir}
         return {**os.environ, **{f"OPENMOSIX_{name}_DIR": str(path) for name, path in roots.items()}}
 
     def run(self, module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run a command of ours to its end."""
+        """Run `python -m module` against this node and wait for it to exit."""
         return subprocess.run(
             [sys.executable, "-m", module, *arguments],
             env=self.environment(),
@@ -84,7 +83,7 @@ class OneDaemon:
         )
 
     def start(self, state: str = "active") -> None:
-        """Start the daemon in the foreground and wait until its claim to its number is in `state`."""
+        """Start the daemon in the foreground, and wait until its claim on a node number reaches `state`."""
         with self.log.open("ab") as log:
             command = [sys.executable, "-m", "omdiscd.main", "-n"]
             self.process = subprocess.Popen(command, env=self.environment(), stderr=log, stdout=log)
@@ -123,7 +122,7 @@ class OneDaemon:
         return self.process.wait(DEADLINE_S)
 
     def close(self) -> None:
-        """End whatever still runs and remove the directories."""
+        """Kill the daemon if it is still running, and remove its directories."""
         if self.process is not None and self.process.poll() is None:
             self.process.kill()
             self.process.wait()

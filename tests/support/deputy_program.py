@@ -1,7 +1,8 @@
-"""A program that changes itself on command and can say exactly what it has become.
+"""A test program that changes its own process state on command, and reports that state.
 
-Started as a script by the tests of the deputy. It forks: the child, the "body", obeys lines of Python from standard
-input; the parent, the "original", waits for the descriptor named in the first argument and never acts.
+The deputy tests run it as a script. It forks. The child plays the migrated process (the "body") and evaluates lines of
+Python from standard input. The parent plays the original, and only blocks on the descriptor given as the first
+argument.
 """
 
 import ctypes
@@ -38,7 +39,7 @@ def protect(name: str, page: int, protection: int) -> None:
 
 
 def mutate(directory: str) -> None:
-    """Change everything a homecoming must carry over."""
+    """Change every kind of state that migrating back must preserve."""
     at, size = areas.pop("gone")
     assert libc.munmap(ctypes.c_void_p(at), ctypes.c_size_t(size)) == 0
     area("new", 80)
@@ -122,7 +123,7 @@ def spun() -> list[str]:
 
 
 def facts() -> object:
-    """All of it, as something that can be compared."""
+    """Return a snapshot of the process state, for comparison before and after a move."""
     digests = {}
     for name, (at, size) in sorted(areas.items()):
         data = bytearray()

@@ -1,6 +1,6 @@
-"""A cluster and a migration service that live in memory, for tests of administration.
+"""In-memory fakes of the cluster and the migration service, for tests of the admin service.
 
-Owns no sockets and no processes: calls to other nodes are answered by functions, moves by lists.
+They use no sockets or processes: functions answer the calls to other nodes, and a move only updates lists.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ PeerAnswer = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
 
 
 class FakeCluster:
-    """Nodes 10.77.0.N; those without an answer function are silent."""
+    """Nodes with the addresses 10.77.0.N. Calls to a node without an answer function time out."""
 
     def __init__(self, own: int = 1, others: Mapping[int, PeerAnswer | None] | None = None) -> None:
         self.own_node = own
@@ -42,7 +42,7 @@ class FakeCluster:
 
 
 class FakeMigration:
-    """Guests and processes away as lists; moves take a tick, or wait for `gate`, or fail when told so."""
+    """Keeps guests and migrated processes in lists. A move waits for `gate`, and fails for PIDs in `immovable`."""
 
     def __init__(self) -> None:
         self.guest_list: list[GuestHere] = []

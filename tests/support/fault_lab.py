@@ -1,7 +1,7 @@
-"""Faults at exact steps of a move, in a virtual cluster, and what must be true afterwards.
+"""Fault injection at exact steps of a migration in a virtual cluster, and the checks that follow it.
 
-A shim is held at a named step (see migrated.wire.fault_points), the fault is made, the shim is let go, and the end is
-waited for.  Nothing here sleeps for a length of time to be right.
+A test pauses a shim at a named step (see migrated.wire.fault_points), injects the fault, resumes the shim and waits for
+the outcome. No check depends on sleeping for a fixed time.
 """
 
 import contextlib
@@ -28,35 +28,36 @@ _CONFIG = f"[migration]\nlease_s = {LEASE_S}\ngrace_s = {GRACE_S}\naccept_root =
 
 
 def _children(node: Node, pid: int) -> list[int]:
-    """The oldest first."""
+    """Return the children of a process, oldest first."""
     return [int(child) for child in node.path_of(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
 @contextlib.contextmanager
 def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
-    """Hold whoever reaches `step` on `node`; call what is given to wait until it is there and get its PID.
+    """Pause any process that reaches the fault point `step` on `node`, until the block ends.
 
-    That may be given a test of whether nobody will come any more, and returns 0 then.
+    Yields a function that waits for a process to get there and returns its PID. That function takes an optional
+    predicate, and returns 0 once the predicate says that no process will arrive.
     """
-    order = node.path_of(f"{_HOOKS}/{step}")
-    order.parent.mkdir(exist_ok=True)
-    reached = order.with_suffix(".reached")
+    hook_file = node.path_of(f"{_HOOKS}/{step}")
+    hook_file.parent.mkdir(exist_ok=True)
+    reached = hook_file.with_suffix(".reached")
     reached.unlink(missing_ok=True)
-    order.touch()
+    hook_file.touch()
 
-    def wait(is_in_vain: Callable[[], bool] = bool) -> int:
-        return int(node.wait_for(lambda: "0" if is_in_vain() else reached.read_text(), f"step {step}"))
+    def wait(should_give_up: Callable[[], bool] = bool) -> int:
+        return int(node.wait_for(lambda: "0" if should_give_up() else reached.read_text(), f"step {step}"))
 
     try:
         yield wait
     finally:
-        order.unlink(missing_ok=True)
+        hook_file.unlink(missing_ok=True)
         reached.unlink(missing_ok=True)
 
 
 @contextlib.contextmanager
 def resetting(node: Node) -> Iterator[Callable[[], int]]:
-    """A firewall of the node answers every TCP segment from the cluster with a reset.  Yields a way to count them."""
+    """Make the node's firewall answer all TCP from the cluster with resets. Yields a function that counts them."""
     chain = "type filter hook input priority 0; iifname eth1 meta l4proto tcp counter reject with tcp reset;"
     node.run(["nft", "-f", "-"], data=f"table ip resetting {{\n chain input {{ {chain} }}\n}}\n".encode())
     try:
@@ -66,7 +67,7 @@ def resetting(node: Node) -> Iterator[Callable[[], int]]:
 
 
 class FaultLab:
-    """A home node and a host.  The nodes in `brief` give short leases, and take no processes of root."""
+    """A cluster with node 1 as home and node 2 as host. Nodes in `brief` use short leases and refuse root's guests."""
 
     def __init__(self, cluster: Cluster, brief: tuple[int, ...] = ()) -> None:
         self.cluster = cluster
@@ -77,28 +78,28 @@ class FaultLab:
         self.wait_for_map()
 
     def at_home_on(self, number: int) -> "FaultLab":
-        """The same lab with another home node."""
+        """Return a copy of this lab with another home node."""
         other = copy.copy(self)
         other.home = self.cluster.nodes[number]
         return other
 
     def prepare(self, node: Node) -> None:
-        """Configuration and program; then the daemon."""
+        """Install the configuration and the test program on a node, then start its daemon."""
         node.path_of("/etc/openmosix").mkdir(parents=True, exist_ok=True)
         if node.number in self._brief:
             node.path_of("/etc/openmosix/openmosix.toml").write_text(_CONFIG)
         node.path_of("/tmp/sequence.py").write_bytes(PROGRAM.read_bytes())
         node.start_daemon()
-        node.run(["mosctl", "stay"])  # what moves here, moves because a test says so
+        node.run(["mosctl", "stay"])  # no automatic balancing: only the tests move processes
 
     def wait_for_map(self) -> None:
-        """Every node sees every other one."""
+        """Wait until every node sees all others as up."""
         wanted = len(self.cluster.nodes)
         for node in self.cluster.nodes.values():
             node.wait_for(lambda node=node: _up(node) == wanted, f"{wanted} nodes in the map")
 
     def kill(self, node: Node, pid: int) -> None:
-        """SIGKILL to a process of the node."""
+        """Send SIGKILL to a process in the node."""
         node.run(["/bin/bash", "-c", f"kill -9 {pid}"], check=False)
 
     def home_shim(self, pid: int) -> int:
@@ -115,18 +116,18 @@ class FaultLab:
         return int(json.loads(found[0].read_text())["shim_pid"])
 
     def wait_for_both_shims(self, step: str) -> None:
-        """At a step of the offer the other shim may still be starting: wait until it has got as far as it can."""
+        """Wait until the other node's shim, which may still be starting at an offer step, has written its record."""
         if step == "home-offered":
             self.host.wait_for(lambda: list(self.host.path_of("/run/openmosix/guests").glob("*/guest.json")), "a shim")
         elif step == "guest-offered":
-            self.home.wait_for(lambda: _inside(self.home, "/var/lib/openmosix/journal"), "the record of the offer")
+            self.home.wait_for(lambda: _list_directory(self.home, "/var/lib/openmosix/journal"), "the record of the offer")
 
     def file_server(self, shim: int) -> int:
         """PID of the process that serves home's files for the guest of a home shim."""
         return int(self.home.wait_for(lambda: _children(self.home, shim), "the file server")[0])
 
     def body(self) -> int:
-        """PID on the host of the one guest there."""
+        """Return the PID, on the host, of the only guest there."""
         (found,) = self.host.path_of("/run/openmosix/guests").glob("*/guest.json")
         return int(json.loads(found.read_text())["host_pid"])
 
@@ -135,7 +136,7 @@ class FaultLab:
         return [pid for pid in node.processes() if _is_criu(_command(node, pid))]
 
     def leftovers(self) -> list[str]:
-        """What a move has left behind on any node; empty when all is well."""
+        """List what migrations have left behind on any node. Empty if all was cleaned up."""
         found = []
         for node in self.cluster.nodes.values():
             if not node.path_of("/run").exists():
@@ -144,16 +145,17 @@ class FaultLab:
         return found + _groups(self.cluster.name)
 
     def traces(self, node: Node) -> list[str]:
-        """What a move has left behind in a node."""
-        found = [str(path) for path in _inside(node, "/run/openmosix/guests") if path.is_dir()]
-        found += [str(path) for path in _inside(node, "/run/openmosix/away")]
-        found += [str(path) for path in _inside(node, "/var/lib/openmosix/journal")]
+        """List the directories, journal records and processes that migrations have left behind on one node."""
+        found = [str(path) for path in _list_directory(node, "/run/openmosix/guests") if path.is_dir()]
+        found += [str(path) for path in _list_directory(node, "/run/openmosix/away")]
+        found += [str(path) for path in _list_directory(node, "/var/lib/openmosix/journal")]
         return found + _stray_processes(node)
 
     def resting_criu(self, node: Node, step: str) -> list[int]:
-        """PIDs of CRIU on a node once it waits: at home for the pages' other end, on a host for the order to go.
+        """Wait until CRIU is blocked and return its PIDs. At home it blocks on the page stream, on a host before
+        resume.
 
-        Killed while it makes the process do a system call, CRIU takes the process with it (SIGTRAP).
+        Killing CRIU earlier is unsafe: if it is injecting a system call, the traced process dies of SIGTRAP.
         """
         place = "unix_stream" if step == "home-pages" else ""
 
@@ -172,7 +174,7 @@ class FaultLab:
         return found[0]
 
     def wait_clean(self) -> None:
-        """Wait until nothing of any move is left."""
+        """Wait until `leftovers` is empty. Raises AssertionError on timeout."""
         try:
             self.home.wait_for(lambda: not self.leftovers(), "the end of all traces", 40.0)
         except TimeoutError:
@@ -180,11 +182,11 @@ class FaultLab:
 
 
 class Gone(AssertionError):
-    """The program's pipes have ended."""
+    """The test program's output has reached end of file."""
 
 
 class Program:
-    """The program sequence.py on the home node; with `family` a parent and its child."""
+    """Runs sequence.py, which logs consecutive numbers, on the home node. With `family` it also has a child."""
 
     def __init__(
         self, lab: FaultLab, name: str, *, quiet: bool = False, user: str | None = None, family: bool = False
@@ -215,12 +217,12 @@ class Program:
         return self.process.pid
 
     def move(self, to: int | str = 2) -> "Mover":
-        """Begin a move with the command a user would type."""
+        """Start `migrate` for the program in the background."""
         self.mover = Mover(self.lab.home, self.process, to)
         return self.mover
 
     def ask(self) -> int:
-        """Have it answer: the number it has come to."""
+        """Ask the program for its current number and wait for the answer."""
         assert self.process.stdin is not None
         self.process.stdin.write(b"?\n")
         self._asked += 1
@@ -230,7 +232,7 @@ class Program:
         return answer
 
     def answers(self, within_s: float = 0.5) -> bool:
-        """Whether it answers within a while; the answer may come later."""
+        """Whether the program answers within `within_s`. If not, the question stays pending."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         if not self._asked:
@@ -247,7 +249,7 @@ class Program:
         return True
 
     def node(self) -> int:
-        """Where it is now, 0 at home."""
+        """Return the node on which the program runs, 0 for home."""
         with socket.socket(socket.AF_UNIX) as client:
             client.connect(str(self.lab.home.path_of("/run/openmosix/control")))
             client.sendall(json.dumps({"v": 1, "verb": "where", "args": {"pid": self.pid}}).encode() + b"\n")
@@ -256,26 +258,29 @@ class Program:
             return int(answer["result"]["node"])
 
     def check(self) -> int:
-        """One copy, and only one, has written: 1, 2, 3 ... without a gap.  Returns how far."""
+        """Assert that only one copy has run: the log reads 1, 2, 3 ...
+
+        without gap or repeat. Returns the last number.
+        """
         numbers = [int(line) for line in self.log.read_text().splitlines()]
         assert numbers == list(range(1, len(numbers) + 1)), _first_wrong(numbers)
         return len(numbers)
 
     def goes_on(self) -> None:
-        """It answers, and it is one."""
+        """Assert that the program makes progress and was never duplicated."""
         before = self.ask()
         assert self.ask() > before
         self.check()
 
     def ends(self, status: int = 7) -> None:
-        """It ends when it is told to, with the status it is told."""
+        """Tell the program to exit with `status`. Assert that it does, and that it was never duplicated."""
         assert self.process.stdin is not None
         self.process.stdin.write(f"exit {status}\n".encode())
         assert self.process.wait() == status
         self.check()
 
     def was_killed(self) -> None:
-        """It has ended with SIGKILL, as its parent sees it, and had been one."""
+        """Assert that the parent saw the program die of SIGKILL, and that it was never duplicated."""
         assert self.process.wait() == -signal.SIGKILL
         self.check()
 
@@ -291,7 +296,7 @@ class Program:
 
 
 class Mover:
-    """A `migrate` under way."""
+    """A `migrate` command running in a background thread."""
 
     def __init__(self, node: Node, process: NodeProcess, to: int | str) -> None:
         self._done: CompletedProcess[str] | None = None
@@ -310,7 +315,7 @@ class Mover:
         self._thread.join(110.0)
 
     def result(self) -> "CompletedProcess[str]":
-        """Its end.  Blocks."""
+        """Wait for the command to exit and return its result."""
         self.join()
         if self._done is None:
             raise AssertionError(f"migrate did not end: {self._failed}")
@@ -323,7 +328,7 @@ def _up(node: Node) -> int:
     return sum(1 for entry in entries if entry["state"] in ("alive", "self"))
 
 
-def _inside(node: Node, path: str) -> list[Path]:
+def _list_directory(node: Node, path: str) -> list[Path]:
     try:
         return [entry for entry in node.path_of(path).iterdir() if not entry.name.startswith(".")]
     except FileNotFoundError:
@@ -338,22 +343,22 @@ def _command(node: Node, pid: int) -> bytes:
 
 
 def _is_criu(command: bytes) -> bool:
-    """A worker calls itself by what it was asked to do."""
+    """Whether a command line is that of a CRIU worker, which shows "swrk" or, once it has a request, "--rpc"."""
     return b"swrk" in command or b"--rpc" in command
 
 
 def _stray_processes(node: Node) -> list[str]:
-    """Ours that are neither a daemon, nor its zygote, nor serve the files of the cluster."""
+    """List the openMosix and CRIU processes other than the daemon, its zygote and the servers for /mfs."""
     found = []
     for pid in node.processes():
         command = _command(node, pid)
         ours = command.startswith(b"om-") or _is_criu(command)
-        if ours and not _is_daemons(node, pid):
+        if ours and not _belongs_to_daemon(node, pid):
             found.append(f"{node}: process {pid} {command.replace(chr(0).encode(), b' ').decode(errors='replace')}")
     return found
 
 
-def _is_daemons(node: Node, pid: int) -> bool:
+def _belongs_to_daemon(node: Node, pid: int) -> bool:
     try:
         if node.path_of(f"/proc/{pid}/comm").read_text().startswith("om-mfs-"):
             return True

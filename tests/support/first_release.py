@@ -1,4 +1,4 @@
-"""Running the daemon of the first release, taken from the git history, in a virtual node."""
+"""Runs the daemon of the first release, taken from the git history, in a virtual node."""
 
 import functools
 import site
@@ -20,7 +20,7 @@ def _archive() -> bytes:
 
 
 def start_first_release(node: Node) -> NodeProcess:
-    """Start its omdiscd, in an environment of its own that borrows the libraries and the CRIU of this checkout."""
+    """Start the first release's omdiscd in its own virtualenv, with the libraries and the CRIU of this checkout."""
     place = node.path_of(_PLACE)
     packages = place / f"lib/python{sys.version_info[0]}.{sys.version_info[1]}/site-packages"
     packages.mkdir(parents=True)

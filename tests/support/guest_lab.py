@@ -1,7 +1,7 @@
-"""A talking test program, dumped at home and restored in jails.
+"""An interactive test program, and helpers that dump it and restore it in a jail.
 
-The program obeys one command per line on its stdin and answers each with one line, so tests wait for facts and never
-for time. Everything started here is killed and reaped by `close`.
+The program reads one command per line from stdin and answers each with one line, so tests wait for answers instead of
+sleeping. `Guest.close` kills and reaps everything started here.
 """
 
 import ast
@@ -28,7 +28,7 @@ from migrated.jail.spec import JailSpec
 from migrated.linux.guest_cgroup import GuestCgroup
 
 LIMIT_S = 40.0
-# Not the one of the virtual environment, which another uid may not reach.
+# The real interpreter, because another user may not be able to reach the one in the virtualenv.
 PYTHON = os.path.realpath(sys.executable)
 
 PROGRAM = r"""
@@ -91,8 +91,10 @@ for line in iter(sys.stdin.readline, ""):
 
 
 class Guest:
-    """The program at home. `starter`: source of what gives it its parent. `tty`: becomes the controlling terminal of
-    its session and stays open in it under this number.
+    """The test program, running at home.
+
+    `starter` is the source of a Python program that launches it, to give it a particular parent. `tty` is a descriptor
+    that stays open in the program and becomes its controlling terminal.
     """
 
     def __init__(self, directory: Path, uid: int = 0, starter: str | None = None, tty: int | None = None) -> None:
@@ -116,7 +118,7 @@ class Guest:
             stdout=self.stdout_write,
             stderr=subprocess.DEVNULL,
             cwd=directory,
-            preexec_fn=self._become,
+            preexec_fn=self._prepare_child,
             pass_fds=() if tty is None else (tty,),
         )
         self.keys = [os.readlink(f"/proc/self/fd/{fd}") for fd in (self.stdin_read, self.stdout_write)]
@@ -124,7 +126,7 @@ class Guest:
         self.pid = int(self.ask("os.getpid()"))
         self.pidfd = os.pidfd_open(self.pid)
 
-    def _become(self) -> None:
+    def _prepare_child(self) -> None:
         os.setsid()
         if self.tty is not None:
             fcntl.ioctl(self.tty, termios.TIOCSCTTY, 1)
@@ -133,8 +135,8 @@ class Guest:
             os.setresgid(self.uid, self.uid, self.uid)
             os.setresuid(self.uid, self.uid, self.uid)
 
-    def _family(self) -> list[int]:
-        """Every process of the session the program was started in; nobody else can be in that."""
+    def _session_members(self) -> list[int]:
+        """Return the PIDs in the program's session, which holds only processes started here."""
         found = []
         for entry in Path("/proc").iterdir():
             try:
@@ -170,7 +172,7 @@ class Guest:
         self.cgroup.freeze(LIMIT_S)
 
     def dump(self, images: Path, external: list[str] | None = None, streamed: bool = False) -> None:
-        """Freeze and dump it; it stays frozen."""
+        """Freeze and dump the program. It stays frozen."""
         self.freeze()
         images.mkdir(parents=True)
         request = DumpRequest(
@@ -190,7 +192,7 @@ class Guest:
             start_dump(request, place).collect()
 
     def spec(self, work: Path, images: Path, **facts: Any) -> JailSpec:
-        """The jail this program needs, with its own numbers."""
+        """Return a jail specification with this program's PID, parent, process group, session and user."""
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         ppid, pgid, sid = (int(field) for field in fields[1:4])
         values: dict[str, Any] = {
@@ -217,7 +219,7 @@ class Guest:
             signal.pidfd_send_signal(self.pidfd, signal.SIGKILL)
         except ProcessLookupError:
             pass
-        for pid in (*self._family(), *self.descendants):
+        for pid in (*self._session_members(), *self.descendants):
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
@@ -237,7 +239,7 @@ def tty_key(fd: int) -> str:
 
 
 class PageStream:
-    """A page server on `images` and the socket a dump writes to, joined by a relay as the two nodes are."""
+    """A CRIU page server on `images` and a socket for the dump, connected by a relay as between two nodes."""
 
     def __init__(self, images: Path) -> None:
         self._near, near_relay = socket.socketpair()
@@ -278,7 +280,7 @@ def _relay(source: socket.socket, target: socket.socket) -> None:
 
 
 def restore(jail: Jail, guest: Guest, keys: list[str] | None = None, **arguments: Any) -> None:
-    """Up to the gate."""
+    """Restore the guest in the jail, up to the post-restore barrier."""
     jail.wait_for("ready", timeout_s=LIMIT_S)
     jail.send("restore", fds=guest.pipes(), keys=keys or guest.keys, **arguments)
     event = jail.wait_for("gate", "restore-failed", "refused-op", timeout_s=LIMIT_S)
@@ -286,14 +288,14 @@ def restore(jail: Jail, guest: Guest, keys: list[str] | None = None, **arguments
 
 
 def release(jail: Jail) -> None:
-    """From the gate on."""
+    """Release the post-restore barrier and wait until the restore is complete."""
     jail.send("go")
     event = jail.wait_for("restored", "restore-failed", timeout_s=LIMIT_S)
     assert event["ev"] == "restored", event
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition that no descriptor announces."""
+    """Poll for a condition that has no descriptor to wait on."""
     pause = threading.Event()
     for _ in range(int(LIMIT_S / 0.01)):
         if condition():

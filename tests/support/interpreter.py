@@ -1,7 +1,7 @@
-"""The interpreter for programs that tests start as another user.
+"""The Python interpreter for programs that tests start as another user.
 
-The environment's own may lie where only its owner gets to (a checkout below /root, say), and so may the files
-of the tests: give the program as text (-c), with nothing but the standard library.
+That user may be unable to read the virtualenv or the test files, for example in a checkout below /root. So pass the
+program with -c and use only the standard library.
 """
 
 import sys

@@ -1,8 +1,8 @@
 """Finds what a test run left behind on the machine.
 
-Everything a run makes carries the run's label: in the environment of its processes and in the names of
-its directories, mounts, cgroups and virtual clusters. Only labelled things are reported, so two runs and
-the machine's other users never accuse each other. Never removes anything but the run's own directory.
+Everything that a run creates carries its label: processes in their environment, and directories, mounts, cgroups and
+virtual clusters in their names. Only labelled things are reported, so concurrent runs and other users cause no false
+reports.
 """
 
 import os
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 LABEL_VARIABLE = "OPENMOSIX_TEST_RUN"
-# A process killed at the end of a test may take a moment to go.
+# A process killed at the end of a test may take a moment to exit.
 _GRACE_S = 20.0
 
 
@@ -28,7 +28,7 @@ class RunLabel:
         tempfile.tempdir = str(self.directory)
 
     def leaks(self) -> list[str]:
-        """One line per thing left behind; waits a moment for what is just going away."""
+        """Return one line per leaked object, after a grace period for those that are still going away."""
         checks: list[Callable[[], list[str]]] = [
             self._processes,
             self._children,

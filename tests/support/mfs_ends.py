@@ -1,7 +1,7 @@
-"""Both ends of an MFS connection in one thread, with the test in the kernel's place.
+"""Both ends of an MFS connection in one thread, with the test acting as the kernel.
 
-Home does something only when it is asked or told to, so that a test decides what happens between any two steps.  For a
-child process (see mfs_lab.in_child): it changes the working directory.
+The server runs only when the test drives it, so the test controls what happens between any two steps. Use this in a
+child process (see mfs_lab.in_child), because it changes the working directory.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ _BYTES = 1 << 20
 
 
 class Answer(NamedTuple):
-    """`error`: positive errno.  `is_homes`: home was asked."""
+    """A FUSE reply. `error` is a positive errno. `is_homes` is true if the request went to the server at home."""
 
     error: int
     body: bytes
@@ -38,7 +38,7 @@ class Answer(NamedTuple):
 
 
 class Ends:
-    """`root` as a guest has it, or `for_everybody` as /mfs has.  `top`: its node."""
+    """Exports `root` as to a guest or, with `for_everybody`, as for /mfs. `top` is the FUSE node ID of `root`."""
 
     def __init__(self, root: Path, *, for_everybody: bool = False, believed_s: float = 600.0) -> None:
         options = ServerOptions(believed_s, believed_s, watch=not for_everybody)
@@ -69,7 +69,7 @@ class Ends:
         return self.ask(Opcode.LOOKUP, self.top, os.fsencode(name) + b"\0", user)
 
     def hear(self, message: bytes | memoryview) -> None:
-        """Home says this."""
+        """Deliver a message from the server to the FUSE proxy."""
         self._home.sendall(message)
         self.line.receive()
 

@@ -1,7 +1,8 @@
-"""A home tree and its MFS mount in a private mount namespace.
+"""A home directory tree and its MFS mount, in a private mount namespace.
 
-Everything happens in a child process of the test: it has the mount namespace, the file server, the pump and the
-mount, and dies with the test. /mnt/home is the tree at home, /mnt/native a second one beside it, /mnt/away the mount.
+Everything runs in a child process of the test, which holds the mount namespace, the file server, the FUSE proxy and the
+mount, and dies with the test. /mnt/home is the exported tree, /mnt/away is its MFS mount, and /mnt/native is a local
+tree for comparison.
 """
 
 import contextlib
@@ -37,7 +38,7 @@ AWAY = Path("/mnt/away")
 DEADLINE_S = 100.0
 USER = 12345
 _nested: list[bool] = []
-"""Filled in the children of in_child(): they stay in the process group of the first of them."""
+"""Non-empty inside in_child(), so that nested children stay in the outermost child's process group."""
 
 
 def eventually(condition: Callable[[], bool], what: str, deadline_s: float = 40.0) -> None:
@@ -49,7 +50,7 @@ def eventually(condition: Callable[[], bool], what: str, deadline_s: float = 40.
 
 
 class Lab:
-    """One connection: server, pump, mount at `away`. Lives in the child process."""
+    """One MFS connection: file server, FUSE proxy and a mount at `away`. Create it only in a child process."""
 
     def __init__(
         self,
@@ -88,7 +89,7 @@ class Lab:
         return len(os.listdir(f"/proc/{self.server_pid}/fd"))
 
     def close(self, *, expect: tuple[int, int] = (0, 0)) -> None:
-        """Unmount; server and pump must then end by themselves."""
+        """Unmount, and assert that the FUSE proxy and the server then exit with the statuses in `expect`."""
         detach(self.away)
         assert wait_for(self.pump_pid) == expect[0], "the pump failed"
         assert wait_for(self.server_pid) == expect[1], "the server failed"
@@ -109,7 +110,7 @@ def wait_for(pid: int) -> int:
 
 
 def as_user(uid: int, work: Callable[[], object]) -> None:
-    """Run `work` in a child with this uid and gid; its failure becomes ours."""
+    """Run `work` in a child with `uid` as user and group ID. Raises AssertionError if it fails."""
 
     def dropped() -> None:
         os.setgroups([uid])
@@ -121,7 +122,7 @@ def as_user(uid: int, work: Callable[[], object]) -> None:
 
 
 def in_child(work: Callable[[], object], deadline_s: float = DEADLINE_S) -> None:
-    """Run `work` in a forked process group; AssertionError with its traceback when it fails or does not end."""
+    """Run `work` in a forked child in its own process group. Raises AssertionError on failure or timeout."""
     read_fd, write_fd = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -160,7 +161,7 @@ def in_child(work: Callable[[], object], deadline_s: float = DEADLINE_S) -> None
 
 
 def in_lab(tmp_path: Path, work: Callable[[], object]) -> None:
-    """Run `work` in a child with /mnt/home and /mnt/native of its own (on the disk of tmp_path)."""
+    """Run `work` in a child with private /mnt/home and /mnt/native, both backed by `tmp_path`."""
     for name in ("home", "native"):
         (tmp_path / name).mkdir()
         (tmp_path / name).chmod(0o777)
@@ -178,9 +179,9 @@ def in_lab(tmp_path: Path, work: Callable[[], object]) -> None:
 
 
 @contextlib.contextmanager
-def mounted(**wishes: object) -> Iterator[Lab]:
-    """A Lab that is closed in the end; only inside in_lab()."""
-    lab = Lab(**wishes)  # type: ignore[arg-type]
+def mounted(**lab_arguments: object) -> Iterator[Lab]:
+    """Yield a Lab and close it afterwards. Use only inside in_lab()."""
+    lab = Lab(**lab_arguments)  # type: ignore[arg-type]
     try:
         yield lab
     except BaseException:

@@ -1,7 +1,7 @@
-"""The two processes of a connection, made by fork: file server at home, pump at the guest's node.
+"""Forks the two processes of an MFS connection: the file server at home and the FUSE proxy on the host.
 
-Owns: what a child keeps. A descriptor left open in it by accident would keep a connection alive that must end, so a
-child keeps its standard streams and what it works on, nothing else. The caller reaps the children.
+Each child closes all descriptors except its standard streams and the ones it uses, because a leaked descriptor would
+keep a connection alive. The caller reaps the children.
 """
 
 from __future__ import annotations
@@ -38,9 +38,10 @@ def fork_server(
     locks: Locks | None = None,
     doors: socket.socket | None = None,
 ) -> int:
-    """serve() in a child process; its pid. It exits 0 when the guest is gone, 1 when the view cannot be entered.
+    """Run the file server in a child and return its PID.
 
-    The caller must close its own copies of `stream` and `doors`. Raises OSError when there is no process to be had.
+    The child exits with 0 when the client disconnects, and with 1 if it cannot enter the export. The caller must close
+    its own copies of `stream` and `doors`. Raises OSError if fork fails.
     """
 
     def work() -> int:
@@ -58,10 +59,10 @@ def fork_pump(
     stall_s: float | None = STALL_S,
     order: Order | None = None,
 ) -> int:
-    """pump() in a child process; its pid. Its exit status tells the reason, see pump_reason().
+    """Run the FUSE proxy in a child and return its PID. pump_reason() decodes its exit status.
 
-    The caller must close its own copies of `fuse_fd` and `stream`: the guest's processes are freed only when the
-    last copy of `fuse_fd` is closed.
+    The caller must close its own copies of `fuse_fd` and `stream`: processes blocked on the mount are released only
+    when the last copy of `fuse_fd` is closed.
     """
     keep = [fuse_fd, stream.fileno()] + ([stop_fd] if stop_fd is not None else [])
     keep += [order.tell] if order is not None else []
@@ -69,7 +70,7 @@ def fork_pump(
 
 
 def pump_reason(exit_status: int) -> PumpReason | None:
-    """Why a child of fork_pump() ended; None when it was killed (a negative status) or had a defect."""
+    """Return why a child of fork_pump() exited, or None if it was killed or crashed."""
     return next((reason for reason, status in _STATUS.items() if status == exit_status), None)
 
 

@@ -14,7 +14,7 @@ _DATA = bytes(range(256)) * 40
 
 
 class Script:
-    """The same `seed` gives the same calls; outcomes are values or names of errors."""
+    """A random sequence of file operations, fixed by `seed`. Each outcome is a return value or an errno name."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -164,7 +164,7 @@ def _facts(status: os.stat_result) -> object:
 
 
 def picture(root: Path) -> dict[bytes, object]:
-    """Everything below `root`: attributes, contents, targets, extended attributes, which names are one file."""
+    """Snapshot the tree below `root`: attributes, contents, symlink targets, extended attributes and hard links."""
     found: dict[bytes, object] = {}
     first: dict[int, bytes] = {}
     base = os.fsencode(root)

@@ -1,4 +1,4 @@
-"""An interactive shell on a node, typed at and read like a screen."""
+"""Drives an interactive shell on a node through a pseudo-terminal, in the style of expect(1)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LIMIT_S = 60.0
 
 
 class Screen:
-    """An interactive bash on a terminal of the node; what it printed so far is `text`."""
+    """An interactive bash on a terminal of the node. `text` holds the output that `expect` has not yet consumed."""
 
     def __init__(self, node: Node, user: str) -> None:
         self.node = node
@@ -34,8 +34,8 @@ class Screen:
         self.terminal = self.process.terminal
         self.text = ""
         self.expect(PROMPT)
-        # Else the kernel throws away what waits in the terminal once it has sent the signal of a key: also what a fast
-        # shell has said by then.
+        # Without noflsh, a key that sends a signal also flushes the terminal's queues, which can discard output that a
+        # fast shell has already written.
         self.type("stty noflsh\n")
         self.expect(PROMPT)
 
@@ -43,7 +43,7 @@ class Screen:
         os.write(self.terminal, keys.encode())
 
     def expect(self, pattern: str) -> str:
-        """Read until `pattern` (a literal) has appeared after what was expected before; returns all up to it."""
+        """Read until the literal `pattern` appears. Consumes and returns the output up to and including it."""
         deadline = time.monotonic() + LIMIT_S
         while (found := self.text.find(pattern)) < 0:
             remaining = deadline - time.monotonic()
@@ -55,7 +55,7 @@ class Screen:
         return before
 
     def job(self) -> int:
-        """Start the answering program in the foreground and return its PID."""
+        """Start /tmp/answers.py in the foreground and return its PID."""
         self.type("/usr/bin/python3 /tmp/answers.py\n")
         self.expect("ready")
         self.type("identity\n")

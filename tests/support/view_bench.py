@@ -1,6 +1,6 @@
-"""A view with a small control server of its own behind it, for tests without a daemon.
+"""Runs the openmosixview server against a fake control server, for tests without a daemon.
 
-Owns the set-up only. The control server answers each verb from a table and remembers what it was asked.
+The fake answers each verb from a table and records the requests.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ def node_row(node: int, **values: Any) -> dict[str, Any]:
 
 
 def down_row(node: int) -> dict[str, Any]:
-    """A row of node.table for a silent node."""
+    """A row of node.table for a node that is down."""
     return {"node": node, "address": f"10.77.0.{node}", "up": False, "status": 1}
 
 
 class FakeControl:
-    """Answers by table; unknown verbs are refused as the daemon does it."""
+    """A fake control server that answers from the table `answers`, and refuses other verbs as the daemon does."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, dict[str, Any]]] = []
@@ -63,7 +63,7 @@ class FakeControl:
         return [args for name, args in self.asked if name == verb]
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection."""
+        """Serve one client connection."""
         try:
             while line := await reader.readline():
                 request = json.loads(line)
@@ -89,7 +89,7 @@ class FakeControl:
 
 
 class ViewBench:
-    """A served view; `client` has no session until `unlock` is called."""
+    """A running server and an HTTP client for it. The client has no session until `unlock` is called."""
 
     def __init__(self, view: View, client: TestClient[Any, Any], control: FakeControl) -> None:
         self.view = view
@@ -102,26 +102,26 @@ class ViewBench:
         return str(self.client.make_url("/")).rstrip("/")
 
     async def unlock(self) -> None:
-        """Open the printed address."""
+        """Log in with a fresh token."""
         answer = await self.client.get("/", params={"token": self.view.sessions.new_token()})
         assert answer.status == 200
 
     async def get(self, path: str) -> dict[str, Any]:
-        """The JSON of an address."""
+        """GET `path`, assert status 200 and return the JSON body."""
         answer = await self.client.get(path)
         body: dict[str, Any] = await answer.json()
         assert answer.status == 200, body
         return body
 
     async def order(self, path: str, body: Any, **headers: str) -> tuple[int, dict[str, Any]]:
-        """Status and JSON of an order as a page of the view sends it."""
+        """POST JSON as one of the server's own pages would. Returns the status and the JSON body."""
         answer = await self.client.post(path, json=body, headers={"Origin": self.origin} | headers)
         return answer.status, await answer.json()
 
 
 @contextlib.asynccontextmanager
 async def view_bench(base: Path, user: User = ADMIN, mosrun: list[str] | None = None) -> AsyncIterator[ViewBench]:
-    """Serve a view and its control server below `base`."""
+    """Run the server and a fake control server, with their files below `base`."""
     paths = Paths(base / "run", base / "state", base / "etc")
     paths.run_dir.mkdir()
     control = FakeControl()
