@@ -2,11 +2,15 @@
 
     python bench/spread.py [--quota PERCENT] [--work CPU_SECONDS] [--only equal|speeds|stream|memory] [--write]
 
-equal: 12 loops on one of 4 equal nodes.  speeds: 8 loops on the first of 3 nodes with shares 1:1:2.  stream: short and
-long jobs that come one after the other.  memory: a job that grows to more than its node has.  Each is run several ways:
-placed round-robin at start (for equal jobs that is the ideal, on this very machine), without balancing (`mosctl
-stay`), automatically, and with --ways moved in turn by hand.  Every result is checked.  --write renews the table in
-docs/benchmarks.md.  Needs root.
+Scenarios:
+    equal   12 CPU-bound jobs on one of 4 equal nodes
+    speeds  8 such jobs on the first of 3 nodes with CPU shares 1:1:2
+    stream  short and long jobs that arrive one after another
+    memory  one job that outgrows the memory of its node
+
+The methods compared are round-robin placement at start (the ideal for equal jobs, measured on the same machine), no
+balancing (`mosctl stay`), automatic balancing and, with --ways, round-robin `migrate` commands. Every job's output is
+verified. --write updates the table in docs/benchmarks.md. Needs root.
 """
 
 from __future__ import annotations

@@ -186,7 +186,8 @@ class Bench:
             return True
         stderr_tail = node.path_of(f"/tmp/{self._turn}-{number}.err").read_text().strip()[-500:]
         print(
-            f"job {number} (PID {run.process.pid}): status {run.process.returncode}, {printed!r} {stderr_tail}", flush=True
+            f"job {number} (PID {run.process.pid}): status {run.process.returncode}, {printed!r} {stderr_tail}",
+            flush=True,
         )
         return False
 

@@ -41,7 +41,9 @@ def parser() -> CommandParser:
     )
     arg_parser.add_argument("pid", help="the process, by its PID on this node, its home")
     arg_parser.add_argument("to", metavar="{NODE|home|balance}", help=f"where to; NODE is a {FORMS}")
-    arg_parser.add_argument("--stats", action="store_true", help="print how long it was frozen, bytes sent, and total time")
+    arg_parser.add_argument(
+        "--stats", action="store_true", help="print how long it was frozen, bytes sent, and total time"
+    )
     return arg_parser
 
 

@@ -95,7 +95,9 @@ def undrain(node: int, as_json: bool) -> int:
 def start(node: int, as_json: bool) -> int:
     """Undo `mosctl stop`, so that the node takes part in the cluster again. Raises MosixError."""
     answer = admin_request("admin.set", node, name="stopped", value=0)
-    _print_result("start", node, answer, "openMosix was not stopped." if answer["already"] else "openMosix is started.", as_json)
+    _print_result(
+        "start", node, answer, "openMosix was not stopped." if answer["already"] else "openMosix is started.", as_json
+    )
     return 0
 
 

@@ -47,7 +47,9 @@ def parser() -> CommandParser:
            mosrun -h ./daemon         at home, locked""",
         has_json=False,
     )
-    arg_parser.usage = "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] PROGRAM [ARG ...]"
+    arg_parser.usage = (
+        "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] PROGRAM [ARG ...]"
+    )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
     place.add_argument("-h", action="store_true", help="start on the home node")

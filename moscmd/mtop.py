@@ -70,7 +70,9 @@ def parser() -> CommandParser:
     arg_parser.add_argument("-b", "--batch", action="store_true", help="text without a screen, once per refresh")
     arg_parser.add_argument("--once", action="store_true", help="one look, as text")
     arg_parser.add_argument("-u", "--user", metavar="NAME", default="", help="only processes of one user")
-    arg_parser.add_argument("-p", "--pid", metavar="PID[,PID...]", action="append", default=[], help="only these processes")
+    arg_parser.add_argument(
+        "-p", "--pid", metavar="PID[,PID...]", action="append", default=[], help="only these processes"
+    )
     order = f"order of the rows: {', '.join(sorted(SORTS))}, or top's names such as %%MEM; - before it reverses"
     arg_parser.add_argument("-o", "--sort", metavar="KEY", default="cpu", help=order)
     arg_parser.add_argument("-i", "--idle", action="store_true", help="leave out processes that use no CPU")

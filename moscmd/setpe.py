@@ -44,7 +44,9 @@ def parser() -> CommandParser:
     )
     arg_parser.add_argument("-w", dest="write", action="store_true", help="use a map, unless it renumbers this node")
     arg_parser.add_argument("-W", dest="force", action="store_true", help="use a map, even if it renumbers this node")
-    arg_parser.add_argument("-c", dest="check", action="store_true", help="only check a map; exit status 0 if it is good")
+    arg_parser.add_argument(
+        "-c", dest="check", action="store_true", help="only check a map; exit status 0 if it is good"
+    )
     arg_parser.add_argument("-r", dest="show", action="store_true", help="show the map in use")
     arg_parser.add_argument("-off", dest="off", action="store_true", help="stop the daemon and forget the map")
     arg_parser.add_argument("--keep-map", action="store_true", help="with -off: keep a map that setpe has installed")
@@ -57,7 +59,9 @@ def parser() -> CommandParser:
     arg_parser.add_argument(
         "-p", dest="node", metavar="ID", help="this node's number, if the map has several of its addresses"
     )
-    arg_parser.add_argument("-g", dest="gateways", metavar="N", help="most gateways between two nodes (0-2); has no effect")
+    arg_parser.add_argument(
+        "-g", dest="gateways", metavar="N", help="most gateways between two nodes (0-2); has no effect"
+    )
     arg_parser.add_argument("-n", dest="network", metavar="inet", choices=("inet",), help="network family; only inet")
     return arg_parser
 

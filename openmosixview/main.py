@@ -76,10 +76,14 @@ def parser(program: str) -> ArgumentParser:
            {program} --no-browser          only print the address
            ssh -L {PORT}:127.0.0.1:{PORT} NODE {program} --no-browser     from another machine""",
     )
-    arg_parser.add_argument("--port", type=int, help=f"port to listen on (default {PORT}, or another one when it is taken)")
+    arg_parser.add_argument(
+        "--port", type=int, help=f"port to listen on (default {PORT}, or another one when it is taken)"
+    )
     arg_parser.add_argument("--no-browser", action="store_true", help="do not open a browser")
     arg_parser.add_argument("--listen", default="127.0.0.1", metavar="ADDRESS", help="address to listen on (needs TLS)")
-    arg_parser.add_argument("--name", action="append", default=[], help="a host name this view answers to, may be repeated")
+    arg_parser.add_argument(
+        "--name", action="append", default=[], help="a host name this view answers to, may be repeated"
+    )
     arg_parser.add_argument("--certificate", type=Path, help="TLS certificate (PEM), with its chain")
     arg_parser.add_argument("--private-key", type=Path, help="its key (PEM)")
     arg_parser.add_argument("--collector-directory", type=Path, help="where the collector keeps its history")

@@ -72,7 +72,9 @@ class ProcessLists:
 
         async def one(node: int) -> None:
             here = self.is_here(node)
-            listed = await (self._list_local(wanted, with_reasons) if here else self._list_remote(node, wanted, with_reasons))
+            listed = await (
+                self._list_local(wanted, with_reasons) if here else self._list_remote(node, wanted, with_reasons)
+            )
             found.rows += listed.rows
             found.total += listed.total
             found.all += listed.all

@@ -166,8 +166,7 @@ class ProcessOrders:
         return not self._view.lists.is_here(home) or (user.is_admin and user.uid not in (0, owner_of(pid)))
 
     def _act_directly(self, pid: int, said: str, act: Callable[[], None]) -> web.Response:
-        """Run `act` directly as the server's user, leaving the permission check to the kernel, and report the result.
-        """
+        """Run `act` as the server's user, leaving the permission check to the kernel, and report the result."""
         try:
             act()
         except OSError as error:

@@ -107,7 +107,9 @@ class CollectorControl:
             raise MosixError("timeout", "The collector did not start in time.", EXIT_TIMEOUT) from None
         if ended.returncode:
             error_lines = ended.stderr.strip().splitlines()
-            raise MosixError("failed", error_lines[-1] if error_lines else "The collector did not start.", ended.returncode)
+            raise MosixError(
+                "failed", error_lines[-1] if error_lines else "The collector did not start.", ended.returncode
+            )
         return "collector started"
 
     def stop(self) -> str:

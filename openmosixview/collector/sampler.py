@@ -101,7 +101,9 @@ class Sampler:
             self._processes_at[own] = t
             listed = (await self._client.request("process.list")).get("processes", [])
             places = {row["pid"]: row for row in listed if isinstance(row, dict) and isinstance(row.get("pid"), int)}
-            self._store_processes(own, t, [as_plain(row) for row in await asyncio.to_thread(self._process_reader.rows, places)])
+            self._store_processes(
+                own, t, [as_plain(row) for row in await asyncio.to_thread(self._process_reader.rows, places)]
+            )
         node = min((node for node in nodes if node != own), key=lambda node: self._processes_at.get(node, 0), default=0)
         if node and t - self._processes_at.get(node, 0) >= PROCESSES_S:
             self._processes_at[node] = t

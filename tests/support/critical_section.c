@@ -10,7 +10,7 @@ void prepare(void) {
     signal(SIGUSR1, note_signal);
 }
 
-/* Until SIGUSR1.  Returns how often it was inside the sequence while the kernel did not know of that. */
+/* Spin until SIGUSR1. Returns how often the sequence ran on after its rseq_cs was cleared, instead of aborting. */
 int spin_until_signal(void) {
     struct rseq *area = (struct rseq *)((char *)__builtin_thread_pointer() + __rseq_offset);
     int unprotected = 0;

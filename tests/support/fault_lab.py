@@ -120,7 +120,9 @@ class FaultLab:
         if step == "home-offered":
             self.host.wait_for(lambda: list(self.host.path_of("/run/openmosix/guests").glob("*/guest.json")), "a shim")
         elif step == "guest-offered":
-            self.home.wait_for(lambda: _list_directory(self.home, "/var/lib/openmosix/journal"), "the record of the offer")
+            self.home.wait_for(
+                lambda: _list_directory(self.home, "/var/lib/openmosix/journal"), "the record of the offer"
+            )
 
     def file_server(self, shim: int) -> int:
         """PID of the process that serves home's files for the guest of a home shim."""
