@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
-FOLDER_FILES_MAX = 34
+FOLDER_FILES_MAX = 30
 PROC_PARSERS = {
     "migrated.linux.procfs": ("stat", "status", "fdinfo/", "mountinfo", "mounts", "cgroup"),
     "migrated.linux.cgroup_limits": ("meminfo",),

@@ -13,16 +13,13 @@ from __future__ import annotations
 
 import os
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from migrated.mfs.protocol.empty_xattrs import NO_LIST
 from migrated.mfs.protocol.fuse_constants import WRITE_CACHE
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
 from migrated.mfs.protocol.sequence import Counts
-
-if TYPE_CHECKING:
-    pass
 
 CREDIT: Final = NO_LIST << 2
 """Code of the message that a file may be written ahead, which is not for the kernel."""

@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import operator
 import os
+import stat
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from migrated.mfs.protocol.fuse_wire import ask_for_attributes
+from migrated.mfs.protocol.fuse_wire import ask_for_attributes, ask_for_name
 from migrated.mfs.protocol.inode import Node
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.name_expiry import NameExpiry
 
 PROMISED_S: Final = 20
 MAX_PROMISES: Final = 8192
@@ -161,3 +161,33 @@ class Promises:
         if promise.facts:
             promise.facts = ()
             self._news += ask_for_attributes(promise.node.id)
+
+
+class NameExpiry:
+    """Makes the guest's kernel look a name up again.  `has_expire_only` is set from the kernel's FUSE_INIT.
+
+    Linux 6.1 ignores FUSE_EXPIRE_ONLY and unhashes the dentry at once: getcwd(2) fails below it, open files show as
+    deleted, and mounts on it are detached.  Newer kernels do the same at the next lookup, but only if the name has
+    really changed.  So on 6.1 the name of a directory or an open file is left alone while it still leads to the same
+    inode.
+    Source: fuse_reverse_inval_entry in fs/fuse/dir.c.
+    """
+
+    def __init__(self, nodes: NodeTable) -> None:
+        self.has_expire_only = True
+        self._nodes = nodes
+
+    def message(self, directory: int, name: bytes, node_id: int) -> bytes:
+        """What to send when `name`, which the kernel has cached as `node_id`, may have changed; can be empty."""
+        if not self.has_expire_only and self._is_in_use_and_unchanged(directory, name, node_id):
+            return b""
+        return ask_for_name(directory, name, expire_only=self.has_expire_only)
+
+    def _is_in_use_and_unchanged(self, directory: int, name: bytes, node_id: int) -> bool:
+        node = self._nodes.known(node_id)
+        if node is None or not (node.handles or node.kind == stat.S_IFDIR):
+            return False
+        try:
+            return node.is_like(os.stat(name, dir_fd=self._nodes.get(directory).fd, follow_symlinks=False))
+        except OSError:  # the kernel's own lookup would fail as well
+            return False

@@ -17,7 +17,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT
 from migrated.linux import fs_syscalls
@@ -25,12 +25,11 @@ from migrated.mfs.protocol.dir_leases import User, roster
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.attr_leases import PROMISED_S, is_settled
+from migrated.mfs.server.attr_leases import PROMISED_S, Promises, is_settled
 from migrated.mfs.server.dir_lease_table import RosterKeeper
+from migrated.mfs.server.inode_table import NodeTable
+from migrated.mfs.server.invalidation import Watch
 from migrated.mfs.server.socket_files import DIRECTORY as DOORS
-
-if TYPE_CHECKING:
-    from migrated.mfs.server.session import Session
 
 _MISSES_MIN, _FILES_MIN = 4, 2
 _BYTES_A_TRIP, _FILES_A_TRIP = 4096, 8
@@ -43,6 +42,51 @@ _TRUTHFUL: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F52010, 0x0102
 _GET_FLAGS: Final = 0x80086601
 _OTHER_NAMES: Final = 0x40000800  # FS_CASEFOLD_FL, FS_ENCRYPT_FL
 _UNLISTED: Final = (b".", b"..", INNER_ROOT.encode(), DOORS)
+
+
+class GrantOptions(Protocol):
+    """The server options that granting a directory lease depends on; see `session.ServerOptions`."""
+
+    @property
+    def entry_timeout_s(self) -> float:
+        """How long the guest's kernel may cache a name."""
+
+    @property
+    def attr_timeout_s(self) -> float:
+        """How long it may cache attributes."""
+
+    @property
+    def posix_acl(self) -> bool:
+        """Whether it checks access control lists."""
+
+
+class GrantSession(Protocol):
+    """What granting a directory lease uses of the `session.Session` that owns it."""
+
+    nodes: NodeTable
+    promises: Promises
+    watch: Watch | None
+    has_labels: bool
+
+    @property
+    def options(self) -> GrantOptions:
+        """The server's options."""
+
+    @property
+    def user(self) -> int:
+        """The user with whose rights the current request runs."""
+
+    def attributes(self, st: os.stat_result) -> tuple[int, ...]:
+        """The fields of a FUSE attribute record."""
+
+    def believed_s(self, node: Node) -> float:
+        """How long the guest's kernel may cache what it is told of `node` now."""
+
+    def may_promise(self, directory: Node) -> bool:
+        """Whether names in the directory may get attribute leases."""
+
+    def remembers_missing(self, directory: Node) -> bool:
+        """Whether the guest's kernel caches failed lookups in the directory."""
 
 
 class _Tally:
@@ -65,7 +109,7 @@ class _Tally:
 class RosterMaker:
     """For one connection.  Its methods block as long as to read a directory and to look at its files does."""
 
-    def __init__(self, session: Session, keeper: RosterKeeper) -> None:
+    def __init__(self, session: GrantSession, keeper: RosterKeeper) -> None:
         self.keeper = keeper
         self._session = session
         self._tallies: dict[tuple[int, User], _Tally] = {}

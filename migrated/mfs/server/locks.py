@@ -4,7 +4,8 @@ The guest's kernel keeps no lock of these files itself: it sends every request h
 
 * A lock **taken away** is held by this process, by descriptions made for it: see `flocks` and `record_locks`.  It ends
   with its owner, with this process, and so with the connection to the guest's node.  When the guest moves on, the next
-  file server gets these very descriptions (`migrated.resources.locks.taken_remotely`), and the restored copy finds its lock held.
+  file server gets these very descriptions (`migrated.resources.locks.taken_remotely`), and the restored copy finds its
+lock held.
 * A lock **held at the departure** stays with the original, which has it without a gap from before the move until after
   the homecoming.  CRIU restores it in the copy through the same requests; they are recognised by asking the home shim
   (`core.file_locks`), and nothing is done.  What the running copy does to such a lock later, the original does at home.
@@ -42,8 +43,8 @@ from migrated.core.file_locks import (
 )
 from migrated.mfs.protocol.fuse_constants import LK_FLOCK
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
+from migrated.mfs.protocol.lock_shared_page import LockBoard
 from migrated.mfs.server.flocks import Flocks
-from migrated.mfs.server.lock_shared_page import LockBoard
 from migrated.mfs.server.open_file import OpenFile
 from migrated.mfs.server.record_locks import Place, RecordLocks
 

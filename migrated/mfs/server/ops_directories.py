@@ -21,9 +21,9 @@ from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes
 from migrated.mfs.protocol.inode import Node
 from migrated.mfs.server.attr_leases import PROMISED_S, is_settled
 from migrated.mfs.server.lookup_prefetch import tell_end
-from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, Made
-from migrated.mfs.server.readdirplus import Entry, Listing, look_up_all
-from migrated.mfs.server.session import DIRECTORY, REGULAR, OpenDirectory, Operation, Session
+from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, Listing, Made
+from migrated.mfs.server.readdirplus import look_up_all
+from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, OpenDirectory, Operation, Session
 
 _GETDENTS_BYTES: Final = 32 << 10
 _MAX_READ_BYTES: Final = 1 << 20

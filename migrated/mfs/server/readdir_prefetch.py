@@ -15,13 +15,21 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.attr_leases import is_settled
+from migrated.mfs.server.attr_leases import Slot, is_settled
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.readdirplus import Listing
 
 GUESSES_MAX: Final = 1024
 _VOUCHED_S: Final = 0.1
 """What inotify does not hear of, a change by a mapping say, is to be seen within a second all the same."""
+
+
+class Listing(NamedTuple):
+    """`body`: of the answer.  The rest is of the entries with attributes in it, each counted as a lookup."""
+
+    body: bytes
+    ids: dict[Slot, int]
+    nodes: list[Node]
+    statuses: list[os.stat_result]
 
 
 class Made(NamedTuple):

@@ -5,32 +5,19 @@ What is done here is done for each file of a directory while somebody waits, so 
 
 from __future__ import annotations
 
-import os
 import stat
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import dirent_plus, pack_entry_and_dirent, split_seconds
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.attr_leases import PROMISED_S, Slot
+from migrated.mfs.server.attr_leases import PROMISED_S
+from migrated.mfs.server.readdir_prefetch import Listing
+from migrated.mfs.server.session import Entry, Session
 
-if TYPE_CHECKING:
-    from migrated.mfs.server.session import Session
-
-Entry = tuple[int, int, int, bytes]
-"""Inode number as it is shown, position behind the entry, DT_*, name."""
 _DOTS: Final = (b".", b"..")
 _PROMISED: Final = PROMISED_S, PROMISED_S, 0, 0
 _PADDING: Final = [bytes(-size % 8) for size in range(8)]
-
-
-class Listing(NamedTuple):
-    """`body`: of the answer.  The rest is of the entries with attributes in it, each counted as a lookup."""
-
-    body: bytes
-    ids: dict[Slot, int]
-    nodes: list[Node]
-    statuses: list[os.stat_result]
 
 
 def look_up_all(session: Session, directory: Node, entries: list[Entry], *, may_promise: bool) -> Listing:

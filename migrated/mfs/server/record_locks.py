@@ -10,8 +10,8 @@ import fcntl
 import os
 
 from migrated.core.file_locks import NONE, OFD_GETLK, OFD_SETLK, from_kernel, to_kernel
+from migrated.core.lock_ranges import Ranges, with_range, without_range
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
-from migrated.mfs.server.lock_ranges import Ranges, with_range, without_range
 from migrated.mfs.server.open_file import OpenFile
 
 Place = tuple[int, tuple[int, int]]

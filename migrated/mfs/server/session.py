@@ -31,7 +31,6 @@ from migrated.mfs.server.inotify_log import Chronicle
 from migrated.mfs.server.invalidation import watch
 from migrated.mfs.server.open_file import OpenFile
 from migrated.mfs.server.readdir_prefetch import Walk
-from migrated.mfs.server.readdirplus import Entry
 from migrated.mfs.server.shared_descriptions import CommonFile
 from migrated.mfs.server.socket_files import SOCKET, Doors
 from migrated.mfs.server.write_credits import Credits
@@ -48,6 +47,8 @@ _LISTED_MAX: Final = 1024
 _TOLD_AT_ONCE: Final = 32
 _NS: Final = 1_000_000_000
 _NODE_SHIFT: Final = 47
+Entry = tuple[int, int, int, bytes]
+"""Inode number as it is shown, position behind the entry, DT_*, name."""
 
 
 @dataclass(frozen=True, slots=True)

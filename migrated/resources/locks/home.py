@@ -31,7 +31,7 @@ from migrated.deputy.file_locks import change_lock, lock_in_the_way, read_file_l
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.images.open_files import Opened
 from migrated.linux.cached_stat import quiet_stat
-from migrated.mfs.server.lock_shared_page import LockBoard
+from migrated.mfs.protocol.lock_shared_page import LockBoard
 from migrated.mfs.server.locks import Locks
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.locks.taken_remotely import TakenLock, close_taken_locks, copy_taken_locks
