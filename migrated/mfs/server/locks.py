@@ -5,7 +5,7 @@ The guest's kernel keeps no lock of these files itself: it sends every request h
 * A lock **taken away** is held by this process, by descriptions made for it: see `flocks` and `record_locks`.  It ends
   with its owner, with this process, and so with the connection to the guest's node.  When the guest moves on, the next
   file server gets these very descriptions (`migrated.resources.locks.taken_remotely`), and the restored copy finds its
-lock held.
+  lock held.
 * A lock **held at the departure** stays with the original, which has it without a gap from before the move until after
   the homecoming.  CRIU restores it in the copy through the same requests; they are recognised by asking the home shim
   (`core.file_locks`), and nothing is done.  What the running copy does to such a lock later, the original does at home.
