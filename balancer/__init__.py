@@ -1,1 +1,4 @@
-"""Load, gossip, cost, decision and explanation. Pure: no I/O, no clock, no randomness of its own."""
+"""The load balancer: load, gossip, costs, decisions and their explanation.
+
+Pure: no I/O, no clock, and randomness only from a seed. See docs/dev/balancing.md.
+"""

@@ -1,5 +1,7 @@
-"""Tells others about this node: its entry every tick, a message every period, and a few nodes at once when
-it has become idle.
+"""Publishes this node's load.
+
+The node's load entry is refreshed every tick and gossiped every period. A node that has just become idle also tells a
+few others immediately.
 """
 
 from __future__ import annotations
@@ -13,17 +15,17 @@ from balancer.vector import BLOCK, DRAINING, LSTAY, QUIET, STAY, URGENT, LoadEnt
 
 
 class Announcer:
-    """Stamps and sends the own entry; part of one node's core."""
+    """Builds and sends this node's load entry. A component of `BalancerCore`."""
 
     def __init__(self, core: CoreState, incarnation: int) -> None:
         self._core = core
         self.incarnation = incarnation
         self._sequence = 0
-        self._told_load = 0.0
+        self._announced_load = 0.0
         self._idle_now = False
 
     def publish(self, now: float) -> None:
-        """Put what is known of the own node now into the own entry: before every message that carries it."""
+        """Refresh this node's load entry. Call it before every message that carries the entry."""
         core = self._core
         settings = core.settings
         flags = (
@@ -56,26 +58,26 @@ class Announcer:
         )
 
     def announce(self, now: float) -> list[Command]:
-        """Publish the node's load as of now, and send what is due."""
+        """Refresh this node's load entry and return the gossip messages that are due."""
         core = self._core
         settings = core.settings
         load = core.load()
         if load > core.peak_load:
             core.peak_load = load
-        self._idle_now = core.gossip.plan.urgent and self._told_load - load >= 1 and load < 0.5 * settings.cpus
+        self._idle_now = core.gossip.plan.urgent and self._announced_load - load >= 1 and load < 0.5 * settings.cpus
         self.publish(now)
         commands: list[Command] = []
         if settings.quiet or not core.members:
             return commands
         if core.gossip.due(now):
-            self._told_load = load
+            self._announced_load = load
             targets = core.gossip.targets(core.members, core.draw)
             entries = tuple(core.gossip.message(now))
             commands.append(SendVector(tuple(targets), entries, core.gossip.plan.push_pull))
             if self._sequence % 16 == 0:
                 core.gossip.expire(now)
         if self._idle_now:
-            self._told_load = load
+            self._announced_load = load
             count = math.isqrt(len(core.members) - 1) + 1
             targets = core.draw.sample(core.members, count)
             commands.append(SendVector(tuple(targets), tuple(core.gossip.own_entry(now))))

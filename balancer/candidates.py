@@ -1,7 +1,7 @@
-"""Which processes may be moved by the balancer, and which nodes may take them, with the reason when not.
+"""Which processes the balancer may move and which nodes may take them; each check returns its reason to refuse.
 
-The original's rules: no stay reason (`cantmove`), not locked, guests only under `lstay`, nobody under
-`stay`. Whether a process is the balancer's business at all comes with its sample (`exempt`).
+The rules are openMosix's: the process has no `cantmove` reason and is not locked; under `lstay` only guests move, under
+`stay` nothing does. Processes that the balancer must ignore are marked in their sample (`exempt`).
 """
 
 from __future__ import annotations
@@ -51,8 +51,10 @@ def pair_reason(
     emergency: bool = False,
     paging: bool = False,
 ) -> str:
-    """Why this process does not go to this node; empty when it may. In an emergency it may go straight
-    back. `paging`: memory is short here and nodes have swap, so that it need not fit there either.
+    """Why this process may not go to this node; empty when it may.
+
+    With `emergency` it may return to a node it has just left. With `paging` (memory is short here and the nodes have
+    swap) it need not fit into the target's free memory.
     """
     if process.allowed is not None and peer.node not in process.allowed:
         return "not among the nodes its user allowed"

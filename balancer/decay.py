@@ -1,8 +1,8 @@
-"""Decay of a process's statistics, as openMosix does it.
+"""Decay of a process's statistics, as in openMosix.
 
-Once every interval only a part of what has been accumulated is kept: 975 thousandths (slow, the default),
-926 (fast), an own rate, or all of it (none, cpujob, iojob). The CPU time is the kernel's counter, so it
-decays by growing the part that is discounted.
+Once per interval the accumulated values are multiplied by 0.975 (slow, the default), 0.926 (fast), a rate the process
+chose (own), or 1 (none, cpujob, iojob). CPU time is a kernel counter, so it decays by increasing the amount that is
+subtracted from it.
 """
 
 from __future__ import annotations
@@ -24,9 +24,7 @@ CLASSES = (CPUJOB, IOJOB, SLOW, FAST, OWN, NONE)
 
 
 class DecayRates(msgspec.Struct, frozen=True, gc=False):
-    """A node's `decayinterval` (1..65535 s), `slowdecay` and `fastdecay` (per mille; 0 <= fast <= slow <=
-    1000).
-    """
+    """A node's `decayinterval` (1..65535 s), `slowdecay` and `fastdecay` (per mille; 0 <= fast <= slow <= 1000)."""
 
     interval_s: int = INTERVAL_S
     slow: int = SLOW_PER_MILLE
@@ -54,7 +52,7 @@ class DecayChoice(msgspec.Struct, frozen=True, gc=False):
 
 
 def rate_of(choice: DecayChoice, rates: DecayRates) -> tuple[float, float]:
-    """(share kept, every how many seconds)."""
+    """Return (fraction kept, interval in seconds) for a decay class."""
     if choice.name == SLOW:
         return rates.slow / 1000, float(rates.interval_s)
     if choice.name == FAST:
@@ -65,7 +63,7 @@ def rate_of(choice: DecayChoice, rates: DecayRates) -> tuple[float, float]:
 
 
 class Statistics(msgspec.Struct, gc=False):
-    """What has been accumulated for one process since the last clear, with decay."""
+    """The decaying CPU and I/O statistics of one process."""
 
     discounted_s: float = 0.0  # part of the CPU time that no longer counts
     wall_s: float = 0.0
@@ -74,7 +72,7 @@ class Statistics(msgspec.Struct, gc=False):
     since_decay_s: float = 0.0
 
     def cpu_s(self, total_cpu_s: float) -> float:
-        """CPU seconds that still count."""
+        """The CPU time after decay, in seconds."""
         return max(0.0, total_cpu_s - self.discounted_s)
 
     def undecayed_share(self, total_cpu_s: float) -> float:
@@ -82,7 +80,7 @@ class Statistics(msgspec.Struct, gc=False):
         return self.cpu_s(total_cpu_s) / total_cpu_s if total_cpu_s > 0 else 1.0
 
     def add(self, elapsed_s: float, io_calls: float, io_bytes: float) -> None:
-        """Count one interval's growth; negative growth (a counter reset) counts as nothing."""
+        """Add one interval's elapsed time and I/O. Negative values (a counter reset) count as zero."""
         self.wall_s += max(0.0, elapsed_s)
         self.io_calls += max(0.0, io_calls)
         self.io_bytes += max(0.0, io_bytes)

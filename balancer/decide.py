@@ -1,7 +1,7 @@
-"""The decision: one pure function from a view and a seed to a choice.
+"""The balancing decision: a pure function from a view and a seed to a choice.
 
-Everything that moves a process by itself goes through here, on a real node as in the simulator and in
-`explain`. Same view, same policy, same seed: same choice.
+Every automatic migration is decided here, on a real node, in the simulator and in `explain`. The same view, policy and
+seed give the same choice.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from balancer.usher import usher
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """A choice and all that is needed to make it again."""
+    """A choice with all the inputs needed to replay it."""
 
     view: View
     seed: int
@@ -26,8 +26,9 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def choose(view: View, seed: int, trace: Trace | None = None) -> Choice:
-    """What this node does now. Never blocks, never raises for a valid view; ValueError for an unknown
-    policy.
+    """Choose whether to move a process, suspend one or do nothing.
+
+    Never blocks; raises ValueError for an unknown policy.
     """
     policy = policy_named(view.policy)
     own = view.own
@@ -48,5 +49,5 @@ def choose(view: View, seed: int, trace: Trace | None = None) -> Choice:
 
 
 def decide(view: View, now: float, seed: int) -> Decision:
-    """`choose` with its inputs kept, for the ring."""
+    """Run `choose` and return the choice with its inputs, for the `DecisionRing`."""
     return Decision(view, seed, now, choose(view, seed))

@@ -1,8 +1,7 @@
-"""Processes on their way out of this node: asks the nodes a decision named for room, one after the other, starts
-the moves, and keeps the books until they have ended.
+"""Outgoing migrations: requests a lease from each target of a decision in turn, starts the move and tracks it.
 
-One question at a time, so that the next decision knows its answer; several moves at once, so that a burst is
-spread within seconds.
+Only one lease request is open at a time, so that the next decision knows its answer. Several moves may run at once, so
+that a burst of processes is spread within seconds.
 """
 
 from __future__ import annotations
@@ -15,27 +14,28 @@ from balancer.outgoing import Outgoing
 from balancer.ring import Outcome
 
 LANDED_S = 3.0
-"""By then a node has noticed who came.  A guest that ended sooner never shows, and its lease is given back."""
+"""Seconds after a successful move until its lease is released.
+
+By then the target has counted the guest; a guest that exits sooner is never sampled and would leave its lease unused.
+"""
 
 
 class Departures:
-    """The moves from this node that are being prepared or under way; part of one node's core."""
+    """The moves from this node that are being prepared or in progress. A component of `BalancerCore`."""
 
     def __init__(self, core: CoreState) -> None:
         self._core = core
         self._asking: Outgoing | None = None
         self._moving: dict[int, Outgoing] = {}
-        self._rest_until = 0.0
-        self._landed: list[tuple[float, ReleaseLease]] = []
+        self._backoff_until = 0.0
+        self._due_releases: list[tuple[float, ReleaseLease]] = []
 
     def __contains__(self, pid: int) -> bool:
         return pid in self._moving
 
     @property
     def is_full(self) -> bool:
-        """True while no other process may leave: a question is open, or what is under way is enough for the
-        network and the CPUs of this node.
-        """
+        """True while no further move may start: a lease request is open, or the moves in progress reach the limits."""
         if self._asking is not None:
             return True
         limits = self._core.settings.limits
@@ -45,27 +45,27 @@ class Departures:
 
     def may_begin(self, now: float) -> bool:
         """True when a decision may send another process away now."""
-        return now >= self._rest_until and not self.is_full
+        return now >= self._backoff_until and not self.is_full
 
     def load(self) -> float:
-        """What those under way still add to the load of this node."""
+        """The load that departing processes still put on this node."""
         tracked = self._core.processes.tracked
         return sum(tracked[pid].demand for pid in self._moving if pid in tracked)
 
     def heading_for(self) -> dict[int, float]:
-        """Load that those under way will bring, by node."""
+        """The load that departing processes will add to each target node."""
         loads: dict[int, float] = {}
         for out in self._moving.values():
             loads[out.asked] = loads.get(out.asked, 0.0) + out.process.demand
         return loads
 
     def bytes(self) -> float:
-        """Memory that those under way will leave behind."""
+        """The memory that departing processes will free on this node."""
         tracked = self._core.processes.tracked
         return sum(out.process.rss_bytes for pid, out in self._moving.items() if pid in tracked)
 
     def begin(self, move: Move, process: ProcessFacts, now: float) -> list[Command]:
-        """Carry out a decision: ask for room, or just go under a policy that does not ask."""
+        """Carry out a decision: request a lease, or start the move at once if the policy uses no leases."""
         core = self._core
         out = Outgoing(move, process, now)
         if core.policy.asks_first:
@@ -75,7 +75,7 @@ class Departures:
         return [self._start(out, target)]
 
     def answered(self, event: LeaseAnswered, now: float) -> list[Command]:
-        """A node has said whether it has room."""
+        """Handle the answer to a lease request: start the move, or try the next target."""
         core, out = self._core, self._asking
         if out is None or out.ask_id != event.ask_id or out.asked != event.node:
             return [ReleaseLease(event.node, event.ask_id)] if event.granted else []
@@ -91,25 +91,25 @@ class Departures:
         return [self._start(out, event.node)]
 
     def ended(self, event: MoveEnded, now: float) -> list[Command]:
-        """A move is over; what it promised to take is given back when it failed."""
+        """Record the end of a move. Its lease is released at once after a failure, after LANDED_S otherwise."""
         out = self._moving.pop(event.pid, None)
         release = [ReleaseLease(event.node, out.ask_id)] if out is not None and out.ask_id else []
         if out is not None:
             self._core.ring.note(out.move, _outcome(event))
         if event.ok:
-            self._landed += [(now + LANDED_S, command) for command in release]
+            self._due_releases += [(now + LANDED_S, command) for command in release]
             return []
-        self._rest_until = now + self._core.settings.rest_after_refusal_s
+        self._backoff_until = now + self._core.settings.rest_after_refusal_s
         return list(release)
 
     def release_landed(self, now: float) -> list[Command]:
-        """Give back what was promised to processes that have long arrived."""
-        due = [command for at, command in self._landed if at <= now]
-        self._landed = [(at, command) for at, command in self._landed if at > now]
+        """Release the leases of moves that succeeded at least LANDED_S ago."""
+        due = [command for at, command in self._due_releases if at <= now]
+        self._due_releases = [(at, command) for at, command in self._due_releases if at > now]
         return list(due)
 
     def lost(self, nodes: set[int], now: float) -> list[Command]:
-        """Members are gone: whoever was asking one of them asks the next."""
+        """Handle the loss of members: if the open lease request went to one of them, try the next target."""
         out = self._asking
         if out is None or out.asked not in nodes:
             return []
@@ -117,7 +117,7 @@ class Departures:
         return self._ask_next(out, now)
 
     def give_up_overdue(self, now: float) -> None:
-        """Close the books on questions and moves of which nothing has been heard for too long."""
+        """Forget lease requests and moves that have timed out."""
         settings = self._core.settings
         if self._asking is not None and now - self._asking.asked_at > 3 * settings.ask_timeout_s:
             silent = Outcome("dropped", f"not moved: node {self._asking.asked} did not answer")
@@ -133,7 +133,7 @@ class Departures:
         if not node:
             core.ring.note(out.move, Outcome("refused", f"not moved: no node accepted it ({'; '.join(out.refusals)})"))
             self._asking = None
-            self._rest_until = now + core.settings.rest_after_refusal_s
+            self._backoff_until = now + core.settings.rest_after_refusal_s
             return []
         self._asking = out
         core.ring.note(out.move, Outcome("asking", f"asking node {node} for room"))

@@ -1,5 +1,6 @@
-"""Drain: emptying a node. Every process that can go goes, the biggest gain first; load and rest do not
-count, room does.
+"""Draining a node: every movable process leaves, the one with the most CPU time first.
+
+Load thresholds and minimum residence times do not apply; the target's memory still has to suffice.
 """
 
 from __future__ import annotations
@@ -12,10 +13,7 @@ from balancer.trace import Trace
 
 
 def drain(view: View, draw: Draw, trace: Trace | None = None) -> Move | Stay:
-    """The next process that leaves.
-
-    Guests go home when home takes them and is not worse than the rest, before local ones go away.
-    """
+    """Choose the next process to leave, and the least loaded targets for it. Guests leave before local processes."""
     limits = view.limits
     own = view.own
     peers = [peer for peer in view.peers if not peer_reason(peer, limits)]

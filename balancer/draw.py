@@ -1,8 +1,7 @@
-"""A tiny deterministic source of draws.
+"""A small deterministic pseudo-random generator.
 
-Every decision takes its draws from one of these, made from a 64-bit seed. The seed is kept with the
-decision, so that a decision can be replayed and explained later with exactly the draws it had. It must
-never be used for anything secret.
+Each decision has its own 64-bit seed, which is recorded so that the decision can be replayed and explained. Not
+suitable for cryptography.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ _MIX_2 = 0x94D049BB133111EB
 
 
 class Draw:
-    """Deterministic draws from a seed. Not secret, not thread-safe."""
+    """Pseudo-random numbers from a seed. Not cryptographic, not thread-safe."""
 
     __slots__ = ("_state",)
 

@@ -1,6 +1,4 @@
-"""What goes into the balancer's core and what comes out of it. Plain values; each command is carried out by
-the caller.
-"""
+"""The events that `BalancerCore` consumes and the commands it returns. The caller carries out the commands."""
 
 from __future__ import annotations
 
@@ -13,9 +11,7 @@ from balancer.vector import Aged
 
 
 class ProcessSample(msgspec.Struct, gc=False):
-    """One process that runs on this node, as just read. CPU time, delay and I/O are totals of its life
-    here.
-    """
+    """One sample of a process on this node. CPU time, run delay and I/O are totals since it started or arrived."""
 
     pid: int
     home: int
@@ -31,12 +27,13 @@ class ProcessSample(msgspec.Struct, gc=False):
     allowed: frozenset[int] | None = None
     decay: DecayChoice = DecayChoice()
     may_hold: bool = True  # can be suspended here
-    yields: bool = False  # lets others go first, or soon ends: only the CPU it gets counts as load, not its waiting
+    yields: bool = False  # low priority or short-lived: only its CPU time counts as load, not its run delay
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):
-    """One of our own processes that runs elsewhere: run time and run delay there, as the guest shim reports
-    them; `is_known` is False until it has.
+    """A process of this home node that runs on another node, with the CPU time and run delay its guest shim reports.
+
+    `is_known` is False until the first report.
     """
 
     pid: int
@@ -47,10 +44,7 @@ class AwaySample(msgspec.Struct, frozen=True, gc=False):
 
 
 class Tick(msgspec.Struct, frozen=True, gc=False):
-    """The node's facts, about once a second.
-
-    `own_load` overrides the sum over the processes when the node can tell better.
-    """
+    """The node's measurements, taken about once a second."""
 
     processes: tuple[ProcessSample, ...]
     mem_total: float
@@ -58,7 +52,7 @@ class Tick(msgspec.Struct, frozen=True, gc=False):
     away: tuple[AwaySample, ...] = ()
     memory_stall: float = 0.0
     other_load: float = 0.0  # processes that want to run here and are not listed
-    is_short: bool = False  # gets less CPU than its quota: then waiting elsewhere is not held against a host
+    is_short: bool = False  # this node gets less CPU than its quota, so run delay on a host is not blamed on that host
 
 
 class VectorReceived(msgspec.Struct, frozen=True, gc=False):
@@ -71,28 +65,29 @@ class VectorReceived(msgspec.Struct, frozen=True, gc=False):
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
-    """All living members but this node, and the reason for each that cannot take the processes of this node."""
+    """The live members except this node, and for each incompatible member the reason."""
 
     members: tuple[int, ...]
     incompatible: dict[int, str] = {}
 
 
 class LeaseAsked(msgspec.Struct, frozen=True, gc=False):
-    """A peer asks for room."""
+    """A peer requests a lease."""
 
     ask: LeaseAsk
 
 
 class ProcessesEnded(msgspec.Struct, frozen=True, gc=False):
-    """Processes known from the last tick, or placed here since, that are no longer there. To look for them is
-    cheap, so the caller does it before it passes on a `LeaseAsked` or a `PlaceWanted`.
+    """Processes that have exited since the last tick or since they were placed here.
+
+    The check is cheap, so the caller makes it before each `LeaseAsked` and `PlaceWanted`.
     """
 
     pids: tuple[int, ...]
 
 
 class LeaseAnswered(msgspec.Struct, frozen=True, gc=False):
-    """A peer's answer to our question."""
+    """A peer's answer to this node's lease request."""
 
     ask_id: int
     node: int
@@ -102,14 +97,14 @@ class LeaseAnswered(msgspec.Struct, frozen=True, gc=False):
 
 
 class LeaseReleased(msgspec.Struct, frozen=True, gc=False):
-    """The asker lets us know that the process will not come."""
+    """A peer releases the lease it held on this node."""
 
     asker: int
     ask_id: int
 
 
 class GuestArrived(msgspec.Struct, frozen=True, gc=False):
-    """A process came to this node, by a move; the lease it came with is used up."""
+    """A process has migrated to this node, which consumes its lease."""
 
     pid: int
     home: int
@@ -121,7 +116,7 @@ class GuestArrived(msgspec.Struct, frozen=True, gc=False):
 
 
 class MoveEnded(msgspec.Struct, frozen=True, gc=False):
-    """A move this core asked for has ended. `frozen_s` is how long the process stood still."""
+    """A move started by `StartMove` has ended. `frozen_s` is how long the process was frozen."""
 
     pid: int
     node: int
@@ -132,7 +127,7 @@ class MoveEnded(msgspec.Struct, frozen=True, gc=False):
 
 
 class PlaceWanted(msgspec.Struct, frozen=True, gc=False):
-    """A new program is to start where it is best; answered by a `Place` with the same token."""
+    """A request to choose a node for a new program; answered by a `Place` with the same token."""
 
     token: int
     rss_bytes: float = 0.0
@@ -168,7 +163,7 @@ Event = (
 
 
 class SendVector(msgspec.Struct, frozen=True, gc=False):
-    """Send these entries to these nodes."""
+    """Send a load vector to the `targets`."""
 
     targets: tuple[int, ...]
     entries: tuple[Aged, ...]
@@ -176,9 +171,7 @@ class SendVector(msgspec.Struct, frozen=True, gc=False):
 
 
 class AskLease(msgspec.Struct, frozen=True, gc=False):
-    """Ask a node for room; no answer within the timeout counts as a refusal (`LeaseAnswered` with
-    granted=False).
-    """
+    """Request a lease from a node. On timeout the caller reports a refusal (`LeaseAnswered` with granted=False)."""
 
     node: int
     ask: LeaseAsk
@@ -186,7 +179,7 @@ class AskLease(msgspec.Struct, frozen=True, gc=False):
 
 
 class AnswerLease(msgspec.Struct, frozen=True, gc=False):
-    """Our answer to a peer."""
+    """Answer a peer's lease request."""
 
     asker: int
     ask_id: int
@@ -196,7 +189,7 @@ class AnswerLease(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReleaseLease(msgspec.Struct, frozen=True, gc=False):
-    """Tell a node that the process will not come after all."""
+    """Release a lease that this node holds on another."""
 
     node: int
     ask_id: int
@@ -222,13 +215,13 @@ class HoldProcess(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReleaseProcess(msgspec.Struct, frozen=True, gc=False):
-    """Let a suspended process go on."""
+    """Resume a suspended process."""
 
     pid: int
 
 
 class Place(msgspec.Struct, frozen=True, gc=False):
-    """Start the program of this token on this node; `ask_id` names the lease, 0 = none."""
+    """Start the program identified by `token` on `node`. `ask_id` identifies the lease; 0 means none."""
 
     token: int
     node: int

@@ -1,7 +1,7 @@
-"""Why a process is where it is: the deciding function's own reasons, as text.
+"""Explains why a process is moved or not.
 
-Nothing here weighs anything: the decision is made again with its recorded inputs and a trace, and the trace
-is put into sentences.
+The decision is replayed from its recorded inputs with tracing on, and the trace is turned into sentences. This module
+makes no decisions itself.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _NODES_NAMED = 3
 
 
 class Explanation(msgspec.Struct, frozen=True):
-    """The answer to `explain PID [N]`: a line that sums up, and every term behind it.
+    """The answer to `explain PID [N]`: a summary line and the trace terms behind it.
 
     `reason` is the part of the summary that says why the process stays; empty when it does not.
     """
@@ -30,9 +30,9 @@ class Explanation(msgspec.Struct, frozen=True):
 
 
 def explain(decision: Decision, pid: int, node: int | None = None, outcome: Outcome | None = None) -> Explanation:
-    """Explain a recorded decision for one process, and for one node when it is named.
+    """Replay a recorded decision and explain it for one process and, if given, one node.
 
-    Makes the decision again to do so. `outcome`: what has come of the last decision to move the process.
+    `outcome` is the result of the last decision to move the process.
     """
     trace = Trace()
     choice = choose(decision.view, decision.seed, trace)

@@ -1,8 +1,7 @@
-"""What a decision looks at: facts about the own node, its peers and the processes on it.
+"""The inputs and results of a decision: facts about this node, its peers and its processes.
 
-Everything is a plain value that can be kept, dumped as JSON and given to the same function again. Loads are
-in processes, memory in bytes, speeds relative to the standard processor, times in seconds; ages, never
-clock readings.
+All are plain values that can be dumped as JSON and replayed. Loads are in processes, memory in bytes, speeds relative
+to the standard processor. Times are ages in seconds, never clock readings.
 """
 
 from __future__ import annotations
@@ -14,53 +13,53 @@ from balancer.migration_cost import MoveCost
 
 
 class OwnFacts(msgspec.Struct, frozen=True, gc=False):
-    """The node that decides."""
+    """The state of the node that makes the decision."""
 
     node: int
-    load: float  # processes that want to run now, arrivals promised to others included
-    local_load: float  # openMosix's local load, its unit
+    load: float  # runnable processes, including those with a lease on this node
+    local_load: float  # openMosix's local load, in openMosix's unit
     speed: float
     cpus: float
     mem_total: float
     mem_used: float
     efficiency: float = 1.0
-    stay: bool = False  # nothing leaves by itself
+    stay: bool = False  # no automatic migration from this node
     lstay: bool = False  # local processes stay, guests may go
     draining: bool = False  # everything must leave
-    moving_out: bool = False  # no other process may leave before a question is answered or a move has ended
+    moving_out: bool = False  # no further move may start until a lease request is answered or a move ends
     steady_s: float = 0.0  # for how long the load has not been lower than now
 
 
 class PeerFacts(msgspec.Struct, frozen=True, gc=False):
-    """A peer as far as this node knows, corrected by what this node itself sent there."""
+    """A peer's last known state, corrected for the processes this node has sent there."""
 
     node: int
     load: float
-    exported_load: float  # openMosix's exported load, its unit
+    exported_load: float  # openMosix's exported load, in openMosix's unit
     speed: float
     cpus: float
     mem_total: float
     mem_free: float
     age_s: float
-    refuses: str = ""  # why it takes nobody: "blocked", "draining"
-    distrust: str = ""  # why its entry is not believed
-    incompatible: str = ""  # why it takes nothing from here but its own processes
+    refuses: str = ""  # why it accepts no process, e.g. it is blocked or draining
+    distrust: str = ""  # why its load entry is distrusted
+    incompatible: str = ""  # why it accepts only processes whose home it is
 
 
 class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
-    """One process that runs here."""
+    """The state of one process on the deciding node."""
 
     pid: int
     home: int
     cpu_s: float  # CPU it has used in its life, on the standard processor
     recent_cpu_s: float  # the same, decayed
-    demand: float  # CPUs it wants, 0.. (1.0 = always runnable)
+    demand: float  # CPU demand in CPUs; 1.0 = one thread that is always runnable
     rss_bytes: float
     here_s: float  # since it started or came here
     age_s: float = 0.0  # since it started, anywhere
     decay_class: str = SLOW
     undecayed_share: float = 1.0
-    considered_cpu_s: float = 0.0  # CPU used since it was last considered (the original's age)
+    considered_cpu_s: float = 0.0  # CPU time since it was last considered (openMosix's "age")
     io_calls_per_s: float = 0.0  # system calls that have to be served at home
     io_bytes_per_s: float = 0.0
     previous_node: int = 0  # where it came from, 0 = never moved
@@ -70,32 +69,30 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     vetoes: tuple[str, ...] = ()  # the `cantmove` reasons
     allowed: frozenset[int] | None = None  # a user's constraint on nodes; None = any
     held: bool = False  # suspended by the balancer because memory is short
-    may_hold: bool = True  # False for a while after it was
-    soon_bytes: float = 0.0  # what its memory will have grown by when a move would be over
+    may_hold: bool = True  # False for a while after a suspension
+    soon_bytes: float = 0.0  # expected memory growth during a move
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):
-    """The constants of our own rule (algorithms.md section 5)."""
+    """Tuning constants of the default policy (docs/dev/balancing.md)."""
 
-    hysteresis: float = (
-        0.3  # processes per CPU the target has to be better by, besides the one that moves (MOSIX's 130 %)
-    )
-    kappa: float = 10.0  # gain needed, in costs of moving; by simulation, docs/BALANCING.md
+    hysteresis: float = 0.3  # margin in processes per CPU, on top of the process that moves (MOSIX's 130 % rule)
+    kappa: float = 10.0  # a move must gain this many times its cost; chosen by simulation
     min_gain: float = 1e-9
     near_best: float = 0.05  # targets within this share of the best are equally good
     near_best_floor: float = 0.01
     stale_s: float = 30.0  # older entries are not used
-    moves_at_once: int = 6  # away from one node
-    sending_s: float = 0.5  # no further move begins while memory for more than this is under way
+    moves_at_once: int = 6  # concurrent moves from one node
+    sending_s: float = 0.5  # no new move starts while the memory in transit takes longer than this to send
     tries: int = 3  # targets asked for a lease in one decision
     place_tries: int = 6  # the same for a new program
     residence_s: float = 1.0
     residence_costs: float = 2.0
     no_return_s: float = 10.0
-    no_return_large_s: float = 31.0  # with many nodes another one is as good
+    no_return_large_s: float = 31.0  # longer in a large cluster, which has other targets
     large_cluster: int = 16
-    least_life_s: float = 1.0  # expected remaining CPU time of the youngest
-    horizon_s: float = 0.0  # an imbalance is expected to last as long as it has lasted, and at least this long
+    least_life_s: float = 1.0  # lower bound of a process's expected remaining CPU time
+    horizon_s: float = 0.0  # lower bound of how long an imbalance is expected to last
     rtt_s: float = 0.0005
     home_bytes_per_s: float = 80e6
     hold_s: float = 30.0
@@ -107,7 +104,7 @@ DEFAULT_LIMITS = Limits()
 
 
 class View(msgspec.Struct, frozen=True, gc=False):
-    """All that a decision may use."""
+    """The complete input of a decision."""
 
     own: OwnFacts
     peers: tuple[PeerFacts, ...]
@@ -130,7 +127,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Hold(msgspec.Struct, frozen=True):
-    """Suspend `pid` for a while, since memory is short and nobody has room."""
+    """Suspend `pid` for a while, because memory is short and no node has room."""
 
     pid: int
     seconds: float
@@ -138,7 +135,7 @@ class Hold(msgspec.Struct, frozen=True):
 
 
 class Stay(msgspec.Struct, frozen=True):
-    """Move nobody. `considered` names the process that was looked at and found to be best off here."""
+    """Move nothing. `considered` is the PID of a process that was evaluated and is best left here."""
 
     why: str
     considered: int = 0

@@ -1,5 +1,4 @@
-"""What a move would bring: progress gained per second, what the calls back home take of it, and for how
-long.
+"""The gain of a move: progress per second, less the cost of system calls served at home, and how long it lasts.
 
 The expected remaining CPU time of a process is what it has used so far (Harchol-Balter and Downey: Pr[life
 > a | life > b] = b / a).
@@ -13,14 +12,15 @@ from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts
 
 
 def lasting_s(process: ProcessFacts, own: OwnFacts, limits: Limits) -> float:
-    """For how long a move would bring its gain: the process's expected remaining CPU time, but no longer than
-    the imbalance is expected to last. That, too, is as long as it has lasted, and a few seconds in any case.
+    """How long a move pays off: the process's expected remaining CPU time, capped by the imbalance's expected life.
+
+    An imbalance is expected to last as long as it already has, and at least `limits.horizon_s`.
     """
     return min(max(limits.horizon_s, own.steady_s), max(limits.least_life_s, process.cpu_s))
 
 
 def relief(own: OwnFacts, process: ProcessFacts, nodes: int) -> float:
-    """By how much the cost of the own node falls when the process leaves."""
+    """How much this node's cost falls when the process leaves."""
     with_it = node_cost(own.load, own.speed, own.cpus, own.mem_used, own.mem_total, nodes)
     without = node_cost(
         own.load - process.demand, own.speed, own.cpus, own.mem_used - process.rss_bytes, own.mem_total, nodes
@@ -29,7 +29,7 @@ def relief(own: OwnFacts, process: ProcessFacts, nodes: int) -> float:
 
 
 def burden(peer: PeerFacts, process: ProcessFacts, nodes: int) -> float:
-    """By how much the cost of a peer rises when the process comes."""
+    """How much a peer's cost rises when the process arrives."""
     used = max(0.0, peer.mem_total - peer.mem_free)
     before = node_cost(peer.load, peer.speed, peer.cpus, used, peer.mem_total, nodes)
     after = node_cost(
@@ -39,7 +39,7 @@ def burden(peer: PeerFacts, process: ProcessFacts, nodes: int) -> float:
 
 
 def away_loss(process: ProcessFacts, here: int, there: int, limits: Limits) -> float:
-    """CPU seconds per second lost to calls served at home, there against here; negative when it moves home."""
+    """Extra seconds per second spent on system calls served at home after the move; negative for a move home."""
     if process.decay_class == CPUJOB:
         return 0.0
     per_s = process.io_calls_per_s * limits.rtt_s + process.io_bytes_per_s / limits.home_bytes_per_s
@@ -49,5 +49,5 @@ def away_loss(process: ProcessFacts, here: int, there: int, limits: Limits) -> f
 
 
 def cpu_weight(process: ProcessFacts) -> float:
-    """0 when the process asked to be judged by its I/O alone (iojob)."""
+    """The weight of CPU gain for a process: 0 for decay class iojob, which is judged by I/O alone, else 1."""
     return 0.0 if process.decay_class == IOJOB else 1.0

@@ -1,9 +1,9 @@
-"""Gossip: which load vectors a node sends when and to whom, and what it keeps of those it gets.
+"""Gossip of load vectors: what a node sends, when and to which peers, and what it keeps of those it receives.
 
-One period is fixed; only its phase is random, since strictly periodic senders spread news faster than
-jittered ones. Entries carry ages instead of clock readings. A message holds the newest entries first and a
-few of the others in turn, so that nobody is forgotten; with push-pull the receiver answers in kind. The
-table is capped; entries that cannot be true are kept apart and never passed on.
+The period is fixed and only its phase is random, because strictly periodic senders spread updates faster than jittered
+ones. Entries carry ages instead of clock readings. A message holds the newest entries and a rotating selection of the
+others, so that no node is forgotten; with push-pull the receiver replies with its own vector. The table is bounded.
+Entries with impossible values are kept separately and never forwarded.
 """
 
 from __future__ import annotations
@@ -19,14 +19,11 @@ from balancer.vector import Aged, LoadEntry, absurdity
 FORGET_S = 120.0  # entries older than this leave the table
 MAX_ABSURD = 256
 
-_birth = itemgetter(1)
+_created_at = itemgetter(1)
 
 
 class GossipPlan(msgspec.Struct, frozen=True):
-    """How to gossip.
-
-    `window` newest entries and `oldest` of the others go into one message, the own entry included.
-    """
+    """Gossip parameters. A message holds the `window` newest entries, including the sender's, and `oldest` others."""
 
     period_s: float = 1.0
     fan_out: int = 1
@@ -34,7 +31,7 @@ class GossipPlan(msgspec.Struct, frozen=True):
     oldest: int = 8
     push_pull: bool = True
     cap: int = 4096  # entries kept, and at times an eighth more; the oldest go first
-    own_only: bool = False  # tell only about oneself, as openMosix did
+    own_only: bool = False  # send only this node's entry, as openMosix did
     urgent: bool = False  # a node that has just become idle tells a few others at once
     heard_first: bool = False  # the second message goes to a node recently heard of, as openMosix did
 
@@ -43,35 +40,33 @@ class GossipPlan(msgspec.Struct, frozen=True):
             raise ValueError("a gossip plan needs a positive period, fan-out, window and cap")
 
 
-# openMosix told only about itself, to two nodes a second, and remembered the last seven that it heard of.
+# openMosix sent only the node's own entry, to two nodes a second, and kept the last seven entries it received.
 OPENMOSIX_PLAN = GossipPlan(fan_out=2, window=1, oldest=0, push_pull=False, cap=7, own_only=True, heard_first=True)
 
 
 class Gossip:
-    """One node's side. Times are monotonic seconds of its own; nothing here sends or receives."""
+    """One node's gossip state. Times are the node's monotonic seconds. Does no I/O."""
 
     def __init__(self, own: int, plan: GossipPlan, phase: float = 0.0) -> None:
         """`phase` is the share of a period (0..1) before the first message after the first tick."""
         self.own = own
         self.plan = plan
         self.entry: LoadEntry | None = None
-        self.table: dict[int, tuple[LoadEntry, float]] = {}  # node -> entry, time of its birth by our clock
+        self.table: dict[int, tuple[LoadEntry, float]] = {}  # node -> (entry, its creation time by our clock)
         self.absurd: dict[int, tuple[LoadEntry, str, float]] = {}
-        self.refute: int = 0  # a stamp of ours, newer than what we say, that somebody still passes on
+        self.refute: int = 0  # a stamp for this node that peers still forward and that is newer than our current one
         self._phase = phase
         self._next_at: float | None = None
-        self._born = 0.0
-        self._turn = 0
+        self._published_at = 0.0
+        self._rotation = 0
 
     def publish(self, entry: LoadEntry, now: float) -> None:
-        """Take the own entry, valid as of now."""
+        """Set this node's entry, valid as of `now`."""
         self.entry = entry
-        self._born = now
+        self._published_at = now
 
     def due(self, now: float) -> bool:
-        """True once in a period. A clock that jumps ahead makes one message, not many; a jump back restarts
-        the period.
-        """
+        """True once per period. A forward clock jump causes only one message; a backward jump restarts the period."""
         period = self.plan.period_s
         if self._next_at is None or self._next_at - now > period:
             self._next_at = now + self._phase * period
@@ -83,10 +78,10 @@ class Gossip:
         return True
 
     def merge(self, entries: Iterable[Aged], now: float, transit_s: float = 0.0) -> list[LoadEntry]:
-        """Keep what is newer than what is known; returns that. Absurd entries go to `absurd` instead."""
+        """Store and return the entries that are newer than the known ones. Impossible entries go to `absurd`."""
         table = self.table
         arrived = now - transit_s
-        news: list[LoadEntry] = []
+        fresh: list[LoadEntry] = []
         for entry, age_s in entries:
             node = entry.node
             known = table.get(node)
@@ -106,13 +101,13 @@ class Gossip:
             table[node] = (entry, arrived - age_s)
             if self.absurd:
                 self.absurd.pop(node, None)
-            news.append(entry)
-        if len(table) > self.plan.cap + self.plan.cap // 8:  # in strides, for sorting takes time
+            fresh.append(entry)
+        if len(table) > self.plan.cap + self.plan.cap // 8:  # trim in batches, because sorting is slow
             self.table = {known[0].node: known for known in self.newest(self.plan.cap)}
-        return news
+        return fresh
 
     def message(self, now: float) -> list[Aged]:
-        """The entries to send now, the own one first, then from new to old."""
+        """The entries to send now, starting with this node's."""
         plan = self.plan
         own = self.own_entry(now)
         if plan.own_only:
@@ -124,23 +119,23 @@ class Gossip:
         chosen = ordered[:room]
         rest = ordered[room:]
         if plan.oldest and rest:
-            start = self._turn % len(rest)
+            start = self._rotation % len(rest)
             chosen += (rest + rest)[start : start + min(plan.oldest, len(rest))]
-            self._turn = (start + plan.oldest) % len(rest)
+            self._rotation = (start + plan.oldest) % len(rest)
         return own + [(entry, now - born) for entry, born in chosen]
 
     def newest(self, count: int | None = None) -> list[tuple[LoadEntry, float]]:
-        """Entries and their times of birth, the youngest first; all when there are not more than `count`."""
+        """The `count` newest entries with their creation times, newest first; all, unsorted, if there are no more."""
         if count is not None and len(self.table) <= count:
             return list(self.table.values())
-        return sorted(self.table.values(), key=_birth, reverse=True)[:count]
+        return sorted(self.table.values(), key=_created_at, reverse=True)[:count]
 
     def own_entry(self, now: float) -> list[Aged]:
-        """Only the own entry, for news that cannot wait for the period."""
-        return [] if self.entry is None else [(self.entry, max(0.0, now - self._born))]
+        """Only this node's entry, for an update that cannot wait for the next period."""
+        return [] if self.entry is None else [(self.entry, max(0.0, now - self._published_at))]
 
     def targets(self, members: Sequence[int], draw: Draw) -> list[int]:
-        """Whom to send to in this period, out of `members` (this node not among them)."""
+        """Choose this period's recipients from `members`, which excludes this node."""
         count = self.plan.fan_out
         if not members:
             return []
@@ -153,12 +148,12 @@ class Gossip:
         return draw.sample(members, count)
 
     def forget(self, node: int) -> None:
-        """A member left or died."""
+        """Drop the entry of a member that left or died."""
         self.table.pop(node, None)
         self.absurd.pop(node, None)
 
     def expire(self, now: float) -> None:
-        """Drop what is too old to be of any use."""
+        """Drop entries older than FORGET_S."""
         old = [node for node, (_, born) in self.table.items() if now - born > FORGET_S]
         for node in old:
             del self.table[node]

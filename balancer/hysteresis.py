@@ -1,6 +1,4 @@
-"""Rest for processes that have just moved: how long they stay, and when they may go back where they came
-from.
-"""
+"""Hysteresis after a move: the minimum residence time, and the delay before a process may return to a node."""
 
 from __future__ import annotations
 
@@ -8,8 +6,9 @@ from balancer.facts import Limits, ProcessFacts
 
 
 def residence_left_s(process: ProcessFacts, cost_s: float, limits: Limits) -> float:
-    """Seconds until the process may move again: at least 1 s here, and twice what a move costs once it has
-    moved.
+    """Seconds until the process may move again; zero or less when it may.
+
+    After a move it stays for at least 1 s and at least twice the cost of a move (the default limits).
     """
     if process.previous_node:
         return max(limits.residence_s, limits.residence_costs * cost_s) - process.here_s
@@ -17,9 +16,9 @@ def residence_left_s(process: ProcessFacts, cost_s: float, limits: Limits) -> fl
 
 
 def may_return(process: ProcessFacts, target: int, nodes: int, limits: Limits) -> bool:
-    """False while the process would go back where it was lately.
+    """False if the process left `target` too recently.
 
-    With many nodes the bar is longer, for another one is as good.
+    The delay is longer in a large cluster, which has other targets.
     """
     if not process.left:
         return True

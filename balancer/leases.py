@@ -1,8 +1,7 @@
-"""Leases: a promise to take one process, given with the true load in view.
+"""Leases: a node's reservation for one incoming process, granted against its current load.
 
-A target with stale fame would be stormed by everybody at once. So nobody moves a process without asking
-first, and the target counts what it has promised as load. A lease that is not used lapses by itself. The
-book is capped.
+A node whose gossiped load is stale and low would attract processes from all nodes at once. So the sender requests a
+lease first, and the target counts granted leases as load. Unused leases expire, and their number is bounded.
 """
 
 from __future__ import annotations
@@ -12,14 +11,15 @@ import msgspec
 from balancer.memory import RESERVE
 
 MAX_PENDING = 2  # arrivals under way at one time
-RISE = 0.5  # processes by which the load may exceed what the asker believed
-LEASE_S = 30.0  # given back earlier, when the process has come or will not
+RISE = 0.5  # how far the load may exceed the requester's estimate, in processes
+LEASE_S = 30.0  # released earlier when the process arrives or the move is cancelled
 MAX_LEASE_S = 120.0
 
 
 class LeaseAsk(msgspec.Struct, frozen=True, gc=False):
-    """Somebody wants to send a process of `demand` CPUs and `rss_bytes`, and believes our load is
-    `load_seen`.
+    """A lease request for a process of `demand` CPUs and `rss_bytes`.
+
+    `load_seen` is the requester's estimate of the target's load.
     """
 
     asker: int
@@ -33,14 +33,14 @@ class LeaseAsk(msgspec.Struct, frozen=True, gc=False):
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False):
-    """A promise, until `until` by our clock."""
+    """A granted lease, valid until `until` by this node's clock."""
 
     ask: LeaseAsk
     until: float
 
 
 class LeaseBook:
-    """What this node has promised. Keys are (asker, ask id)."""
+    """The leases this node has granted, by (requesting node, request id)."""
 
     def __init__(self) -> None:
         self._leases: dict[tuple[int, int], Lease] = {}
@@ -49,19 +49,19 @@ class LeaseBook:
         return len(self._leases)
 
     def reserved_load(self) -> float:
-        """Processes promised and not yet here."""
+        """The load reserved for processes that have not arrived yet."""
         return sum(lease.ask.demand for lease in self._leases.values()) if self._leases else 0.0
 
     def reserved_bytes(self) -> float:
-        """Memory promised and not yet used."""
+        """The memory reserved for processes that have not arrived yet."""
         return sum(lease.ask.rss_bytes for lease in self._leases.values()) if self._leases else 0.0
 
     def consider(
         self, ask: LeaseAsk, now: float, *, load: float, mem_free: float, mem_total: float, refuses: str
     ) -> str:
-        """Grant the lease (empty answer) or say why not.
+        """Grant the lease and return "", or return the reason for refusing.
 
-        `load` and `mem_free` are the present truth, promises included.
+        `load` and `mem_free` are the current values, including reservations.
         """
         self.expire(now)
         key = (ask.asker, ask.ask_id)
@@ -82,16 +82,16 @@ class LeaseBook:
         return ""
 
     def release(self, asker: int, ask_id: int) -> bool:
-        """The process came, or will not come. True when there was such a lease."""
+        """Release a lease. Returns True if it existed."""
         return self._leases.pop((asker, ask_id), None) is not None
 
     def forget_node(self, asker: int) -> None:
-        """The asker is gone."""
+        """Drop all leases of a node that is gone."""
         for key in [key for key in self._leases if key[0] == asker]:
             del self._leases[key]
 
     def expire(self, now: float) -> None:
-        """Drop the leases that have lapsed."""
+        """Drop expired leases."""
         if self._leases:
             for key in [key for key, lease in self._leases.items() if lease.until <= now]:
                 del self._leases[key]

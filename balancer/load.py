@@ -1,9 +1,8 @@
-"""The load of a node: how many processes want to run, and openMosix's filters over it.
+"""A node's load (the number of runnable processes) and openMosix's filters over it.
 
-A load here is a number of processes: 2.0 means two processes want the CPU all the time. It comes from run
-time plus run delay of the processes the node can see, so that it is right inside containers and under CPU
-quotas. `mean` rises slowly and falls at once: a node judges itself by it under the original's rule. `upper`
-rises at once and falls slowly: the original tells others that one.
+A load of 2.0 means that two processes are runnable all the time. It is computed from the run time plus run delay of the
+visible processes, so it is correct in containers and under CPU quotas. `mean` rises slowly and falls at once; openMosix
+uses it for the node's own decisions. `upper` rises at once and falls slowly; openMosix exports it to other nodes.
 """
 
 from __future__ import annotations
@@ -12,20 +11,18 @@ import msgspec
 
 from balancer.speed import STANDARD_SPEED
 
-# openMosix 2.4.26 and Kerrighed's mosix_probe.c: 5/3 and 7/1 eighths once a second.
+# From openMosix 2.4.26 and Kerrighed's mosix_probe.c: the weight of the old value, applied once a second.
 MEAN_KEEP = 5 / 8
 UPPER_KEEP = 7 / 8
 ARRIVING_KEEP = 5 / 8
-EXPORT_MARGIN = 1.02  # one more process, and 2 % against ping-pong at a difference of one
-MAX_STEP_S = 60.0  # a longer silence (suspend, a clock that jumps) counts as this much
+EXPORT_MARGIN = 1.02  # one additional process, plus 2 % to prevent ping-pong between loads that differ by one
+MAX_STEP_S = 60.0  # a longer gap between samples (suspend, clock jump) counts as this long
 
 
 def runnable(run_s: float, delay_s: float, elapsed_s: float) -> float:
-    """Average number of processes that wanted to run while run time grew by `run_s` and run delay by
-    `delay_s`.
+    """The average number of runnable processes, from the growth of run time and run delay over `elapsed_s`.
 
-    Negative growth (a process ended, a counter was reset) and an elapsed time that is not positive count as
-    nothing.
+    Returns 0 for negative growth (a process exited, a counter was reset) or if no time has elapsed.
     """
     if elapsed_s <= 0:
         return 0.0
@@ -33,7 +30,7 @@ def runnable(run_s: float, delay_s: float, elapsed_s: float) -> float:
 
 
 class LoadFilters(msgspec.Struct, frozen=True, gc=False):
-    """openMosix's averages; loads in processes, `arriving` = guests that came lately."""
+    """openMosix's load filters, in processes. `arriving` is a decaying count of recent arrivals."""
 
     mean: float = 0.0
     upper: float = 0.0
@@ -41,9 +38,7 @@ class LoadFilters(msgspec.Struct, frozen=True, gc=False):
 
 
 def step(filters: LoadFilters, load: float, arrivals: int, elapsed_s: float = 1.0) -> LoadFilters:
-    """The averages after one more measurement. The original measures once a second; other intervals are
-    scaled to that.
-    """
+    """Update the filters with one measurement. openMosix measures once a second; other intervals are scaled."""
     seconds = min(max(elapsed_s, 0.0), MAX_STEP_S)
     mean_keep = MEAN_KEEP if seconds == 1.0 else MEAN_KEEP**seconds
     upper_keep = UPPER_KEEP if seconds == 1.0 else UPPER_KEEP**seconds
@@ -59,24 +54,23 @@ def openmosix_load(processes: float, speed: int, cpus: float) -> float:
 
 
 def local_load(filters: LoadFilters, left: float, speed: int, cpus: float, efficiency: float) -> float:
-    """What openMosix shows and answers about itself; `left` = processes that went away since the last
-    measurement.
+    """openMosix's local load.
 
-    `efficiency` is 0 < e <= 1 (the original's E / 100n).
+    `left` is the load that has migrated away since the last measurement. `efficiency` is in (0, 1] (openMosix's E /
+    100n).
     """
     return openmosix_load(max(0.0, filters.mean - left), speed, cpus) / max(efficiency, 0.01)
 
 
 def exported_load(upper: float, arriving: float, speed: int, cpus: float, efficiency: float) -> float:
-    """What openMosix tells others: pessimistic, already with one process more, in its unit."""
+    """openMosix's exported load, in its unit: a pessimistic value that includes one additional process."""
     return openmosix_load(upper + EXPORT_MARGIN + arriving, speed, cpus) / max(efficiency, 0.01)
 
 
 def effective_load(load: float, speed: int, cpus: float) -> float:
-    """openMosix's correction for nodes with several CPUs: punishes more than one process per CPU
-    (openmosix.md 13.7).
+    """openMosix's correction for multi-CPU nodes, which penalises more than one process per CPU.
 
-    Takes and returns its load unit. On one standard CPU k processes give 100 * (2k - 1).
+    Argument and result are in openMosix's load unit. On one standard CPU, k processes give 100 * (2k - 1).
     """
     per_process = 100.0 * STANDARD_SPEED / speed
     per_node = per_process / cpus

@@ -1,15 +1,14 @@
-"""Memory of a node and what a shortage costs.
+"""The memory model of a node, in bytes.
 
-`USABLE` of a node's memory may be filled; above it every process there is slowed by `THRASH` (the factor of
-Amir et al.). Bytes throughout.
+When more than the fraction `USABLE` is in use, every process is slowed by the factor `THRASH` (from Amir et al.).
 """
 
 from __future__ import annotations
 
 USABLE = 0.95
-RESERVE = 0.05  # the rest
+RESERVE = 0.05  # 1 - USABLE
 THRASH = 10.0
-FORESIGHT_S = 3.0  # a process that grows is taken to go on like this for so long: about until a move would be over
+FORESIGHT_S = 3.0  # memory growth is extrapolated this far: about the duration of a move
 
 
 def slowdown(used_bytes: float, total_bytes: float) -> float:
@@ -23,5 +22,5 @@ def shortage_bytes(used_bytes: float, total_bytes: float) -> float:
 
 
 def fits(rss_bytes: float, free_bytes: float, total_bytes: float) -> bool:
-    """True when a process of this size leaves the node its reserve (5 %)."""
+    """True if the node still has its reserve (5 %) free after taking a process of this size."""
     return rss_bytes <= free_bytes - RESERVE * total_bytes

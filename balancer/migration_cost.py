@@ -1,8 +1,7 @@
-"""What a move costs, learned from the own moves.
+"""The cost of a move, learned from this node's past moves.
 
-The time a process stands still is taken to be `fixed + bytes / bandwidth`; both come from a regression over
-past moves in which old ones fade. Before the first move stand two assumed ones that amount to 0.1 s fixed
-and 80 MB/s. Pure values: an update gives a new model.
+Freeze time is modelled as `fixed + bytes / bandwidth`, fitted by a regression in which old moves fade. Two assumed
+moves form the prior: 0.1 s fixed and 80 MB/s. The model is immutable; an update returns a new one.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ KEEP = 0.95  # weight of a past move after each new one: about the last 20 count
 PRIOR_FIXED_S = 0.1
 PRIOR_BYTES_PER_S = 80e6
 MOVING_S = 0.1
-"""CPU time of a move itself, on either side (docs/ARCHITECTURE.md)."""
+"""CPU time that a move itself takes, on either node (docs/benchmarks.md)."""
 _PRIOR_SIZES = (0.0, 64e6)
 _LEAST_PRIOR = 0.01  # weight of an assumed move once there are enough real ones
 _MIN_COST_S = 1e-3
@@ -22,9 +21,7 @@ _MAX_BYTES = 1e15
 
 
 class MoveCost(msgspec.Struct, frozen=True, gc=False):
-    """Estimated cost of moving: `fixed_s` plus `s_per_byte` times its size, and the sums the estimate comes
-    from.
-    """
+    """The cost model of a move, `fixed_s + size * s_per_byte`, with the running sums of its regression."""
 
     fixed_s: float = PRIOR_FIXED_S
     s_per_byte: float = 1 / PRIOR_BYTES_PER_S
@@ -41,16 +38,18 @@ class MoveCost(msgspec.Struct, frozen=True, gc=False):
 
 
 def lost_s(frozen_s: float, share: float) -> float:
-    """CPU time that a move has cost: what the process would have had of its node's CPUs meanwhile, its `share` of them,
-    or what the move itself took from others, if that is more.
+    """The CPU time lost to a move.
+
+    That is the `share` of a CPU the process would have had while frozen, or the CPU time of the move itself if that is
+    more, and never more than `frozen_s`.
     """
     return min(frozen_s, max(MOVING_S, frozen_s * min(1.0, share)))
 
 
 def learn(model: MoveCost, size_bytes: float, frozen_s: float) -> MoveCost:
-    """The model after a move of `size_bytes` that cost `frozen_s`, of a CPU that the process has to itself.
+    """Return the model updated with a move of `size_bytes` that cost `frozen_s` CPU seconds.
 
-    Values that cannot be (negative, NaN, an hour and more) leave the model as it is.
+    Implausible values (negative, NaN, an hour or more) leave the model unchanged.
     """
     if not (0 <= frozen_s < _MAX_FROZEN_S and 0 <= size_bytes < _MAX_BYTES):
         return model

@@ -57,14 +57,10 @@ MAX_LOST = 4096
 
 
 class BalancerCore:
-    """One node's balancer. Not thread-safe; `now` is the caller's monotonic time in seconds and should not
-    fall.
-    """
+    """One node's balancer. Not thread-safe. `now` is always the caller's monotonic time in seconds."""
 
     def __init__(self, node: int, settings: Settings, seed: int, incarnation: int) -> None:
-        """`seed` feeds every draw; `incarnation` (32 bits) must be larger than at the last start of this
-        node's daemon.
-        """
+        """`seed` seeds all random choices. `incarnation` (32 bits) must grow with each start of the node's daemon."""
         self.node = node
         self.settings = settings
         self.policy = policy_named(settings.policy)
@@ -90,7 +86,7 @@ class BalancerCore:
         self.mem_total = 0.0
         self.mem_used = 0.0
         self._other_load = 0.0
-        self._left = 0.0
+        self._departed_load = 0.0
         self._arrivals = 0
         self._asks = 0
         self._last_tick: float | None = None
@@ -110,33 +106,33 @@ class BalancerCore:
         }
 
     def handle(self, event: Event, now: float) -> list[Command]:
-        """Take one event and say what is to be done."""
+        """Handle one event and return the commands to carry out."""
         return self._handlers[type(event)](event, now)
 
-    # What others see of the node ---------------------------------------------------------------------------------
+    # Queries -----------------------------------------------------------------------------------------------------
 
     def load(self) -> float:
-        """Processes that want to run here now, with those promised and those just starting."""
+        """Runnable processes on this node, including reserved and starting ones."""
         return self.processes.load() + self._other_load + self.leases.reserved_load() + self.placing.starting
 
     def mem_free(self) -> float:
-        """Bytes free, less what has been promised; suspended processes count as gone."""
+        """Free bytes, less reservations. The memory of suspended processes counts as free."""
         used = self.mem_used - self.processes.held_bytes() + self.leases.reserved_bytes()
         return max(0.0, self.mem_total - used)
 
     def next_ask_id(self) -> int:
-        """A fresh number for a question to a peer."""
+        """Return a new id for a lease request."""
         self._asks += 1
         return self._asks
 
     def view(self, now: float, processes: tuple[ProcessFacts, ...] = (), also: int = 0) -> View:
-        """All that a decision may use, as of now; node `also` is in it whenever something is known of it."""
+        """Return a snapshot for a decision. Node `also` is included if anything is known about it."""
         settings = self.settings
         speed = relative_speed(settings.speed)
         own = OwnFacts(
             self.node,
             max(0.0, self.load() - self.departures.load()),
-            node_load.local_load(self.filters, self._left, settings.speed, settings.cpus, self.efficiency),
+            node_load.local_load(self.filters, self._departed_load, settings.speed, settings.cpus, self.efficiency),
             speed,
             settings.cpus,
             self.mem_total,
@@ -160,9 +156,7 @@ class BalancerCore:
         )
 
     def explain(self, pid: int, node: int | None, now: float) -> Explanation:
-        """Why a process is where it is: the decision that is being carried out for it, or else one made now and not
-        acted upon.
-        """
+        """Explain the decision in progress for a process or, if there is none, a dry run made now."""
         last, tracked = self.ring.last_about(pid), self.processes.tracked.get(pid)
         outcome = last.outcome if last is not None else None
         is_held = tracked is not None and bool(tracked.held_until)
@@ -188,7 +182,7 @@ class BalancerCore:
         self.steadiness.observe(running, now)
         self.filters = node_load.step(self.filters, running, self._arrivals, elapsed)
         self.efficiency = utilisability.step(self.efficiency, event.memory_stall)
-        self._left = 0.0
+        self._departed_load = 0.0
         self._arrivals = 0
         self.promises.observe(event.away, self, now, is_short=event.is_short)
         commands = self._release_held(now)
@@ -200,7 +194,7 @@ class BalancerCore:
         return commands
 
     def has_room(self, more: int = 0, more_bytes: float = 0.0) -> bool:
-        """True when `more` processes that come here would have a CPU each, of the fastest kind known, and memory."""
+        """True when `more` additional processes would each get a CPU of the fastest known kind, and memory."""
         settings = self.settings
         return (
             self.load() + more <= settings.cpus
@@ -209,7 +203,7 @@ class BalancerCore:
         )
 
     def _nothing_to_gain(self) -> bool:
-        """True when a look at the few facts at hand shows that our rule would move nothing."""
+        """Cheap check that the policy would move nothing, to skip building a view."""
         return (
             self.policy.asks_first
             and not self.settings.draining
@@ -242,12 +236,12 @@ class BalancerCore:
         return self.departures.begin(choice, process, now)
 
     def _decide_more(self, now: float) -> list[Command]:
-        """Another decision at once, while this node has more to run than CPUs and something has changed."""
+        """Decide again without waiting for the tick, if this node is draining or has more load than CPUs."""
         crowded = self.settings.draining or self.load() - self.departures.load() > self.settings.cpus
         return self._decide(now) if self.policy.asks_first and crowded and self.departures.may_begin(now) else []
 
     def _staying(self, now: float) -> tuple[ProcessFacts, ...]:
-        """All processes here but those on their way out."""
+        """The processes on this node, except those that are being moved away."""
         return tuple([process for process in self.processes.facts(now) if process.pid not in self.departures])
 
     def _release_held(self, now: float) -> list[Command]:
@@ -264,9 +258,9 @@ class BalancerCore:
 
     def _vector_received(self, event: VectorReceived, now: float) -> list[Command]:
         known = self.gossip.table.get(event.sender)
-        news = self.gossip.merge(event.entries, now, event.transit_s)
+        fresh = self.gossip.merge(event.entries, now, event.transit_s)
         urgent = False
-        for entry in news:
+        for entry in fresh:
             if entry.load > self.peak_load:
                 self.peak_load = entry.load
             if entry.speed > self.fastest:
@@ -341,7 +335,7 @@ class BalancerCore:
         self.move_cost = migration_cost.learn(self.move_cost, event.size_bytes, cost_s)
         tracked = self.processes.leave(event.pid)
         if tracked is not None:
-            self._left += tracked.demand
+            self._departed_load += tracked.demand
         return self._decide_more(now)
 
     def _clear_statistics(self, event: ClearStatistics, now: float) -> list[Command]:

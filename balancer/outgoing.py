@@ -1,4 +1,4 @@
-"""One move from this node, and one program that is being placed: whom they ask for room, one after the other."""
+"""The state of one outgoing move or one placement while its target nodes are asked for leases."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from balancer.facts import Move, ProcessFacts
 
 
 class Outgoing:
-    """A move from the choice to its end. `asked` is the node asked last."""
+    """The state of one outgoing move. `waiting` lists the targets not yet asked; `asked` is the last one asked."""
 
     __slots__ = (
         "ask_id",
@@ -41,7 +41,7 @@ class Outgoing:
 
 
 class Placing:
-    """A new program that is being placed; `compares` = ask all targets and take the least loaded one."""
+    """The state of one placement. With `compares`, all targets are asked and the least loaded one wins."""
 
     __slots__ = ("answers", "ask_ids", "compares", "rss_bytes", "since", "token", "waiting")
 

@@ -1,15 +1,13 @@
-"""Whether the owner of a lent workstation is using it. Pure."""
+"""Detects whether the owner of a lent workstation is using it. Pure."""
 
 from __future__ import annotations
 
 NOTICE_S = 2.0
-"""Shorter load, such as that of a single command, does not count."""
+"""How long load must last to count as the owner's activity; a single short command does not."""
 
 
 class OwnerWatch:
-    """The owner is active once the load has been `threshold` or more for NOTICE_S, and until that has not happened
-    for `quiet_s`.
-    """
+    """The owner becomes active after NOTICE_S of load at or above `threshold`, and inactive after `quiet_s` without."""
 
     def __init__(self, threshold: float, quiet_s: float) -> None:
         self._threshold = threshold
@@ -19,7 +17,7 @@ class OwnerWatch:
         self.is_active = False
 
     def observe(self, load: float, now: float) -> None:
-        """Take the load of the machine's own processes, in CPUs."""
+        """Record the load of the machine's local processes, in CPUs."""
         if load < self._threshold:
             self._loaded_since = None
         elif self._loaded_since is None:

@@ -1,6 +1,4 @@
-"""What this node believes of its peers: the gossip, corrected by what it has asked and sent since, less
-what it distrusts.
-"""
+"""This node's picture of its peers: gossiped entries, corrected by later lease answers and moves, plus distrust."""
 
 from __future__ import annotations
 
@@ -16,25 +14,25 @@ from balancer.trust import TrustBook
 from balancer.vector import BLOCK, DRAINING, LoadEntry
 
 MAX_IN_VIEW = 128  # a decision looks at the freshest entries only: more would not find a better place
-LEAST_USEFUL = 5  # per cent of a CPU that counts even on a node that only pages
+LEAST_USEFUL = 5  # lower bound of utilisability per CPU, in per cent, even on a thrashing node
 
 
 class PeerBook:
-    """Corrections to the gossip, and the facts that come out of both."""
+    """Holds corrections to gossiped loads and combines both into `PeerFacts`."""
 
     def __init__(self) -> None:
-        self.told: dict[int, tuple[float, float]] = {}  # node -> load it told us itself (or we worked out), when
-        self.floors: dict[int, float] = {}  # node -> load that our own processes alone make there
+        self.told: dict[int, tuple[float, float]] = {}  # node -> (load it reported directly or we estimated, time)
+        self.floors: dict[int, float] = {}  # node -> load that our processes alone cause there
         self.living: frozenset[int] = frozenset()
         self.incompatible: dict[int, str] = {}  # node -> why it cannot take the processes of this node
 
     def tell(self, node: int, load: float, now: float) -> None:
-        """Take a load that is newer than any gossip heard so far; absurd ones are ignored."""
+        """Record a load that is newer than the gossip. Impossible values are ignored."""
         if 0 <= load < 1e5:
             self.told[node] = (load, now)
 
     def load_of(self, node: int, gossip: Gossip) -> float:
-        """The load believed of a node; 0 when it is unknown."""
+        """The estimated load of a node; 0 when unknown."""
         known = gossip.table.get(node)
         return self._load(node, known[0], known[1]) if known is not None else 0.0
 
@@ -51,9 +49,9 @@ class PeerBook:
     def facts(
         self, gossip: Gossip, trust: TrustBook, now: float, also: int = 0, homes: Collection[int] = ()
     ) -> tuple[PeerFacts, ...]:
-        """The living members heard of last, and `also`; the ones not believed with the reason why.
+        """Facts about the live members with the freshest entries, plus node `also`. Distrusted ones carry the reason.
 
-        An incompatible member refuses all processes, unless it is among the `homes` of those here.
+        An incompatible member refuses all processes, unless it is in `homes`, the home nodes of the processes here.
         """
         living, corrected = self.living, self.told or self.floors
         peers: list[PeerFacts] = []
@@ -92,10 +90,10 @@ class PeerBook:
                     incompatible,
                 )
             )
-        return tuple(peers + self._absurd(gossip, peers, now) if gossip.absurd else peers)
+        return tuple(peers + self._mark_invalid(gossip, peers, now) if gossip.absurd else peers)
 
-    def _absurd(self, gossip: Gossip, peers: list[PeerFacts], now: float) -> list[PeerFacts]:
-        """Put the reason to peers that said what cannot be; returns those of which nothing else is known."""
+    def _mark_invalid(self, gossip: Gossip, peers: list[PeerFacts], now: float) -> list[PeerFacts]:
+        """Mark peers that reported impossible values as distrusted; return new facts for those not in `peers`."""
         place = {peer.node: i for i, peer in enumerate(peers)}
         unknown: list[PeerFacts] = []
         for node, (_, reason, born) in gossip.absurd.items():
@@ -107,6 +105,6 @@ class PeerBook:
         return unknown
 
     def forget(self, node: int) -> None:
-        """A member left or died."""
+        """Drop the corrections for a member that left or died."""
         self.told.pop(node, None)
         self.floors.pop(node, None)

@@ -1,8 +1,8 @@
-"""Placement: where a new program starts, before it has any memory worth moving.
+"""Placement: choosing the node on which a new program starts.
 
-A node whose CPUs are all busy asks a few of the nodes that look best; the first that really is as free as
-it looked takes the program. Nodes within a small margin count as equal and are asked in random order, so
-that not everybody asks the same one.
+A node whose CPUs are all busy requests leases from a few of the best-looking nodes; the first whose load is as low as
+gossiped gets the program. Nodes within a small margin count as equal and are asked in random order, so that requests do
+not all go to the same node.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MARGIN = 0.1  # share of the local slowdown by which another node has to be bett
 def place(
     view: View, rss_bytes: float, allowed: frozenset[int] | None, draw: Draw, trace: Trace | None = None
 ) -> tuple[int, ...]:
-    """Nodes to ask, best first, at most `limits.place_tries`; empty when the program had best start here."""
+    """The nodes to ask, best first, at most `limits.place_tries`. Empty if the program should start here."""
     own = view.own
     here = share(own.load + 1, own.speed, own.cpus) * slowdown(own.mem_used + rss_bytes, own.mem_total)
     paging = view.limits.overcommit and own.mem_used + rss_bytes > USABLE * own.mem_total

@@ -1,6 +1,4 @@
-"""New programs on their way to a node: asks the nodes the policy named, one after the other or all of them
-to compare.
-"""
+"""Placement in progress: requests leases from the nodes the policy chose, in turn or all at once to compare."""
 
 from __future__ import annotations
 
@@ -15,7 +13,7 @@ ANY_LOAD = 1e6
 
 
 class PlacingDesk:
-    """The programs that wait for a place; part of one node's core."""
+    """The programs waiting for a placement. A component of `BalancerCore`."""
 
     def __init__(self, core: CoreState) -> None:
         self._core = core
@@ -25,7 +23,7 @@ class PlacingDesk:
 
     @property
     def starting(self) -> int:
-        """Programs sent to their start here that no sample has shown yet."""
+        """The number of programs placed on this node that no sample has shown yet."""
         return len(self._starts)
 
     def known(self) -> list[int]:
@@ -33,17 +31,15 @@ class PlacingDesk:
         return list(self._starts)
 
     def ended(self, token: int) -> None:
-        """The program has ended already."""
+        """Stop counting a program that exited before it was sampled."""
         self._starts.pop(token, None)
 
     def knows(self, ask_id: int) -> bool:
-        """True when the question was about a program."""
+        """True if this lease request belongs to a placement."""
         return ask_id in self._by_ask
 
     def tick(self, now: float) -> None:
-        """A round of samples has been taken: forget the programs it shows, and the questions nobody
-        answered.
-        """
+        """After a round of samples, forget the programs it includes and the placements that timed out."""
         if self._starts:
             self._starts = {token: at for token, at in self._starts.items() if now - at < STARTED_S}
         if self._by_token:
@@ -52,11 +48,11 @@ class PlacingDesk:
                 self._drop(placing)
 
     def wanted(self, event: PlaceWanted, now: float) -> list[Command]:
-        """A program is to start."""
+        """Start placing a new program."""
         core = self._core
         allowed_here = event.allowed is None or core.node in event.allowed
-        spares_asking = not core.policy.compares and allowed_here and core.has_room(1, event.rss_bytes)
-        if spares_asking or len(self._by_token) >= MAX_WAITING:
+        fits_here = not core.policy.compares and allowed_here and core.has_room(1, event.rss_bytes)
+        if fits_here or len(self._by_token) >= MAX_WAITING:
             return self._here(event.token, now)
         targets = core.policy.choose_place(core.view(now), event.rss_bytes, event.allowed, core.draw, None)
         if not targets:
@@ -70,7 +66,7 @@ class PlacingDesk:
         return self._ask_all(placing, now) if placing.compares else self._ask_next(placing, now)
 
     def answered(self, event: LeaseAnswered, now: float) -> list[Command]:
-        """A node has answered."""
+        """Handle the answer to a placement's lease request."""
         placing = self._by_ask.pop(event.ask_id)
         node = placing.ask_ids.pop(event.ask_id)
         self._core.peers.tell(node, event.load + event.granted, now)

@@ -1,6 +1,4 @@
-"""The processes that run on this node: what each wants, has used, and where it came from, kept from sample
-to sample.
-"""
+"""Per-process state kept between samples: CPU demand, CPU time used and migration history."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ LEFT_KEPT_S = 60.0
 
 
 class Tracked:
-    """One process; mutable, owned by the table."""
+    """The tracked state of one process. Mutable; owned by `ProcessTable`."""
 
     __slots__ = (
         "arrived_at",
@@ -54,7 +52,7 @@ class Tracked:
         self.base_age_s = 0.0
         self.cpu_s = 0.0
         self.considered_cpu_s = 0.0
-        self.demand = 1.0  # who has just started or arrived mostly wants a whole CPU
+        self.demand = 1.0  # a new or newly arrived process usually wants a whole CPU
         self.growth_per_s = 0.0  # of its memory, in bytes; never negative
         self.held_until = 0.0
         self.may_hold_at = 0.0
@@ -67,7 +65,7 @@ class Tracked:
         self.statistics = Statistics()
 
     def update(self, sample: ProcessSample, now: float, speed: float, rates: DecayRates) -> None:
-        """Take one sample; counters that fell back count as no growth."""
+        """Apply one sample. Counters that decreased count as no growth."""
         before, elapsed = self.sample, now - self.sampled_at
         first = before is None
         if before is not None and elapsed > 0:
@@ -81,7 +79,7 @@ class Tracked:
             wanted += max(0.0, sample.run_delay_s - self.run_delay_s)
         elif first:
             self.demand = 0.0
-        settled = not first or not self.came_from  # counters of an arrival may be older than its stay
+        settled = not first or not self.came_from  # an arrival's first counters may predate its arrival
         if elapsed > 0 and settled and not self.held_until:
             keep = DEMAND_KEEP if 0.9 < elapsed < 1.1 else DEMAND_KEEP ** min(elapsed, 60.0)
             self.demand = self.demand * keep + wanted / elapsed * (1 - keep)
@@ -139,19 +137,19 @@ class ProcessTable:
         self._awaited: set[int] = set()  # have arrived and are not in the samples yet
 
     def load(self) -> float:
-        """Processes that want to run, suspended ones left out."""
+        """The summed CPU demand of all processes that are not suspended."""
         return sum([t.demand for t in self.tracked.values() if not t.held_until])
 
     def held_bytes(self) -> float:
-        """Memory of the suspended ones."""
+        """The memory of the suspended processes."""
         return sum(t.sample.rss_bytes for t in self.tracked.values() if t.held_until and t.sample is not None)
 
     def growth_bytes(self) -> float:
-        """By how much the running ones will have grown when a move would be over."""
+        """The expected memory growth of the running processes during a move."""
         return FORESIGHT_S * sum([t.growth_per_s for t in self.tracked.values() if not t.held_until])
 
     def arrive(self, guest: GuestArrived, demand: float, now: float) -> None:
-        """A process came here; it counts as load at once."""
+        """Add a process that migrated here; it counts as load at once."""
         pid, cpu_s = guest.pid, guest.cpu_s
         tracked = Tracked(pid, guest.home, now)
         tracked.came_from = guest.came_from
@@ -164,11 +162,11 @@ class ProcessTable:
         self._awaited.add(pid)
 
     def leave(self, pid: int) -> Tracked | None:
-        """A process went away or ended."""
+        """Remove and return a process that migrated away or exited."""
         return self.tracked.pop(pid, None)
 
     def update(self, samples: Iterable[ProcessSample], now: float, speed: float, rates: DecayRates) -> None:
-        """Take one round of samples; who is missing has ended."""
+        """Apply one round of samples. A process without a sample has exited, unless it has only just arrived."""
         before = self.tracked
         after: dict[int, Tracked] = {}
         for sample in samples:

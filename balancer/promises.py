@@ -1,7 +1,7 @@
-"""Watches whether nodes keep what their load entries promise to the processes sent there.
+"""Checks that hosts give our processes the CPU share their load entries imply.
 
-Home knows how much CPU its own processes get elsewhere. A node that says it is idle and starves them is
-struck from the candidates, and the load our own processes make there is a floor under whatever it says.
+The home node knows how much CPU its processes get elsewhere. A host that reports being idle but starves them is
+distrusted. The load of our processes on a host is also a lower bound for that host's load.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from balancer.events import AwaySample
 from balancer.trust import PROGRESS_S, broken_promise
 
 MAX_WATCHED = 65536
-BUSY = 0.5  # a process that wants the CPU less than this tells nothing
+BUSY = 0.5  # a process with a lower CPU demand is no evidence
 
 
 class _Core(CoreState, Protocol):
@@ -30,19 +30,19 @@ class _Watched:
         self.restart(sample, now)
 
     def restart(self, sample: AwaySample, now: float) -> None:
-        """Measure from here on."""
+        """Start a new measuring interval."""
         self.since, self.cpu_s, self.delay_s = now, sample.cpu_s, sample.run_delay_s
         self.is_excused = False
 
 
 class PromiseWatch:
-    """Own processes that run elsewhere."""
+    """Tracks the progress of this home node's processes on other nodes."""
 
     def __init__(self) -> None:
         self._watched: dict[int, _Watched] = {}
 
     def observe(self, away: tuple[AwaySample, ...], core: _Core, now: float, *, is_short: bool) -> None:
-        """Compare what the processes away have got with what their hosts say, and set the floors."""
+        """Compare each remote process's CPU share with its host's load entry, and update `PeerBook.floors`."""
         floors = core.departures.heading_for()
         before, self._watched = self._watched, {}
         for sample in away[:MAX_WATCHED]:
@@ -56,13 +56,13 @@ class PromiseWatch:
                 watched = _Watched(sample, now)
             watched.is_excused |= is_short
             if now - watched.since >= PROGRESS_S:
-                self._judge(watched, sample, core, now)
+                self._check_progress(watched, sample, core, now)
             self._watched[sample.pid] = watched
             floors[sample.node] = floors.get(sample.node, 0.0) + watched.demand
         core.peers.floors = floors
 
     @staticmethod
-    def _judge(watched: _Watched, sample: AwaySample, core: _Core, now: float) -> None:
+    def _check_progress(watched: _Watched, sample: AwaySample, core: _Core, now: float) -> None:
         elapsed = now - watched.since
         gained = sample.cpu_s - watched.cpu_s
         wanted = gained + max(0.0, sample.run_delay_s - watched.delay_s)

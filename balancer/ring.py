@@ -1,4 +1,4 @@
-"""The last decisions with their inputs, to be dumped, sent along with a bug report, and made again."""
+"""A ring buffer of recent decisions with their inputs, which can be dumped for a bug report and replayed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KEPT = 64
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What has come of a decision to move. "asking" and "moving" are not final."""
+    """The result of a decision to move. "asking" and "moving" are not final."""
 
     state: Literal["asking", "refused", "moving", "moved", "failed", "dropped"]
     text: str
@@ -28,7 +28,7 @@ class Entry(msgspec.Struct):
 
 
 class DecisionRing:
-    """Keeps the last decisions that moved something, and the last one in any case."""
+    """Keeps the recent decisions to move or suspend a process, and the latest decision of any kind."""
 
     def __init__(self, kept: int = KEPT) -> None:
         self._moves: deque[Entry] = deque(maxlen=kept)
@@ -41,7 +41,7 @@ class DecisionRing:
             self._moves.append(Entry(decision))
 
     def note(self, move: Move, outcome: Outcome) -> None:
-        """Record what has come of the decision whose choice is `move`, if it is still kept."""
+        """Record the outcome of the decision that chose `move`, if it is still in the ring."""
         for entry in reversed(self._moves):
             if entry.decision.choice is move:
                 entry.outcome = outcome
@@ -56,11 +56,11 @@ class DecisionRing:
         return None
 
     def decisions(self) -> list[Decision]:
-        """Oldest first; the last one always comes last."""
+        """The recorded decisions, oldest first."""
         return [entry.decision for entry in self._entries()]
 
     def plain(self) -> list[dict[str, object]]:
-        """The ring as values that fit JSON; `load_dump` reads them from there."""
+        """The ring as JSON-compatible values, which `load_dump` reads back."""
         return [_plain(one.decision) | {"outcome": msgspec.to_builtins(one.outcome)} for one in self._entries()]
 
     def _entries(self) -> list[Entry]:
@@ -93,7 +93,7 @@ _KINDS: dict[str, type[Move] | type[Hold] | type[Stay]] = {"move": Move, "hold":
 
 
 def load_dump(data: bytes) -> list[Decision]:
-    """The decisions in the output of `mosctl --json decisions`; msgspec.MsgspecError when it is none."""
+    """Parse the output of `mosctl --json decisions`. Raises msgspec.MsgspecError for other input."""
     decisions: list[Decision] = []
     for item in msgspec.json.decode(data, type=_Answer).data.decisions:
         kind = _KINDS.get(str(item.get("kind")))

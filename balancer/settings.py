@@ -11,9 +11,7 @@ from balancer.speed import STANDARD_SPEED
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """One node's settings. `mosctl` changes them while the daemon runs; a changed copy replaces the old
-    one.
-    """
+    """One node's settings. `mosctl` changes them while the daemon runs; a changed copy replaces the old one."""
 
     policy: str = "ours"
     speed: int = STANDARD_SPEED
@@ -21,12 +19,12 @@ class Settings(msgspec.Struct, frozen=True):
     stay: bool = False
     lstay: bool = False
     block: bool = False
-    quiet: bool = False  # tells nobody its load
+    quiet: bool = False  # do not gossip this node's load
     draining: bool = False
     decay: DecayRates = DecayRates()
     plan: GossipPlan | None = None  # None = the policy's own
     limits: Limits = DEFAULT_LIMITS
     rest_after_refusal_s: float = 0.5
     ask_timeout_s: float = 1.0
-    place_lease_s: float = 2.0  # how long a node keeps room for a program that starts
-    move_timeout_s: float = 600.0  # a move that has not ended by then is given up in the books
+    place_lease_s: float = 2.0  # duration of a lease for a new program
+    move_timeout_s: float = 600.0  # a move is no longer tracked after this long

@@ -1,9 +1,8 @@
-"""Speed of a processor and the yardstick, in openMosix's units.
+"""Processor speed and the yardstick, in openMosix's units.
 
-15000 is the standard processor (a Pentium III of 1 GHz, 1992 BogoMIPS); the speed is that of one CPU, not
-of the node. Loads and costs inside this package use the relative speed (1.0 = standard); only the edges
-speak openMosix's integers. Timing the calibration loop is the caller's business: this module never reads a
-clock.
+15000 is the standard processor (a 1 GHz Pentium III, 1992 BogoMIPS). The speed is that of one CPU, not of the node.
+This package computes with relative speeds (1.0 = standard) and uses openMosix's integers only at its interfaces. The
+caller times the calibration loop; this module never reads a clock.
 """
 
 from __future__ import annotations
@@ -18,10 +17,7 @@ STANDARD_ROUNDS_PER_S = 8.5e6
 
 
 def calibration_loop(rounds: int) -> int:
-    """Burn CPU for `rounds` rounds of integer arithmetic; the caller measures the CPU time.
-
-    Returns a value nobody needs.
-    """
+    """Run `rounds` rounds of integer arithmetic for the caller to time. The result is meaningless."""
     x = 1
     for _ in range(rounds):
         x = (x * 1103515245 + 12345) & 0x7FFFFFFF
@@ -41,7 +37,7 @@ def speed_from_rounds(rounds: int, cpu_s: float) -> int:
 
 
 def relative_speed(speed: int) -> float:
-    """1.0 for the standard processor."""
+    """Convert an openMosix speed to a relative one: 1.0 for the standard processor."""
     return speed / STANDARD_SPEED
 
 

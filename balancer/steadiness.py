@@ -1,14 +1,14 @@
-"""How long a node's load has lasted.
+"""Tracks how long a node's load has lasted.
 
-An imbalance that has just come up is likely to go again soon; one that has lasted is likely to last. For
-every whole number of processes this remembers since when the load has not been lower.
+A new imbalance is likely to vanish soon; an old one is likely to last. For each integer load level, this module records
+since when the load has been at or above it.
 """
 
 from __future__ import annotations
 
 MAX_LEVELS = 256
 SLACK = 0.25  # a load this much below a level still counts as at the level
-ABOUT = 8  # a load that is lower by one in so many counts as the same: measured loads waver
+ABOUT = 8  # a load lower by 1/ABOUT counts as the same, because measurements fluctuate
 
 
 class Steadiness:
@@ -18,7 +18,7 @@ class Steadiness:
         self._since: list[float] = []
 
     def observe(self, load: float, now: float) -> None:
-        """Take the present load."""
+        """Record the current load."""
         levels = min(int(load + SLACK), MAX_LEVELS)
         since = self._since
         if len(since) > levels:

@@ -1,7 +1,7 @@
-"""The reasons a decision leaves behind.
+"""The trace of a decision, for `explain`.
 
-The deciding code writes a term for every filter and every figure when somebody wants to know, and nothing
-when nobody does. It must never decide anything by what has been noted.
+When given a `Trace`, the deciding code records a term for every filter and figure. A decision must never depend on the
+trace.
 """
 
 from __future__ import annotations
@@ -10,9 +10,7 @@ import msgspec
 
 
 class Term(msgspec.Struct, frozen=True, gc=False):
-    """One reason: which step, about which process (0 = none) and node (0 = none), what, and its figure if
-    it has one.
-    """
+    """One trace record: the step, the process and node it concerns (0 = none), a text and an optional value."""
 
     step: str
     pid: int
@@ -28,5 +26,5 @@ class Trace:
         self.terms: list[Term] = []
 
     def note(self, step: str, text: str, *, pid: int = 0, node: int = 0, value: float | None = None) -> None:
-        """Keep one reason."""
+        """Append a term."""
         self.terms.append(Term(step, pid, node, text, value))

@@ -1,8 +1,7 @@
-"""Whom not to believe, for how long, and why.
+"""Tracks which nodes are distrusted, why and until when.
 
-A node is distrusted when its entry cannot be true, when it comes and goes all the time, and when processes
-sent there get far less CPU than its entry promised (a node that always says it is idle). Distrust lapses;
-with each repetition it lasts longer. The table is capped.
+A node is distrusted when its load entry is impossible, when it flaps, or when processes sent there get far less CPU
+than its entry implies. Distrust expires, and lasts longer with each repetition. The table is bounded.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ BASE_S = 30.0
 LONGEST_S = 600.0
 FLAP_WINDOW_S = 60.0
 FLAPS = 3  # returns within the window that make a node flapping
-SAME_RETURN_S = 0.9  # two signs of a return this close are about the same one
-PROGRESS_SHARE = 0.4  # of the promised CPU that a process must get
+SAME_RETURN_S = 0.9  # two reports of a return this close together count as one
+PROGRESS_SHARE = 0.4  # fraction of the expected CPU share that a process must get
 PROGRESS_S = 3.0  # over at least this long
 MAX_NODES = 4096
 
@@ -53,7 +52,7 @@ class TrustBook:
         record.until = now + min(LONGEST_S, BASE_S * 2 ** (record.strikes - 1))
 
     def came_back(self, node: int, now: float) -> None:
-        """The node restarted or was seen again after it had been lost."""
+        """Record that a node restarted or reappeared; distrust it if it is flapping."""
         record = self._record(node)
         if record is None or (record.returns and now - record.returns[-1] < SAME_RETURN_S):
             return
@@ -62,7 +61,7 @@ class TrustBook:
             self.strike(node, f"came and went {len(record.returns)} times within a minute", now)
 
     def reason(self, node: int, now: float) -> str:
-        """Why the node is not believed now; empty when it is."""
+        """Why the node is distrusted; empty if it is trusted."""
         if not self._records:
             return ""
         record = self._records.get(node)
@@ -70,10 +69,10 @@ class TrustBook:
 
 
 def broken_promise(cpu_gained_s: float, wanted_s: float, promised_share: float) -> str:
-    """Why a process's progress on a node contradicts the node's entry; empty when it does not.
+    """Why a process's progress contradicts its host's load entry; empty if it does not.
 
-    It gained `cpu_gained_s` while it wanted to run for `wanted_s`; the entry led us to expect a share of
-    `promised_share` (0..1).
+    The process got `cpu_gained_s` of CPU while it was runnable for `wanted_s`. `promised_share` (0..1) is the share
+    that the entry implies.
     """
     if wanted_s <= 0 or cpu_gained_s >= PROGRESS_SHARE * promised_share * wanted_s:
         return ""

@@ -1,10 +1,8 @@
-"""Memory ushering: a node that runs out of memory sends processes where there is room, whatever the loads
-are.
+"""Memory ushering (MOSIX's term): a node short of memory sends processes to nodes with free memory, whatever the load.
 
-What grows now is taken to go on growing, so that it leaves before the kernel kills for want of memory. The process
-that moves is the smallest whose leaving ends the shortage, or the largest when none alone does;
-it goes to the node with the most memory free afterwards. When nobody has room, the process with the most
-age times memory is suspended for a while rather than let all of them thrash.
+Memory growth is extrapolated, so that a process leaves before the OOM killer acts. The smallest process that ends the
+shortage moves, or the largest if none does; it goes to the node with the most free memory. If no node has room, the
+process with the largest product of CPU time and memory is suspended for a while to avoid thrashing.
 """
 
 from __future__ import annotations
@@ -14,11 +12,11 @@ from balancer.facts import Choice, Hold, Move, ProcessFacts, View
 from balancer.memory import shortage_bytes
 from balancer.trace import Trace
 
-MIN_RSS_BYTES = 1 << 20  # moving less than this relieves nobody
+MIN_RSS_BYTES = 1 << 20  # moving a smaller process does not help
 
 
 def usher(view: View, trace: Trace | None = None) -> Choice | None:
-    """What to do about short memory; None when it is not short or nothing can be done."""
+    """Choose a move or a suspension that relieves a memory shortage. None if there is no need or no way."""
     own = view.own
     growth = sum(process.soon_bytes for process in view.processes if not process.held)
     short = shortage_bytes(own.mem_used + growth, own.mem_total)
@@ -31,7 +29,7 @@ def usher(view: View, trace: Trace | None = None) -> Choice | None:
     movable: list[ProcessFacts] = []
     for process in view.processes:
         reason = process_reason(process, own, view.move_cost.seconds(process.rss_bytes), limits)
-        # Before memory is short, only who makes it so has to go.
+        # While the shortage is only predicted, move only a process big enough to prevent it.
         if not reason and process.rss_bytes >= MIN_RSS_BYTES and (short_now or _size(process) >= short):
             movable.append(process)
         elif trace is not None:
@@ -61,7 +59,7 @@ def _order(process: ProcessFacts, short: float) -> tuple[bool, float, int]:
 
 
 def _move_held(view: View) -> Move | None:
-    """A process that waits here for memory goes where there is room; it stands still anyway."""
+    """Move a suspended process to a node with enough memory; it is not running anyway."""
     limits = view.limits
     for process in view.processes:
         if not process.held or process.exempt or process.vetoes or process.locked:

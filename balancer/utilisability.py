@@ -1,14 +1,13 @@
 """Utilisability: the share of a node's CPUs that did useful work or stood ready for it.
 
-openMosix shows 100 per CPU, less while the node waits for its swapped pages, and divides loads by it, so
-that a paging node looks as loaded as it is. Here it comes from pressure: the share of time in which
-processes stalled on memory.
+openMosix shows 100 per CPU, less while the node waits for swapped pages, and divides loads by it, so that a paging node
+appears more loaded. Here it is derived from PSI: the share of time in which processes stalled on memory.
 """
 
 from __future__ import annotations
 
 KEEP = 3 / 4  # openMosix: E = (3 E + new) / 4, once a second
-FLOOR = 0.05  # a node that only pages is 20 times as loaded as it looks, not infinitely
+FLOOR = 0.05  # so a thrashing node appears at most 20 times as loaded
 
 
 def step(efficiency: float, memory_stall: float) -> float:
@@ -18,5 +17,5 @@ def step(efficiency: float, memory_stall: float) -> float:
 
 
 def percent(efficiency: float, cpus: float) -> int:
-    """As openMosix shows it: 100 for each CPU."""
+    """Utilisability in openMosix's unit: 100 per CPU."""
     return round(100 * efficiency * cpus)

@@ -1,10 +1,8 @@
-"""The load vector: what a node tells others about itself, its form on the wire, and which values are
-believed.
+"""The load vector: the entries that nodes gossip, their wire format and their validation.
 
-An entry is 40 bytes; 34 of them fit an Ethernet frame. Its stamp (incarnation in the high half, a sequence
-number in the low half) orders entries of one node; its age, never a clock reading, says how old it is.
-Decoding never believes anything: `absurdity` says why an entry is not to be used, and it is kept so that
-`explain` can show it.
+An entry is 40 bytes; 34 fit in an Ethernet frame. Its stamp (incarnation in the high half, sequence number in the low
+half) orders the entries of one node. It carries an age, never a clock reading. Decoding does not check values:
+`absurdity` says why an entry is unusable, and such entries are kept so that `explain` can show them.
 """
 
 from __future__ import annotations
@@ -40,17 +38,17 @@ _FLOAT32_MAX = 3.0e38
 
 
 class LoadEntry(msgspec.Struct, frozen=True, gc=False):
-    """What one node says about itself. Loads in processes, memory in bytes, speed in openMosix's unit."""
+    """One node's published load. Loads are in processes, memory in bytes, speed in openMosix's unit."""
 
     node: int
     stamp: int
-    load: float  # wanting to run now, promised arrivals included
+    load: float  # runnable processes, including those with a lease
     upper: float  # openMosix's slowly falling average
     speed: int
     cpus: float
     mem_total: float
     mem_free: float
-    utilisability: int = 100  # per cent of one CPU times CPUs
+    utilisability: int = 100  # 100 per fully usable CPU
     flags: int = 0
 
 
@@ -58,11 +56,11 @@ Aged = tuple[LoadEntry, float]  # an entry and its age in seconds
 
 
 class VectorError(ValueError):
-    """The bytes are no load vector."""
+    """The bytes are not a load vector."""
 
 
 class VectorMessage(msgspec.Struct, frozen=True):
-    """A decoded datagram: who sent it, whether it wants ours in return, and the entries with their ages."""
+    """A decoded datagram: the sender, whether it wants a vector in reply, and the entries with their ages."""
 
     sender: int
     wants_answer: bool
@@ -108,7 +106,7 @@ def encode(sender: int, entries: Iterable[Aged], *, wants_answer: bool = False) 
 
 
 def decode(data: bytes) -> VectorMessage:
-    """The message in a datagram; VectorError when it is none. The values in it may still be absurd."""
+    """Decode a datagram, or raise VectorError. The values are not checked; see `absurdity`."""
     if len(data) < HEADER_BYTES:
         raise VectorError(f"{len(data)} bytes are too short for a load vector")
     version, flags, sender, count = _HEADER.unpack_from(data)
@@ -126,9 +124,7 @@ def decode(data: bytes) -> VectorMessage:
 
 
 def absurdity(entry: LoadEntry) -> str:
-    """Why the entry cannot be true, in words; empty when it can. NaN fails every comparison and so is
-    caught.
-    """
+    """Why the entry's values are impossible; empty if they are valid. NaN fails every comparison and so is caught."""
     if (
         0 <= entry.load <= MAX_LOAD
         and 0 <= entry.upper <= MAX_LOAD

@@ -1,6 +1,6 @@
-"""Turns off, at the next start, the switches that a start script has turned on only to empty the node.
+"""At daemon start, clears the switches that an init script set only to empty the node before stopping.
 
-The script cannot do that itself before the daemon ends: guests would come back in between.
+The script cannot clear them itself while the daemon still runs, because guests would come back.
 """
 
 from __future__ import annotations

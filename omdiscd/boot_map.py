@@ -34,36 +34,36 @@ def choose_map(paths: Paths, wants_discovery: bool) -> list[str]:
         ]
     if boot is None:
         return []
-    said = [
+    messages = [
         f"The map {other} is not used, because {boot} comes first. To use it instead, type: mv {other} {boot}"
         for other in maps[1:]
         if _differ(other, boot)
     ]
     if active.exists() and active.stat().st_mtime_ns >= boot.stat().st_mtime_ns:
-        return said + unused_maps(active)
+        return messages + unused_maps(active)
     try:
         find_own(read_map(boot), None)
     except (MosixError, OSError) as error:
         instead = f"keeping the map {active}" if active.exists() else "falling back to autodiscovery"
         return [
-            *said,
+            *messages,
             f"Invalid configuration in map-file {boot}: {instead}.",
             str(error),
             f"Correct the file, then type: setpe -W -f {boot}",
         ]
     if boot.name != "openmosix.map":
-        said.append(f"The name {boot} is deprecated, use /etc/openmosix.map.")
+        messages.append(f"The name {boot} is deprecated, use /etc/openmosix.map.")
     if (kept := deactivate(active)) is not None and _differ(kept, boot):
-        said.append(
+        messages.append(
             f"The map that setpe installed is not used, because {boot} is newer. To go back, type: setpe -W -f {kept}"
         )
-    active.unlink(missing_ok=True)  # a link that leads nowhere
+    active.unlink(missing_ok=True)  # a dangling symlink
     active.symlink_to(boot)
-    return said
+    return messages
 
 
 def unused_maps(active: Path, why: str = "") -> list[str]:
-    """Name the boot map if the daemon starts without it."""
+    """Return a warning if there is a boot map that the daemon will not use."""
     boot = next(iter(boot_maps()), None)
     if boot is None or (active.exists() and not _differ(active, boot)):
         return []

@@ -1,7 +1,7 @@
-"""/mfs as a service of the daemon: the process behind the mount, and the one that serves this node's files.
+"""The /mfs service: runs the FUSE client behind the mount, and the server for this node's files.
 
-Owns starting, watching and ending both, and telling the first which nodes are up.  They outlive a daemon that is
-killed, and the next one takes them over, so that nobody's open files are lost by its restart.
+Starts, watches and stops both processes, and tells the client which nodes are up. They survive if the daemon is killed
+and the next daemon adopts them, so that open files stay valid across the restart.
 """
 
 from __future__ import annotations
@@ -35,13 +35,14 @@ log = logging.getLogger(__name__)
 
 LOOK_S = 1.0
 SHOWN_S = 10.0
-"""A node may get another address without being another member."""
+"""The node list is refreshed this often, because an address can change without a membership event."""
 CLIENT, SERVER, IDENTICAL = "mfs-client", "mfs-server", "mfs-digests"
 
 
 class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Section [mfs]: whether the files of all nodes are shown here, and where; directories that a guest takes from its
-    host where home's are the same.
+    """Section [mfs]: whether and where the files of all nodes are mounted.
+
+    `identical` lists the directories that a guest reads from its host if they match those on its home node.
     """
 
     enabled: bool = True
@@ -50,7 +51,7 @@ class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Record(msgspec.Struct):
-    """A process an earlier daemon may have started."""
+    """The record of a helper process, by which a later daemon can adopt it."""
 
     pid: int
     start_ticks: int
@@ -64,7 +65,7 @@ class _Record(msgspec.Struct):
 
 
 class ClusterFiles:
-    """A service (see `service.Service`)."""
+    """The /mfs service (see `omdiscd.service.Service`)."""
 
     def __init__(self, node: Node, admin: AdminService, shims: Shims) -> None:
         self._node = node
@@ -72,18 +73,18 @@ class ClusterFiles:
         self._shims = shims
         self._form = section(node.config.mfs, FilesForm, node.paths.config_file, "mfs")
         self._directory = node.paths.run_dir / "mfs"
-        self._shown: dict[int, str] = {}
-        self._shown_as: int | None = None
-        self._shown_until_s = 0.0
+        self._published: dict[int, str] = {}
+        self._published_as: int | None = None
+        self._published_until_s = 0.0
         self._running: dict[str, int] = {}
         self._digests: dict[str, str] = {}
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
-        """Add nothing: /mfs is used by using it."""
+        """Do nothing: /mfs has no verbs."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Show it at the next look."""
-        self._shown_as = None
+        """Refresh the client's node list at the next poll."""
+        self._published_as = None
 
     async def run(self) -> None:
         """Keep both processes running, as the settings want it, until cancelled."""
@@ -93,13 +94,13 @@ class ClusterFiles:
         self._directory.mkdir(mode=0o755, parents=True, exist_ok=True)
         try:
             while True:
-                self._show_nodes()
-                if self._shown:
-                    await self._keep(CLIENT, self._client())
+                self._publish_nodes()
+                if self._published:
+                    await self._ensure_running(CLIENT, self._client())
                     if self._admin.settings.nomfs:
                         self._end(SERVER)
                     else:
-                        await self._keep(SERVER, self._server())
+                        await self._ensure_running(SERVER, self._server())
                     await self._compare()
                 await next_beat(LOOK_S)
         finally:
@@ -110,16 +111,17 @@ class ClusterFiles:
                 self._end(CLIENT)
 
     async def _compare(self) -> None:
-        """Know which directories are like those of other nodes, before anybody moves.
+        """Keep the digests of the `identical` directories ready for moves.
 
-        Whoever runs on what has changed since is brought home: there is no other way back to the right files.
+        When one changes, all guests are sent home and all migrated processes are brought home: that is the only way to
+        give them the right files again.
         """
         migration, directories = self._admin.migration, self._form.identical
-        if not directories or len(self._shown) < 2:
+        if not directories or len(self._published) < 2:
             return
         if IDENTICAL not in self._running:
-            self._digests = {}  # nothing is known yet: that is no change
-        await self._keep(IDENTICAL, IdenticalSpec(directories, str(self._node.paths.run_dir)))
+            self._digests = {}  # so that the first digests do not count as a change
+        await self._ensure_running(IDENTICAL, IdenticalSpec(directories, str(self._node.paths.run_dir)))
         known = fingerprints(self._node.paths.run_dir)
         now = {path: known[path] for path in directories if path in known}
         changed = [path for path, digest in self._digests.items() if now.get(path) != digest]
@@ -151,35 +153,35 @@ class ClusterFiles:
             etc_dir=str(node.paths.etc_dir),
         )
 
-    def _show_nodes(self) -> None:
+    def _publish_nodes(self) -> None:
         node = self._node
         now_s = time.monotonic()
-        if self._shown_as == node.own_node and now_s < self._shown_until_s:
+        if self._published_as == node.own_node and now_s < self._published_until_s:
             return
-        self._shown_as, self._shown_until_s = node.own_node, now_s + SHOWN_S
+        self._published_as, self._published_until_s = node.own_node, now_s + SHOWN_S
         nodes = {view.node: view.address for view in node.members() if view.is_up}
         if node.own_node:
             nodes[node.own_node] = node.address
-        if nodes != self._shown:
+        if nodes != self._published:
             _write(self._directory / "nodes.json", msgspec.json.encode(nodes))
-            self._shown = nodes
+            self._published = nodes
             self._shims.tell(self._running.get(CLIENT, 0), LOOK_AGAIN)
 
-    async def _keep(self, name: str, specification: Any) -> None:
-        """See to it that the process `name` runs with this specification."""
+    async def _ensure_running(self, name: str, specification: Any) -> None:
+        """Make sure that the helper `name` runs with this specification, adopting it if it already does."""
         if name in self._running:
             return
-        told = msgspec.json.encode(specification)
+        encoded = msgspec.json.encode(specification)
         record = self._recorded(name)
-        if record is not None and record.specification == told.decode():
+        if record is not None and record.specification == encoded.decode():
             self._running[name] = record.pid
             self._shims.watch(record.pid, lambda: self._ended(name))
             self._shims.tell(record.pid, LOOK_AGAIN)
             return
         self._end(name)
         try:
-            pid = int(await self._shims.start(name, told, lambda: self._ended(name)))
-            record = _Record(pid, read_facts(pid).start_ticks, told.decode())
+            pid = int(await self._shims.start(name, encoded, lambda: self._ended(name)))
+            record = _Record(pid, read_facts(pid).start_ticks, encoded.decode())
         except (MosixError, ProcessVanished) as error:
             log.warning("mfs.not_started", extra={"shim": name, "why": str(error)})
             return
@@ -194,7 +196,7 @@ class ClusterFiles:
         return record if record.runs() else None
 
     def _end(self, name: str) -> None:
-        """End the process and those it has forked; the client takes its mount away first."""
+        """Terminate the helper and its children; the client unmounts first."""
         record = self._recorded(name)
         if record is not None:
             with contextlib.suppress(ProcessLookupError):

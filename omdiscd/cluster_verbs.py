@@ -1,6 +1,6 @@
 """The verbs `showmap` and `status`, and the peer verb `ping`.
 
-Owns what the daemon tells about its cluster. Facts only; the commands decide how they look.
+They return data about the cluster; the commands format it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from omprotocol.cluster_key import fingerprint
 
 
 class ClusterVerbs:
-    """A service (see `service.Service`) that only answers."""
+    """A service that only answers requests (see `omdiscd.service.Service`)."""
 
     def __init__(
         self,
@@ -47,10 +47,10 @@ class ClusterVerbs:
         peer_verbs.add("ping", self._ping)
 
     async def run(self) -> None:
-        """Return at once."""
+        """Do nothing: this service has no background work."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it."""
+        """Do nothing."""
 
     async def _showmap(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
         rival = self._membership.discovery.claim.winner(time.monotonic())

@@ -1,8 +1,8 @@
 """The configuration of a node: /etc/openmosix/openmosix.toml as frozen structs.
 
-Owns the form, the bounds and the defaults of every key, and errors that name file, line and key. A missing file
-means the defaults; an unknown key is an error, so that a misspelt one never goes unnoticed. The sections of
-other parts of the daemon are kept as they are and checked with `section`.
+Defines the type, bounds and default of every key. Errors name the file, line and key. A missing file means the
+defaults; an unknown key is an error, so that typos are noticed. Sections that belong to other parts of the daemon are
+kept raw, and those parts validate them with `section`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from omprotocol.text_files import UNDECODABLE, place, read_text
 from omprotocol.timeouts import SCALE_MAX, scaled
 
 INTERFACES_MAX = 6
-"""As many as openMosix's discovery daemon takes."""
+"""The same limit as in openMosix's discovery daemon."""
 SEEDS_MAX = 64
 
 Port = Annotated[int, Meta(ge=1, le=65535)]
@@ -60,7 +60,7 @@ class Membership(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [membership]: when a node counts as alive. The defaults notice a death in about 7 seconds."""
 
     period_s: Seconds = 1.0
-    """Between two pulses of a node; traffic and idle cost grow as it shrinks."""
+    """The interval between a node's pulses (heartbeats). A shorter one costs more traffic and idle CPU."""
     announce_s: Seconds = 10.0
     joining_s: Seconds = 1.0
     silent_periods: Annotated[float, Meta(ge=1, le=60)] = scaled(2.5)
@@ -70,10 +70,10 @@ class Membership(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Section [steering]: what users of other nodes may do to the processes of this one, see docs/SECURITY.md."""
+    """Section [steering]: what users of other nodes may do to this node's processes (docs/admin/security.md)."""
 
     from_other_nodes: Literal["nothing", "users", "everything"] = "users"
-    """Processes of ordinary users by default, by their owners and by administrators; never the system's own."""
+    """With "users", owners and administrators may control ordinary users' processes, but never system processes."""
 
 
 class Hpc(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -1,7 +1,6 @@
-"""The composition root: everything the daemon is made of is made here, and nowhere else.
+"""The composition root: creates and connects all parts of the daemon.
 
-Owns the order of starting and leaving, and the one task group all work runs in. Contains no logic of any
-part.
+It defines the order of start and shutdown, and the task group in which all work runs.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ ANY_ADDRESS = "0.0.0.0"
 STARTING_S = scaled(20.0)
 """How long all servers together may take to be ready."""
 LEAVING_S = scaled(20.0)
-"""How long the parts may take to end; what other processes hold is not affected by ending without them."""
+"""The timeout for shutdown, after which the daemon exits anyway. Shims and other processes are not affected."""
 
 
 class Leaving(Exception):
@@ -71,7 +70,10 @@ class Leaving(Exception):
 
 
 class Daemon:
-    """One life of the daemon. `reread` returns the settings as they are on disk now, or raises MosixError."""
+    """One run of the daemon; a reload with changed settings creates a new `Daemon` in the same process.
+
+    `reread` returns the settings on disk, or raises MosixError.
+    """
 
     def __init__(self, settings: Settings, paths: Paths, reread: Callable[[], Settings]) -> None:
         """Put the parts together. Raises MosixError when the network of the settings cannot be used."""
@@ -143,10 +145,10 @@ class Daemon:
         self._reread = reread
         self._stop = asyncio.Event()
         self._hangup = asyncio.Event()
-        self._is_to_return = False
+        self._will_restart = False
 
     async def run(self, on_ready: Callable[[], None]) -> bool:
-        """Serve until told to end, then leave the cluster. True: start another life with the new settings.
+        """Serve until told to stop, then leave the cluster. Returns True if the daemon is to restart.
 
         `on_ready` is called once everything serves. Raises AddressChanged, MosixError, OSError.
         """
@@ -169,7 +171,7 @@ class Daemon:
                 group.create_task(_feed_watchdog(), name="watchdog")
                 group.create_task(self._reload_on_hangup(), name="reload")
                 await self._stop.wait()
-                notify_leaving(is_to_return=self._is_to_return)
+                notify_leaving(is_to_return=self._will_restart)
                 self.membership.leave()
                 loop.call_later(LEAVING_S, _give_up)
                 raise Leaving
@@ -177,7 +179,7 @@ class Daemon:
             log.info("daemon.exiting")
         finally:
             sockets.close()
-        return self._is_to_return
+        return self._will_restart
 
     async def _start(self, group: asyncio.TaskGroup, sockets: DatagramSockets) -> None:
         ready = [asyncio.Event() for _ in range(3)]
@@ -199,7 +201,7 @@ class Daemon:
                 log.exception("daemon.service_failed", extra={"service": type(service).__name__})
 
     async def _reload(self) -> bool:
-        """Read settings and profile anew; True when they changed, and this life ends. Raises MosixError."""
+        """Reread the settings and the node's profile. If they changed, restart and return True. Raises MosixError."""
         self.control.admin_gid = await asyncio.to_thread(admin_group_id)
         settings = await asyncio.to_thread(self._reread)  # resolves host names
         profile, _ = await asyncio.to_thread(examine)
@@ -209,9 +211,9 @@ class Daemon:
         return True
 
     def _restart(self) -> None:
-        """End this life and have another follow, unless the daemon was told to end meanwhile."""
+        """Restart the daemon, unless it has been told to stop."""
         if not self._stop.is_set():
-            self._is_to_return = True
+            self._will_restart = True
             self._stop.set()
 
     async def _reload_on_hangup(self) -> None:

@@ -1,8 +1,7 @@
-"""Where the daemon's log goes and how a line looks.
+"""The daemon's logging.
 
-A line is a fixed event name and its facts as key=value. In the foreground to standard error, in the
-background to syslog (facility daemon, ident omdiscd). Never blocks on a missing syslog, never writes key
-material.
+A line is a fixed event name followed by key=value fields. It goes to standard error in the foreground, and to syslog
+(facility daemon, ident omdiscd) in the background. A missing syslog never blocks, and keys are never logged.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ _PRIORITIES = (
 
 
 class KeyValueFormatter(logging.Formatter):
-    """Event, then the facts given as `extra`; control characters in them are escaped."""
+    """Formats the event name, then the fields given as `extra`, with control characters escaped."""
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record as one line, a traceback below it."""
@@ -32,7 +31,7 @@ class KeyValueFormatter(logging.Formatter):
 
 
 class SyslogHandler(logging.Handler):
-    """Through syslog(3), which finds the system's log again when that is restarted."""
+    """Logs through syslog(3), which reconnects when the system logger is restarted."""
 
     def __init__(self) -> None:
         super().__init__()

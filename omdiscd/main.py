@@ -1,6 +1,6 @@
-"""The command `omdiscd`: options, checks, becoming a daemon.
+"""The command `omdiscd`: options, startup checks and daemonising.
 
-Owns what happens before the event loop: everything that can be wrong is found while the user still watches.
+Errors are detected before the daemon detaches where possible, so that the user sees them.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from omprotocol.paths import Paths
 log = logging.getLogger(__name__)
 
 PRIORITY = -19
-"""Nice value, as the shims': a daemon that starves among them and the jobs is taken for dead, and decides late."""
+"""The same nice value as the shims. A daemon starved of CPU would be declared dead and would decide late."""
 DESCRIPTORS_MAX = 65536
-"""More than all caps on connections together."""
+"""The limit of open files; more than all connection limits together."""
 
 _EXAMPLES = """examples:
   omdiscd                 on the interface of the default route, in the background
@@ -72,7 +72,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         settings = load_settings(options, paths)
         _warn(settings.warnings)
         if not given.nodaemon:
-            PidFile(paths.pid_file).close()  # so that a second daemon is refused before it goes out of sight
+            PidFile(paths.pid_file).close()  # refuse a second daemon before it detaches
             report = to_background()
         logs.start_logging(is_background=not given.nodaemon)
         if not given.nodaemon:
@@ -80,7 +80,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         pid_file = PidFile(paths.pid_file)
         undo_stop(paths.state_dir)
     except MosixError as error:
-        report(error.message + _how_to_change_over(error))
+        report(error.message + _static_map_hint(error))
         return EXIT_FAILED
     except OSError as error:
         report(str(error))
@@ -92,7 +92,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _settle_map(paths: Paths, finds_map: bool) -> list[str]:
-    """Choose the map if that is asked for; returns what is to be said about maps. Raises MosixError, OSError."""
+    """Choose the map if `finds_map`, and return warnings about unused maps. Raises MosixError, OSError."""
     if not finds_map:
         return unused_maps(paths.map_file)
     for directory in (paths.run_dir, paths.etc_dir):
@@ -125,7 +125,7 @@ def _evacuate() -> int:
 
 
 def _serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], report: Callable[[str], None]) -> int:
-    # A core file would hold the cluster key; the hard limit is what guests can be given.
+    # A core file would contain the cluster key. Keep the hard limit, which bounds what guests can get.
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, DESCRIPTORS_MAX), hard))
@@ -138,7 +138,7 @@ def _serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], rep
 
     while True:
         try:
-            if not _one_life(settings, paths, reread, ready):
+            if not _run_once(settings, paths, reread, ready):
                 return EXIT_OK
             settings = reread()
         except AddressChanged:
@@ -154,10 +154,8 @@ def _serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], rep
             return EXIT_FAILED
 
 
-def _one_life(settings: Settings, paths: Paths, reread: Callable[[], Settings], ready: Callable[[], None]) -> bool:
-    """Run one daemon to its end; True when another is to follow. Raises what ended it, never a group of
-    known errors.
-    """
+def _run_once(settings: Settings, paths: Paths, reread: Callable[[], Settings], ready: Callable[[], None]) -> bool:
+    """Run one `Daemon`; returns True if it is to restart. Known errors are unwrapped from their exception group."""
     daemon = Daemon(settings, paths, reread)
     log.info("daemon.starting", extra={"node": daemon.node.number, "address": daemon.node.address})
     try:
@@ -185,7 +183,7 @@ def _make_missing_key(path: Path) -> None:
     )
 
 
-def _how_to_change_over(error: MosixError) -> str:
+def _static_map_hint(error: MosixError) -> str:
     if error.code != "already-running" or not Paths.from_environment().map_file.exists():
         return ""
     return " It runs by a static map: deactivate that first (setpe -off) to find nodes by discovery."

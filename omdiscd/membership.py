@@ -1,8 +1,7 @@
-"""Membership at work: the pure core between sockets, clock and netlink.
+"""Connects the pure membership core to sockets, the clock and netlink.
 
-Owns the way of a datagram: read, opened, parsed, judged, and the effects carried out. Nothing a datagram
-holds can raise past this file: what does not fit is counted and dropped. Never decides anything about
-members.
+Each datagram is decrypted, parsed and passed to `Discovery`, whose effects are carried out here. No datagram can raise
+an exception past this module: invalid ones are counted and dropped.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ log = logging.getLogger(__name__)
 
 TICKS_PER_PERIOD = 4
 REPORT_S = 60.0
-"""Shortest time between two log lines of one kind that strangers can cause."""
+"""The minimum interval between two log lines of a kind that outsiders can cause."""
 STRANGERS_KEPT = 16
 STRANGER_S = 30.0
 """How long a daemon of another cluster counts as present after its last datagram."""
@@ -74,7 +73,7 @@ class Membership:
         self._moved = asyncio.Event()
 
     async def run(self, sockets: DatagramSockets, ready: asyncio.Event) -> None:
-        """Take part until cancelled.
+        """Run the membership protocol until cancelled.
 
         Raises AddressChanged when this node has got another primary address, MosixError `port-in-use`.
         """
@@ -95,7 +94,7 @@ class Membership:
             raise AddressChanged from moved
 
     def leave(self) -> None:
-        """Say farewell to the cluster; from then on nothing is heard and nothing said."""
+        """Announce that this node is leaving, then stop sending and receiving."""
         self._perform(self.discovery.leave(time.monotonic()))
         self.sockets = None
 
@@ -108,12 +107,12 @@ class Membership:
         return dict(sorted(total.items()))
 
     def strangers(self) -> list[str]:
-        """Addresses from which a daemon of another key or label was heard lately. Anybody can forge these."""
+        """The addresses from which a daemon with another key or label was heard recently. They can be forged."""
         recent = time.monotonic() - STRANGER_S
         return sorted(address for address, heard_at in self._strangers.items() if heard_at > recent)
 
     def paths_heard(self, node: int, since: float) -> list[str]:
-        """The paths (see `io.datagrams`) on which an authentic datagram of that node has come since then."""
+        """The paths (see `omdiscd.io.datagrams`) on which `node` has been heard since the time `since`."""
         if self.sockets is not None:
             self.sockets.listen()
         return [path for path in (*_CHANNELS, UNICAST) if self._heard_at.get((node, path), -math.inf) >= since]
@@ -127,7 +126,7 @@ class Membership:
         self._perform(effects)
 
     def take(self, datagram: bytes, source: tuple[str, int], now: float, path: str = UNICAST) -> None:
-        """Take in one datagram, whatever it is. Raises nothing."""
+        """Handle one received datagram. Never raises."""
         if self.sockets is None:
             return
         opened = self._opener.open(datagram, now)
@@ -183,7 +182,7 @@ class Membership:
             return True
         try:
             found = self._find_interfaces()
-        except OSError:  # one went away while it was looked at
+        except OSError:  # an interface vanished during the query
             return False
         if found and found[0].address != self._primary:
             if not any(interface.address == self._primary for interface in found):

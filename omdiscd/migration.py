@@ -1,7 +1,7 @@
-"""Migration as a service of the daemon: its verbs, its peer verbs, and what administration asks of it.
+"""The migration service of the daemon: its verbs, its peer verbs, and the interface for administration.
 
-Owns permissions, the words a user may say for a destination, and the checks of a node that can be made
-before a process is touched.  The moves themselves are the business of `migrated`.
+It checks permissions, parses destinations and makes the checks on a node that need not touch the process. The
+`migrated` package carries out the moves.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
 GRACE_MAX_S = 20 * GRACE_S
-"""poll(2) takes no longer time-out."""
+"""The limit of poll(2)'s timeout."""
 HOMEWARD_S = scaled(120.0)
 Balance = Callable[[int], int | None]
 Moved = Callable[[int, Mapping[str, Any]], None]
@@ -50,14 +50,14 @@ Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
 class Placed(NamedTuple):
-    """Where a program belongs; `ask_id` is the lease it has there, 0 for none."""
+    """The node chosen for a new program. `ask_id` is its lease there, 0 for none."""
 
     node: int
     ask_id: int = 0
 
 
 class Advisor(Protocol):
-    """The balancer as migration sees it. Nothing here may block."""
+    """The part of the balancer that migration uses. No method may block."""
 
     async def place(self, pid: int) -> Placed:
         """The best node for a process that has just started here."""
@@ -69,14 +69,16 @@ class Advisor(Protocol):
         """Why another node's balancer may not send this process of ours to node `to`; empty when it may."""
 
     def came_home(self, pid: int, host: int, hints: Hints) -> None:
-        """Hear that `host` has sent a process of ours back into its place."""
+        """Report that `host` has sent one of our processes home, where it was restored in place."""
 
 
 class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Section [migration]: how long a guest of ours may run without a word from here, and is held after that; the
-    TCP ports on which guests are received here, and whether processes of root are among them; whether those of
-    this node are told the CPU time that they have used elsewhere; the processor features in which their hosts
-    may differ from this node.
+    """Section [migration]; see openmosix.toml(5).
+
+    `lease_s`: how long our processes may run on a host without contact with this node. `grace_s`: how long they stay
+    frozen after that before they are killed. `first_port`, `last_port`: the TCP ports for incoming guests.
+    `accept_root`: whether root's processes are accepted as guests. `carry_cpu_time`: whether our processes see the CPU
+    time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
     """
 
     lease_s: Seconds = scaled(LEASE_S)
@@ -89,7 +91,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Migration:
-    """A service (see `service.Service`) and the `MigrationControl` of administration."""
+    """The migration service (see `omdiscd.service.Service`). Implements `MigrationControl`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -115,23 +117,23 @@ class Migration:
         return next(filter(None, (refusal() for refusal in self._refusals)), None)
 
     def refuse_guests_when(self, refusal: Callable[[], str | None]) -> None:
-        """`refusal` gives the reason why no guest is taken now, or None. Every one that is added counts."""
+        """Add a check that returns why this node takes no guests now, or None. Any one check can refuse."""
         self._refusals.append(refusal)
 
     def stay_home_while(self, is_stopped: Callable[[], bool]) -> None:
-        """While `is_stopped` says so, no process of this node leaves, not even by hand; all may come home."""
+        """While `is_stopped` returns True, no process of this node may leave, even on request. All may come home."""
         self._is_stopped = is_stopped
 
     def take_advice_of(self, advisor: Advisor) -> None:
-        """Ask the balancer from now on."""
+        """Set the balancer to consult."""
         self._advisor = advisor
 
     def on_moved(self, listener: Moved) -> None:
-        """`listener` hears of every process of this node that has moved: PID, report of its shim."""
+        """Call `listener` with the PID and the home shim's report after each successful move of a local process."""
         self._moved.append(listener)
 
     def on_attempt(self, listener: Callable[[Attempt], None]) -> None:
-        """`listener` hears of the end of every move of a process of this node, also of those that fail."""
+        """Call `listener` after each attempt to move a local process, including failed ones."""
         self._attempted.append(listener)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -147,19 +149,22 @@ class Migration:
         peer_verbs.add("move-guest", self._move_guest)
 
     async def run(self) -> None:
-        """Adopt what is away, then serve until cancelled."""
+        """Adopt the migrated processes of an earlier daemon, then serve until cancelled."""
         await self.holds.put_right()
         await self.service.run()
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Log a node that joins but cannot take processes of this one.  A silent home is the guest shim's business."""
+        """Log a new member that cannot take this node's processes.
+
+        The loss of a home node is handled by the guest shim.
+        """
         is_new = self._boot_ids.get(member.node) != member.boot_id
         self._boot_ids[member.node] = member.boot_id
         if is_new and not self._facts.profile.problem and (why := self.obstacle_to(member.node)):
             log.warning("node.incompatible", extra={"node": member.node, "why": why})
 
     def obstacle_to(self, node: int) -> str:
-        """Why no process of this node may run on that one, by what it has announced; empty when they may."""
+        """Why this node's processes cannot run on `node`, judging by its announced profile; empty if they can."""
         return self._facts.obstacle_to(node)
 
     def guests(self) -> Sequence[GuestHere]:
@@ -182,12 +187,12 @@ class Migration:
         return self.service.reasons(pid)
 
     async def usage(self, pid: int) -> Usage | None:
-        """What the body of a process away uses; None when its shim does not know or answer."""
-        head = self._head_of(pid)
+        """The usage of a migrated process on its host; None if its shim does not know or does not answer."""
+        root = self._root_of(pid)
         try:
-            status = await self.service.status(head)
+            status = await self.service.status(root)
             is_waiting = bool(status.get("waiting"))
-            if head != pid:
+            if root != pid:
                 cpu_s, rss_bytes = status["member_uses"][str(pid)]
                 return Usage(float(cpu_s), int(rss_bytes), is_waiting=is_waiting)
             return Usage(
@@ -199,52 +204,52 @@ class Migration:
     async def move(
         self, pid: int, to: Destination, progress: Progress, hints: Hints | None = None
     ) -> Mapping[str, Any]:
-        """Move a process whose home is here; returns when it runs there.  Raises MosixError.
+        """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.
 
-        `hints` come with the wish of a balancer, which gives way to anybody else's.
+        `hints` mark a request of a balancer, which yields to all other requests.
         """
-        by_itself = hints is not None or to in ("balance", -1)
+        by_balancer = hints is not None or to in ("balance", -1)
         advisor, is_here = self._advisor, self._current(pid) == self._node.number
         if hints is None and advisor is not None and is_here:
             hints = advisor.hints(pid)
         if to in ("balance", -1):
             if advisor is None:
                 raise MosixError("no-balancer", "Balance requests are not available: no balancer is running.", 255)
-            # The balancer of the node where it is cares for a process away.
+            # A migrated process is left to the balancer of its host.
             place = await advisor.place(pid) if is_here else Placed(self._current(pid))
             to, hints = place.node, msgspec.structs.replace(hints or NO_HINTS, ask_id=place.ask_id)
         target = self._target(to)
-        rank = Rank.BALANCER if by_itself else Rank.HOME if target == self._node.number else Rank.NODE
-        attempt = Attempt.begin(pid, self._current(pid), target, by_itself)
+        rank = Rank.BALANCER if by_balancer else Rank.HOME if target == self._node.number else Rank.NODE
+        attempt = Attempt.begin(pid, self._current(pid), target, by_balancer)
         try:
-            async with self._turns.turn(self._head_of(pid), rank):
+            async with self._turns.turn(self._root_of(pid), rank):
                 await self.holds.let_go(pid)
                 report = await self.service.move(pid, target, progress, msgspec.to_builtins(hints or NO_HINTS))
         except Exception as error:
-            self._tell(attempt.failed(error))
-            if isinstance(error, MosixError) and error.code == "unmovable" and error.reasons and not by_itself:
+            self._report_attempt(attempt.failed(error))
+            if isinstance(error, MosixError) and error.code == "unmovable" and error.reasons and not by_balancer:
                 raise await asyncio.to_thread(refusal, pid, error.reasons, error.exit_status) from None
             raise
         if not report.get("already"):
-            self._tell(attempt.done(report))
+            self._report_attempt(attempt.done(report))
             for listener in self._moved:
                 listener(pid, report)
         return report
 
     async def send_guest(self, pid: int, to: Destination, hints: Hints | None = None) -> Mapping[str, Any]:
-        """Ask the guest's home, which may be this node, to move it; the report of `move` when it has left.
+        """Ask the guest's home node, which may be this node, to move it.
 
-        Raises MosixError.
+        Returns the report of `move`. Raises MosixError.
         """
         guest = next((entry for entry in self.service.guests() if pid in (entry.host_pid, entry.pid)), None)
         if guest is None:
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
         if guest.home == self._node.number:
-            return await self.move(guest.pid, to, _nobody, hints)
+            return await self.move(guest.pid, to, _no_progress, hints)
         args = {"pid": guest.pid, "to": to, "hints": msgspec.to_builtins(hints or Hints())}
         return await self._node.call_peer(guest.home, "move-guest", args, HOMEWARD_S)
 
-    def _tell(self, attempt: Attempt) -> None:
+    def _report_attempt(self, attempt: Attempt) -> None:
         for listener in self._attempted:
             listener(attempt)
 
@@ -255,7 +260,7 @@ class Migration:
             raise MosixError("stopped", "openMosix is stopped on this node: its processes stay at home.", 255)
         return find_node(to)
 
-    def _head_of(self, pid: int) -> int:
+    def _root_of(self, pid: int) -> int:
         return next((entry.pid for entry in self.away() if pid in entry.family), pid)
 
     def _current(self, pid: int) -> int:
@@ -263,7 +268,7 @@ class Migration:
 
     async def _migrate(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_family(args.get("pid"))
-        if not all(map(caller.may_act_for, facts.uids)):  # a set-user-ID program is not its caller's alone
+        if not all(map(caller.may_act_for, facts.uids)):  # a setuid program does not belong to its caller
             raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
         try:
             recall = msgspec.convert(args.get("recall") if caller.is_admin else None, RecallOrder | None)
@@ -274,9 +279,9 @@ class Migration:
             self._note_recall(facts.pid, recall)
         return report
 
-    def _note_recall(self, head: int, recall: RecallOrder) -> None:
-        log.info("process.recalled", extra={"pid": head, "why": recall.why})
-        for pid in {head, recall.pid}:
+    def _note_recall(self, root: int, recall: RecallOrder) -> None:
+        log.info("process.recalled", extra={"pid": root, "why": recall.why})
+        for pid in {root, recall.pid}:
             with contextlib.suppress(ProcessVanished):
                 self.recalls.note(pid, read_facts(pid).start_ticks, recall.why, time.monotonic())
 
@@ -309,7 +314,7 @@ class Migration:
         return {"wanted": await self.service.wants(whole(args, "pid"), str(args.get("migration_id", "")))}
 
     async def _move_guest(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
-        """A host asks that its guest leave: only the host of the process may ask."""
+        """Handle a host's request to move its guest. Only the current host of the process may ask."""
         facts = find_process(args.get("pid"))
         if self._current(facts.pid) != peer.node:
             raise MosixError("permission", f"Process {facts.pid} is not on node {peer.node}.", 255)
@@ -318,18 +323,18 @@ class Migration:
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The hints are invalid: {error}.", 255) from None
         advisor, to = self._advisor, args.get("to", "home")
-        by_itself = hints != NO_HINTS  # that node's balancer wants it, and nobody else
-        objection = advisor.objection(facts.pid, self._target(to)) if advisor is not None and by_itself else ""
+        by_balancer = hints != NO_HINTS  # only a balancer's request carries hints
+        objection = advisor.objection(facts.pid, self._target(to)) if advisor is not None and by_balancer else ""
         if objection:
             raise MosixError("unwanted", f"Process {facts.pid} stays on node {peer.node}: {objection}.", 255)
-        report = dict(await self.move(facts.pid, to, _nobody, hints if by_itself else None))
+        report = dict(await self.move(facts.pid, to, _no_progress, hints if by_balancer else None))
         if advisor is not None and report.get("target") == self._node.number and report.get("in_place"):
             advisor.came_home(facts.pid, peer.node, hints)
         return report
 
 
 class _Facts:
-    """The node as `migrated.daemon.service` wants to see it."""
+    """The view of this node that `migrated.daemon.service` needs."""
 
     def __init__(self, node: Node, waived: tuple[str, ...]) -> None:
         self._node = node
@@ -362,7 +367,7 @@ class _Facts:
         return self._node.identity
 
     def obstacle_to(self, node: int) -> str:
-        """Why no process of this node may run on that one; empty when they may, or the node is not known."""
+        """Why this node's processes cannot run on `node`; empty if they can or the node is unknown."""
         theirs = self._node.profile_of(node)
         return obstacle(self.number, self.profile, node, theirs, self.waived) if theirs is not None else ""
 
@@ -390,5 +395,5 @@ def _guest_here(guest: Guest) -> GuestHere:
     )
 
 
-async def _nobody(_body: dict[str, Any]) -> None:
+async def _no_progress(_body: dict[str, Any]) -> None:
     return None

@@ -13,7 +13,7 @@ from omprotocol.errors import MosixError
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """`by` is "balancer" or "request". `cause` (an error code) and `error` are empty if the process has moved."""
+    """A move attempt. `by` is "balancer" or "request"; `cause` (an error code) and `error` are empty on success."""
 
     pid: int
     origin: int

@@ -1,7 +1,6 @@
-"""The last migrations of this node's processes, numbered, and those of all nodes for whoever keeps a history.
+"""A numbered log of this node's recent migrations, and the verb `moves`, which collects the logs of all nodes.
 
-Owns the log and the asking around. Nodes are asked only when the count they spread with their load says that there
-are new ones, so that an idle cluster costs nothing.
+A node is queried only when the migration count in its gossip shows new entries, so an idle cluster causes no traffic.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ Counted = Callable[[int], int | None]
 
 
 class Moved(msgspec.Struct, frozen=True):
-    """One migration: number since the start of the daemon, age in s, nodes it went from and to, what was frozen."""
+    """One migration. `serial` counts from the start of the daemon; `frozen_ms` is how long the process was frozen."""
 
     serial: int
     age_s: float
@@ -41,14 +40,14 @@ class Moved(msgspec.Struct, frozen=True):
 
 
 class Cursor(msgspec.Struct, frozen=True):
-    """How far somebody has read a node's log; `life` names one start of its daemon."""
+    """A reader's position in a node's log. `life` is the boot id of that node's daemon."""
 
     life: str = ""
     serial: int = 0
 
 
 class MoveLog:
-    """A service (see `service.Service`). `counted` tells how many migrations a node spreads, None when it is silent."""
+    """The service behind `moves`. `counted` returns a node's gossiped migration count, or None if unknown."""
 
     def __init__(self, node: Node, counted: Counted) -> None:
         self._node = node
@@ -62,13 +61,13 @@ class MoveLog:
         peer_verbs.add(PEER_VERB, self._asked)
 
     async def run(self) -> None:
-        """Return at once."""
+        """Do nothing: this service has no background work."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it."""
+        """Do nothing."""
 
     def note(self, pid: int, report: Mapping[str, Any]) -> None:
-        """Take note of a migration that has ended well; `report` is that of the home shim."""
+        """Log a successful migration; `report` comes from the home shim."""
         self.count += 1
         try:
             command = process_facts.read_stat(pid).command
@@ -80,18 +79,18 @@ class MoveLog:
         self._log.append((time.monotonic(), moved))
 
     def since(self, cursor: Cursor) -> dict[str, Any]:
-        """What happened after `cursor`, oldest first, and the cursor to come back with."""
+        """The moves after `cursor`, oldest first, and the cursor for the next call."""
         now, after = time.monotonic(), cursor.serial if cursor.life == self._node.boot_id else 0
-        news = [msgspec.structs.replace(moved, age_s=now - at) for at, moved in self._log if moved.serial > after]
-        news = news[:TOLD_AT_ONCE]
-        last = news[-1].serial if news else self.count
-        return {"moves": msgspec.to_builtins(news), "life": self._node.boot_id, "serial": last}
+        entries = [msgspec.structs.replace(moved, age_s=now - at) for at, moved in self._log if moved.serial > after]
+        entries = entries[:TOLD_AT_ONCE]
+        last = entries[-1].serial if entries else self.count
+        return {"moves": msgspec.to_builtins(entries), "life": self._node.boot_id, "serial": last}
 
     async def _asked(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return self.since(_convert(args, Cursor))
 
     async def _moves(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        """News of all nodes: {"nodes": {number: {"moves", "life", "serial"}}}; `seen` is the same without moves."""
+        """New moves by node: {"nodes": {number: {"moves", "life", "serial"}}}. `seen` holds the caller's cursors."""
         seen = _convert(args.get("seen", {}), dict[str, Cursor])
         found: dict[str, Any] = {}
         if self._node.own_node:

@@ -1,7 +1,6 @@
-"""What the services of a daemon may know of their node and its cluster.
+"""The services' view of their node: its number, members, identity, paths and configuration, and calls to peers.
 
-Owns the read-only view that `daemon.py` hands to every service: own number, members, identity, paths,
-configuration, and calling other nodes. Never changes membership.
+`omdiscd.daemon` passes it to every service. It never changes membership.
 """
 
 from __future__ import annotations
@@ -31,8 +30,9 @@ PEER_TIMEOUT_S = scaled(10.0)
 
 @dataclass(frozen=True)
 class MemberView:
-    """One other node at one moment. `state` as in MemberState; `since_s` in that state; `heard_s` since
-    last heard.
+    """A snapshot of another node.
+
+    `state` is a `MemberState` value, `since_s` the time in that state, `heard_s` the time since it was last heard from.
     """
 
     node: int
@@ -50,7 +50,7 @@ class MemberView:
 
 
 class Node:
-    """This node. `number` is its number by rule; it holds it only while `state` is active."""
+    """This node. `number` comes from its address or the map; it holds that number only while `state` is active."""
 
     def __init__(self, discovery: Discovery, identity: Identity, address: str, config: Config, paths: Paths) -> None:
         self.number = discovery.node
@@ -83,7 +83,7 @@ class Node:
         return self.number if self.state is ClaimState.ACTIVE else 0
 
     def use_gossip(self, payload: GossipPayload) -> None:
-        """Let `payload` travel with pulses and gossip from now on; see `core.gossip_payload`."""
+        """Attach `payload` to pulses and gossip; see `omdiscd.core.gossip_payload`."""
         self._discovery.speech.payload = payload
 
     def members(self) -> list[MemberView]:
@@ -123,8 +123,9 @@ class Node:
         timeout_s: float = PEER_TIMEOUT_S,
         on_progress: Progress | None = None,
     ) -> dict[str, Any]:
-        """Ask a verb of another node. Raises MosixError `no-such-node`, PeerUnreachable, PeerRefused or the
-        peer's.
+        """Call a verb on another node.
+
+        Raises MosixError `no-such-node`, PeerUnreachable, PeerRefused or the peer's error.
         """
         member = self._discovery.roster.get(node)
         if node == self.number:
@@ -138,7 +139,7 @@ class Node:
         return await call(*where, verb, args, timeout_s, self._client_context, on_progress)
 
     async def call(self, node: int, verb: str, args: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
-        """As `call_peer`, with everything said."""
+        """`call_peer` with the signature of `ClusterView.call`."""
         return await self.call_peer(node, verb, args, timeout_s)
 
     @property

@@ -1,6 +1,6 @@
-"""Nodes by address and host name, and what each of them hosts.
+"""Finds nodes by address or host name, and reports their guest counts and problems.
 
-Owns the verbs `node.find`, `node.details` and `node.problems`. Names are those that the nodes announce: the daemon
+Implements `node.find`, `node.details` and `node.problems`. Host names are those that the nodes announce, so the daemon
 never waits for DNS.
 """
 
@@ -23,19 +23,19 @@ from omprotocol.node_names import announced_name
 
 DETAILS_VERB = "node.details"
 CACHE_S = 3.0
-"""How long another node's details are served again, so that open views cost it little."""
+"""How long another node's details are cached, so that open views put little load on it."""
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Details(msgspec.Struct, frozen=True):
-    """What a node hosts and has sent away; a process tree counts once. None: the node has not said."""
+    """How many guests a node hosts and how many processes it has away. A process tree counts once; None is unknown."""
 
     guests: _Count | None = None
     away: _Count | None = None
 
 
 class NodeDirectory:
-    """A service (see `service.Service`) that only answers. `obstacle_to` is `Migration.obstacle_to`."""
+    """The directory service (see `omdiscd.service.Service`). `obstacle_to` is `Migration.obstacle_to`."""
 
     def __init__(self, node: Node, migration: MigrationControl, obstacle_to: Callable[[int], str]) -> None:
         self._obstacle_to = obstacle_to
@@ -53,10 +53,10 @@ class NodeDirectory:
         peer_verbs.add(DETAILS_VERB, self._asked)
 
     async def run(self) -> None:
-        """Return at once."""
+        """Do nothing: this service has no background work."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ask that node anew next time."""
+        """Drop the node's cached details."""
         self._cache.pop(member.node, None)
 
     def find(self, text: str) -> int:

@@ -27,15 +27,13 @@ class Numbering:
     table: StaticMap | None = None
 
     def number_of(self, address: int) -> int | None:
-        """Return the node number of an address (an integer), None when it belongs to no node of this
-        cluster.
-        """
+        """Return the node number of an address (an integer), None when it belongs to no node of this cluster."""
         if self.table is not None:
             return self.table.node_at(IPv4Address(address))
         return address & 0xFFFF or None
 
     def own(self, interfaces: Sequence[Interface]) -> tuple[int, list[Interface]]:
-        """Return this node's number, and the interfaces with the one that gives it first.
+        """Return this node's number, and the interfaces reordered so that the one that determines it is first.
 
         Raises MosixError `bad-address` or `not-in-map`.
         """
@@ -54,8 +52,8 @@ class Numbering:
         raise MosixError("not-in-map", message, EXIT_FAILED)
 
     def seeds(self, own: int) -> tuple[int, ...]:
-        """Return addresses of other nodes to speak to first, SEEDS_MAX at most, chosen by chance from a
-        long map.
+        """Return the addresses of other nodes in the map to contact first; a random SEEDS_MAX of them from a larger
+        map.
         """
         if self.table is None:
             return ()
@@ -64,7 +62,7 @@ class Numbering:
 
 
 def load_numbering(path: Path) -> Numbering:
-    """Read the map; the rule when there is none. Raises MosixError `bad-map`. Blocks on files and names."""
+    """Read the map, or number by address if there is none. Raises MosixError `bad-map`. Blocks on files and DNS."""
     try:
         return Numbering(read_map(path.readlink() if is_boot_link(path) else path))
     except FileNotFoundError:

@@ -87,7 +87,7 @@ def parse_openmosix_config(text: str, name: str = FILE_NAME) -> OpenmosixConfig:
 
 
 def apply_to(settings: AdminSettings, config: OpenmosixConfig) -> AdminSettings:
-    """Settings with what the file says."""
+    """Return `settings` overridden by the values from the file."""
     for name, value in config.settings.items():
         settings = change(settings, name, value).settings
     return settings

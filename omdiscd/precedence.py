@@ -1,8 +1,8 @@
-"""Who may move a process next while a move of it is under way.
+"""Serialises the move requests for one process by priority.
 
-As in openMosix, a request gives way unless it is stronger than the one under way.  A stronger one is carried out as
-soon as the other has ended: a move cannot be turned round in the middle.  Who wants a process home that is on its way
-there waits, too: it is not sent elsewhere, and he is to hear when it has arrived.
+As in openMosix, a request is refused unless it outranks the one in progress. A higher-ranking one runs as soon as that
+has ended, because a move cannot be reversed midway. A request to go home also waits behind another such request, so
+that its caller learns when the process has arrived.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ WAIT_S = scaled(300.0)
 
 
 class Rank(IntEnum):
-    """Strength of a request."""
+    """The priority of a move request."""
 
     BALANCER = 0
     NODE = 1
-    """Somebody named a node."""
+    """A request for a named node."""
     HOME = 2
-    """Somebody wants it home."""
+    """A request to go home."""
 
 
 class Turns:
-    """Whose turn it is to move each process."""
+    """A per-process lock for moves, with priorities."""
 
     def __init__(self) -> None:
         self._under_way: dict[int, tuple[Rank, asyncio.Event]] = {}
 
     @contextlib.asynccontextmanager
     async def turn(self, pid: int, rank: Rank) -> AsyncIterator[None]:
-        """Hold the turn of process `pid`; waits for a weaker request to end.
+        """Hold the lock for moving `pid`, waiting for a lower-ranking request to end.
 
-        Raises MosixError when it gives way, or the other does not end in WAIT_S.
+        Raises MosixError if the request is outranked, or the other does not end within WAIT_S.
         """
         try:
             async with asyncio.timeout(WAIT_S):

@@ -7,13 +7,13 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 REST_S = 60.0
-"""After the first recall; it doubles with each further one."""
+"""The time at home after the first recall; it doubles with each further one."""
 LONGEST_REST_S = 3600.0
 REMEMBERED = 4096
 
 
 class RecallOrder(msgspec.Struct, frozen=True):
-    """The argument `recall` of the verb `migrate`, from a home shim: the reason, and which of the family gave it."""
+    """A home shim's `recall` argument to `migrate`: the reason, and the PID in the tree that caused it."""
 
     why: Annotated[str, msgspec.Meta(max_length=1000)]
     pid: int
@@ -26,13 +26,13 @@ class _Recall(NamedTuple):
 
 
 class Recalls:
-    """A process is named by PID and start time.  Times are monotonic seconds."""
+    """The last recall of each process, by PID and start time. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._last: dict[tuple[int, int], _Recall] = {}
 
     def note(self, pid: int, start_ticks: int, why: str, now: float) -> None:
-        """The process has come home for this reason."""
+        """Record that the process was brought home, and why."""
         before = self._last.pop((pid, start_ticks), None)
         rest_s = REST_S if before is None else min(2 * before.rest_s, LONGEST_REST_S)
         self._last[pid, start_ticks] = _Recall(why, now, rest_s)

@@ -1,7 +1,4 @@
-"""What a service of the daemon looks like, so that the composition root can run it.
-
-Owns the interface only.
-"""
+"""The interface that every service of the daemon implements."""
 
 from __future__ import annotations
 
@@ -19,9 +16,7 @@ class Service(Protocol):
         """Add the verbs of the service. Called once, before `run`."""
 
     async def run(self) -> None:
-        """Work until cancelled; may return when there is nothing to do. An error that escapes ends the
-        daemon.
-        """
+        """Work until cancelled; may return when there is nothing to do. An error that escapes ends the daemon."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Take note that a node came into another state; must not block, should not raise."""
+        """Handle a member's change of state. Must not block and should not raise."""

@@ -32,7 +32,7 @@ from omprotocol.this_machine import find_own, own_addresses, resolve
 
 @dataclass(frozen=True)
 class Options:
-    """What the command line said; None where it was silent."""
+    """The command-line options; None where not given."""
 
     interfaces: tuple[str, ...] | None = None
     multicast_ttl: int | None = None
@@ -51,12 +51,12 @@ class Settings:
 
 
 def load_config_and_interfaces(options: Options, paths: Paths) -> tuple[Config, tuple[str, ...]]:
-    """Read the configuration and put the options over it. Raises MosixError."""
+    """Read the configuration and override it with the options. Raises MosixError."""
     return _load(options, paths, [])[:2]
 
 
 def load_settings(options: Options, paths: Paths) -> Settings:
-    """Read everything anew. Raises MosixError with file, line and cause. Blocks on files and host names."""
+    """Read and check all settings. Raises MosixError with file, line and cause. Blocks on files and DNS."""
     warnings: list[str] = []
     config, interfaces, numbering = _load(options, paths, warnings)
     network = msgspec.structs.replace(config.network, seeds=_seed_addresses(config.network, paths, warnings))
@@ -108,7 +108,7 @@ def _check_sections(config: Config, paths: Paths, warnings: list[str]) -> None:
 def _interfaces_in_map(
     table: StaticMap, configured: tuple[str, ...], original: OpenmosixConfig, warnings: list[str]
 ) -> tuple[str, ...]:
-    """The interface that MYOMID stands for; else the `configured` ones if the map has them; else any that it has."""
+    """Choose interfaces for a static map: that of MYOMID, else the `configured` ones if in the map, else any in it."""
     if original.own_node is not None:
         try:
             name = find_own(table, original.own_node)[2]
@@ -131,7 +131,7 @@ def _interfaces_in_map(
 
 
 def _seed_addresses(network: Network, paths: Paths, warnings: list[str]) -> tuple[str, ...]:
-    """A name that does not resolve is only a warning: a machine that is gone must not keep the others from booting."""
+    """Resolve the seeds. An unknown name is only a warning, so that a removed machine does not stop the others."""
     found = []
     own_name = socket.gethostname().partition(".")[0]
     for seed in network.seeds:

@@ -56,7 +56,7 @@ class _Shutdown:
         self.why = "its move did not end in time"
 
     def wait_for_guests(self, patience_s: float) -> list[Guest]:
-        """Returns the guests that have not left.  The time starts anew whenever one leaves."""
+        """Wait for the guests to leave and return those that remain. The timeout restarts whenever one leaves."""
         threading.Thread(target=self._keep_expelling, name="expel", daemon=True).start()
         extend_timeout(3 * _ANSWER_S)
         self._has_tried.wait(2 * _ANSWER_S)  # no guest can arrive after the count
@@ -89,11 +89,11 @@ class _Shutdown:
                 self._own_daemon.wait(_ANSWER_S)
 
     def _guests(self) -> list[Guest]:
-        """A process of this node that runs here behind its deputy has nowhere to go."""
+        """The guests to expel. A process of this node that was restored here as a local guest is already home."""
         return [guest for guest in known_guests(self._paths.run_dir) if guest.home != self._node]
 
     def _keep_expelling(self) -> None:
-        """Much of what keeps a guest passes, so try until the main thread gives up."""
+        """Retry until the main thread gives up, because many reasons for a failed move are transient."""
         while not self._is_over.is_set():
             try:
                 self._switch_on("block")
@@ -114,7 +114,7 @@ class _Shutdown:
             self._own_daemon = subprocess.Popen([sys.executable, "-I", "-m", "omdiscd.main", "-n"], env=environment)
 
     def _switch_on(self, name: str) -> None:
-        """Until the next start, unless the administrator has set it.  Raises MosixError."""
+        """Set a switch until the next daemon start, unless it is set already. Raises MosixError."""
         answer = control.request("admin.get", {}, None, _ANSWER_S, self._paths)
         self._node = answer["node"]
         if answer["settings"][name]:
@@ -128,7 +128,7 @@ class _Shutdown:
 
 
 def _copying_s(guests: list[Guest]) -> float:
-    """How long their memory may take over a slow network."""
+    """How long the guests' memory may take to copy over a slow network."""
     total_bytes = 0
     for guest in guests:
         with contextlib.suppress(ProcessVanished):  # it is arriving, or has just left

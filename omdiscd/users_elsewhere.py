@@ -1,8 +1,8 @@
-"""What users ask of another node's processes: passed on by their own daemon, judged by the daemon of that node.
+"""Lets users inspect and control processes on other nodes.
 
-Owns who somebody from another node is here. They are the user of the same number and name, and nobody when the two
-do not agree; whoever is root elsewhere administers the processes of ordinary users here, never those of the system.
-The verbs themselves are those of the control socket.
+The user's daemon forwards the request, and the target daemon checks it and runs the ordinary control verb. A remote
+user maps to the local user with the same uid and name, or to `NOBODY` if they differ. By default a remote administrator
+may control ordinary users' processes here, but not system processes.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ READING = frozenset({"process.table", "process.get", "explain"})
 STEERING = frozenset({"migrate", "process.set", "process.renice", "process.signal", "guest.send"})
 READING_S = scaled(30.0)
 STEERING_S = 3600.0
-"""A large process takes long to move; the asker may leave sooner, and the move goes on."""
+"""Long, because a large process is slow to move. The move continues if the caller disconnects."""
 NOBODY = 2**32 - 1
-"""No process and no file belongs to this uid: the kernel means "leave as it is" by it."""
+"""A uid that owns no process or file: to the kernel it means "leave unchanged"."""
 
 
 class AskedUser(msgspec.Struct, frozen=True):
-    """Who asks, as their own node knows them."""
+    """The requesting user, as known on the requesting node."""
 
     uid: Annotated[int, msgspec.Meta(ge=0, lt=NOBODY)]
     name: Annotated[str, msgspec.Meta(max_length=64)]
@@ -40,23 +40,23 @@ class AskedUser(msgspec.Struct, frozen=True):
 
 
 class UsersElsewhere:
-    """A service (see `service.Service`) that only answers."""
+    """The service behind `node.ask` (see `omdiscd.service.Service`)."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._verbs = Registry()
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
-        """Add the verb `node.ask` and what it becomes at the other node."""
+        """Register the verb `node.ask` and its peer verb."""
         self._verbs = verbs
         verbs.add("node.ask", self._ask, "anyone")
         peer_verbs.add(PEER_VERB, self._asked)
 
     async def run(self) -> None:
-        """Return at once."""
+        """Do nothing: this service has no background work."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it."""
+        """Do nothing."""
 
     async def _ask(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         node, verb, inner = whole(args, "node"), _verb(args), _inner(args)
@@ -75,11 +75,11 @@ class UsersElsewhere:
             raise MosixError("bad-request", f"The request names no valid user: {error}.", EXIT_USAGE) from None
         caller = await self._caller(user, peer)
         if verb in STEERING:
-            if why_not := self._why_nobody():
+            if why_not := self._steering_refusal():
                 raise MosixError("permission", why_not, EXIT_REFUSED)
             check_steering(caller, inner)
         answer = await self._verbs.handle(caller, verb, inner)
-        if verb == "process.table" and (why_not := self._why_nobody()):
+        if verb == "process.table" and (why_not := self._steering_refusal()):
             answer["rows"] = [row | {"why_not": why_not} for row in answer["rows"]]
         return answer
 
@@ -89,7 +89,7 @@ class UsersElsewhere:
         uid = user.uid if is_known and (is_trusted or user.uid >= FIRST_ORDINARY_UID) else NOBODY
         return Caller(uid, NOBODY, 0, is_admin=user.is_admin, report=peer.progress)
 
-    def _why_nobody(self) -> str:
+    def _steering_refusal(self) -> str:
         if self._node.config.steering.from_other_nodes != "nothing":
             return ""
         return f"Node {self._node.number} does not let users of other nodes control its processes ([steering])."

@@ -1,1 +1,1 @@
-"""What every room may import: paths, errors, the control client, cluster key, certificates, frames."""
+"""Code shared by the other packages: paths, errors, the control client, cluster key, certificates and frames."""

@@ -1,7 +1,7 @@
-"""How a command makes sure that it runs on its home node, where /proc and the daemon know its caller.
+"""Lets a command make sure that it runs on its home node, whose /proc and daemon know its caller.
 
-It calls getsid(2) with a PID that cannot exist.  At home that fails at once with ESRCH.  In a jail the call is held
-while the process is brought home, and fails with EREMOTE if that is not possible (docs/RECALL.md).
+The command calls getsid(2) with a PID that cannot exist. At home that fails at once with ESRCH. In a jail the call is
+held while the process is brought home, and fails with EREMOTE if that is not possible (docs/dev/returning-home.md).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import os
 from omprotocol.errors import MosixError
 
 MARKER_PID = 0x7F4D4F53
-"""Above the kernel's PID_MAX_LIMIT."""
+"""The PID passed to getsid(2); above the kernel's PID_MAX_LIMIT."""
 
 
 class NotAtHome(MosixError):

@@ -80,9 +80,7 @@ class Identity:
 
 @functools.lru_cache(maxsize=2)
 def server_context(identity: Identity) -> ssl.SSLContext:
-    """Return a context for accepting peers: TLS 1.3 only, and a peer without a leaf of this cluster is
-    refused.
-    """
+    """Return a context for accepting peers: TLS 1.3 only, and a peer without a leaf of this cluster is refused."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0
     _prepare(context, identity)
@@ -91,9 +89,7 @@ def server_context(identity: Identity) -> ssl.SSLContext:
 
 @functools.lru_cache(maxsize=2)
 def client_context(identity: Identity) -> ssl.SSLContext:
-    """Return a context for calling peers; pass `server_hostname=node_name(n)` to demand node n at the other
-    end.
-    """
+    """Return a context for calling peers; pass `server_hostname=node_name(n)` to demand node n at the other end."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = True
     _prepare(context, identity)
@@ -101,9 +97,7 @@ def client_context(identity: Identity) -> ssl.SSLContext:
 
 
 def peer_node(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> int:
-    """Return the node number in the verified certificate of the other end. Raises ValueError when it names
-    none.
-    """
+    """Return the node number in the verified certificate of the other end. Raises ValueError when it names none."""
     certificate = ssl_object.getpeercert() or {}
     names = certificate.get("subjectAltName", ())
     if len(names) == 1 and isinstance(names[0], tuple) and names[0][0] == "DNS":

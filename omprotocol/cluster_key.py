@@ -1,8 +1,7 @@
 """The cluster key: 32 random bytes in one base64 line, readable by root alone.
 
-Owns the file's form and the rules it must meet. Whoever holds the key is a node of the cluster, so a file
-that somebody else could read or replace is refused rather than used. Never logs, prints or returns the key
-in a message, and imports no cryptography, because commands use it too.
+The key is all that a node needs to join the cluster, so a file that other users could read or replace is refused. The
+key never appears in a log or a message. This module avoids importing `cryptography`, because the commands use it too.
 """
 
 from __future__ import annotations
@@ -22,9 +21,7 @@ _FILE_LIMIT_BYTES = 256
 
 
 def load(path: Path) -> bytes:
-    """Return the 32 bytes of the key file. Raises MosixError: `no-key` when there is none, `bad-key` when
-    refused.
-    """
+    """Return the 32 bytes of the key file. Raises MosixError: `no-key` when there is none, `bad-key` when refused."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError:

@@ -1,8 +1,7 @@
 """Client of the control socket, for commands.
 
-Owns the client half of the control protocol: JSON lines over the Unix stream socket of `Paths`. Blocking,
-standard library only, and quick to import, because every command starts with it. Never decides what a
-caller may do: the daemon judges by the credentials of the socket.
+The protocol is JSON lines over the Unix stream socket `Paths.control_socket`. The client blocks and uses only the
+standard library, so that commands start quickly. The daemon checks permissions, from the socket's credentials.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ def request(
         except TimeoutError:
             raise _timed_out(verb, timeout_s) from None
         except OSError:
-            pass  # the daemon may have refused the connection already; its last words are still to be read
+            pass  # the daemon may have refused the connection already; its error line can still be read
         return _read_answer(connection, verb, on_progress, timeout_s)
 
 

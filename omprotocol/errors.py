@@ -1,4 +1,4 @@
-"""The one error that crosses process and node borders, and its exit statuses.
+"""`MosixError`, the one error type that is sent between processes and nodes, and the exit statuses.
 
 A `MosixError` carries a stable code for programs, one sentence for people and the exit status of a command
 that ends with it. Never add fields that cannot be written as JSON.
@@ -19,8 +19,9 @@ _REASONS_MAX = 64
 
 
 class MosixError(Exception):
-    """Something a user must be told: `code` (stable, kebab-case), `message` (one sentence), `exit_status`
-    (0-255). `reasons` of a refused move are the words of the `cantmove` file.
+    """An error for the user: `code` (stable, kebab-case), `message` (one sentence) and `exit_status` (0-255).
+
+    For a refused move, `reasons` holds the keywords of the `cantmove` file.
     """
 
     reasons: Sequence[str] = ()
@@ -74,5 +75,5 @@ def unknown_node(node: int) -> MosixError:
 
 
 def _as_utf8(text: str) -> str:
-    """A text may quote a file name that is not UTF-8, which neither JSON nor msgpack can carry."""
+    """Escape file names that are not UTF-8, which neither JSON nor msgpack can carry."""
     return text.encode("utf-8", "backslashreplace").decode("utf-8")

@@ -1,7 +1,4 @@
-"""Frames between nodes: 4 bytes of length, big-endian, then one msgpack map.
-
-Owns framing only. Never opens a connection and never judges what a frame means.
-"""
+"""The framing of messages between nodes: a 4-byte big-endian length, then one msgpack map."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""The mark that `mosrun` leaves in the environment of a job, by which the daemon knows its descendants.
+"""The environment variable that `mosrun` sets for a job, by which the daemon recognises the job's descendants.
 
-A job that forks and ends at once, as servers do when they start, leaves children whose parent nobody can ask any
-more; but they still have its environment.
+If a job forks and exits at once, as daemons do, its children are reparented, but they keep its environment.
 """
 
 JOB_VARIABLE = "OPENMOSIX_JOB"

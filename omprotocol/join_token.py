@@ -1,6 +1,6 @@
 """The token of `mosctl invite` and `mosctl join`: `ADDRESS:PORT/SECRET`.
 
-It says where an invitation is served, and holds the secret by which both sides authenticate. Owns its form only.
+It says where the invitation is served, and holds the secret with which both sides authenticate.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _FORM = re.compile(r"([0-9.]{7,15}):([0-9]{1,5})/([a-z2-7]{32})")
 
 @dataclass(frozen=True)
 class JoinToken:
-    """`secret` has SECRET_BYTES random bytes and is independent of the cluster key."""
+    """A join token. `secret` has SECRET_BYTES random bytes and is independent of the cluster key."""
 
     address: str
     port: int

@@ -1,6 +1,6 @@
 """The ways to write a node: its number in decimal or hexadecimal, one of its addresses, or its host name.
 
-Owns the syntax only; which node an address or a name belongs to is known to the daemon. Pure.
+This module knows only the syntax; the daemon maps addresses and names to nodes. Pure.
 """
 
 from __future__ import annotations

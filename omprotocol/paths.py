@@ -1,8 +1,7 @@
 """Where openMosix keeps its files on a node.
 
-Owns the names of every directory, socket and file that more than one program must agree on. Each of the three
-roots can be moved by an environment variable, so that several nodes can live on one machine. Never creates or
-checks anything: the daemon does that for the files it owns.
+Names every directory, socket and file that several programs share. Each of the three roots can be moved by an
+environment variable, so that several nodes can run on one machine. Nothing is created or checked here.
 """
 
 from __future__ import annotations
@@ -22,9 +21,7 @@ class Paths:
 
     @classmethod
     def from_environment(cls) -> Paths:
-        """Return the roots, moved by OPENMOSIX_RUN_DIR, OPENMOSIX_STATE_DIR and OPENMOSIX_ETC_DIR where
-        set.
-        """
+        """Return the roots, moved by OPENMOSIX_RUN_DIR, OPENMOSIX_STATE_DIR and OPENMOSIX_ETC_DIR where set."""
         get = os.environ.get
         return cls(
             run_dir=Path(get("OPENMOSIX_RUN_DIR") or cls.run_dir).absolute(),

@@ -1,7 +1,7 @@
-"""Calling a verb of another node: one request, one answer, over TLS.
+"""The client of the peer protocol: calls a verb on another node, one request and one answer over TLS.
 
-Owns the client half of the peer protocol. Every call has one deadline for all of it, from connecting to the
-last byte of the answer. Never retries: only the caller knows whether a verb may be said twice.
+One timeout covers the whole call, from connecting to the last byte. There are no retries, because only the caller knows
+whether a verb is idempotent.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ async def call(
     context: ssl.SSLContext | None = None,
     on_progress: Progress | None = None,
 ) -> dict[str, Any]:
-    """Ask `verb` of `node` at `address`:`port` and return its result.
+    """Call `verb` on `node` at `address`:`port` and return its result.
 
-    `context` saves making a client context for each call; `on_progress` hears how far long work has come. Raises
-    PeerUnreachable when no answer comes within `timeout_s`, PeerRefused when the other end is not that node of this
-    cluster, MosixError as the peer answered.
+    `context` avoids creating a TLS context per call; `on_progress` receives progress reports. Raises PeerUnreachable if
+    there is no answer within `timeout_s`, PeerRefused if the other end is not that node of this cluster, or the peer's
+    MosixError.
     """
     where = f"node {node} ({address}:{port})"
     asked = {"v": PROTOCOL_VERSION, "verb": verb, "args": dict(args or {}), "progress": on_progress is not None}

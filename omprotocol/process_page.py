@@ -1,7 +1,4 @@
-"""One page of a long list of processes: filtered, sorted, cut.
-
-Owns what filters and orders mean. Pure, and quick for tens of thousands of rows.
-"""
+"""Filters, sorts and paginates a process list. Pure, and fast enough for tens of thousands of rows."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, Protocol, TypeVar
 
 MAX_ROWS = 200
-"""Rows of one page; a browser stays fluid with so many."""
+"""Rows per page; few enough to keep a browser responsive."""
 _HELPERS = (
     "omdiscd", "openmosix", "migrated.", "om-zygote", "om-home", "om-guest", "om-hold", "om-mfs-", "om-children",
     "om-files", "om-jail", "om-pages", "om-dump", "om-teller", "om-limits",
@@ -18,7 +15,7 @@ _HELPERS = (
 
 
 class Row(Protocol):
-    """What is looked at for sorting and filtering."""
+    """The fields of a process row that sorting and filtering use."""
 
     @property
     def pid(self) -> int: ...
@@ -55,22 +52,23 @@ KEYS: dict[str, Callable[[Any], Any]] = {
     "nmigs": lambda row: row.nmigs,
     "state": lambda row: row.state,
     "nice": lambda row: row.nice,
-    "cpu": lambda row: round(row.cpu_percent),  # whole per cent, or idle rows would dance
+    "cpu": lambda row: round(row.cpu_percent),  # rounded, so that idle rows keep their order
     "memory": lambda row: row.rss_bytes,
     "time": lambda row: row.time_s,
     "command": lambda row: row.command,
     "home": lambda row: row.home,
     "work": lambda row: (row.node != 0, round(row.cpu_percent)),
 }
-"""What rows can be ordered by; `work` has those away first, then the busiest."""
+"""The sort keys. `work` puts migrated processes first, then the busiest."""
 
 
 @dataclass(frozen=True)
 class Wanted:
-    """What the user wants to see. `node` None: wherever; 0: at home; -1: away. Empty texts: everybody.
+    """A query on the process list.
 
-    `count` rows make a page. `guests`: whether those whose home is another node are among them, or are
-    all that is wanted. `active_only` leaves out idle processes and openMosix's own.
+    `node`: None for any node, 0 for at home, -1 for away. An empty `user` or `text` matches all. `count` is the page
+    size. `guests`: whether guests are included, excluded or the only rows. `active_only` leaves out idle processes and
+    openMosix's own.
     """
 
     sort: str = "cpu"
@@ -97,7 +95,7 @@ def is_helper(command: str, name: str = "") -> bool:
 
 
 def page_of(rows: Sequence[R], wanted: Wanted) -> tuple[list[R], int]:
-    """The rows of one page and how many there are in all. An unknown order is by PID."""
+    """Return one page of rows and the number of rows that match. An unknown sort key sorts by PID."""
     kept = [row for row in rows if _matches(row, wanted)]
     key = KEYS.get(wanted.sort, KEYS["pid"])
     # Equal rows stay in the order of their PIDs, so that a live list does not shuffle.
@@ -108,7 +106,7 @@ def page_of(rows: Sequence[R], wanted: Wanted) -> tuple[list[R], int]:
 
 
 def _is_active(row: Row) -> bool:
-    """A process that has moved always counts."""
+    """Whether the row passes `active_only`. Migrated processes and guests always do."""
     return bool(row.node or row.guest) or not (is_idle(row.state, row.cpu_percent) or is_helper(row.command, row.name))
 
 

@@ -1,7 +1,6 @@
-"""The processes of this machine as lists show them: /proc joined with the daemon's places.
+"""The rows of a process list: /proc combined with the daemon's data on where each process runs.
 
-Owns reading /proc for many processes in one go (in a thread) and checking that a PID is still the same process.
-Commands are other people's text: they leave here cut and are shown as text only.
+Command lines are untrusted text: they are truncated here and must be displayed as plain text only.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ KERNEL_THREAD = 0x00200000
 FIRST_ORDINARY_UID = 1000
 """Debian's UID_MIN: accounts below it are the system's."""
 SHORTEST_S = 0.5
-"""Looks that follow each other sooner tell the CPU use of the one before: ticks are too coarse for less."""
+"""Samples closer together than this repeat the previous CPU usage, because clock ticks are too coarse."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProcessRow:
-    """One process. `node` 0 is here; CPU in per cent of one processor; times in s, sizes in bytes.
+    """One process. `node` 0 is here; CPU is in per cent of one processor, times in seconds, sizes in bytes.
 
-    `home` is the node that lists it, 0 for this one; `guest` the true home of a process that is here as a guest
-    and `home_pid` its PID there; `why_not` why who asks may not steer it, empty when they may.
+    `home` is the node that lists it, 0 for this one. For a guest, `guest` is its real home node and `home_pid` its PID
+    there. `why_not` says why the requesting user may not control it, and is empty if they may.
     """
 
     pid: int
@@ -56,27 +55,27 @@ class ProcessRow:
 
 
 class ProcessLook:
-    """Looks at /proc; remembers CPU times from one look to the next. For one thread at a time."""
+    """Samples /proc, keeping CPU times between samples to compute usage. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._before: dict[tuple[int, int], tuple[float, float]] = {}  # seconds used, share used since the last look
-        self._looked_at = 0.0
+        self._before: dict[tuple[int, int], tuple[float, float]] = {}  # (pid, start) -> (CPU seconds, share of a CPU)
+        self._sampled_at = 0.0
 
     def rows(self, places: Mapping[int, Mapping[str, Any]]) -> list[ProcessRow]:
-        """All processes but kernel threads, by PID. Blocks for as long as /proc takes."""
+        """All processes except kernel threads, by PID. `places` holds the daemon's data by PID. Blocks on /proc."""
         now, uptime_s = time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME)
         after: dict[tuple[int, int], tuple[float, float]] = {}
         found = []
         for name in os.listdir("/proc"):
             if name.isdecimal():
                 try:
-                    row = self._row(int(name), places.get(int(name), {}), now - self._looked_at, uptime_s, after)
+                    row = self._row(int(name), places.get(int(name), {}), now - self._sampled_at, uptime_s, after)
                 except (OSError, ValueError, IndexError):
-                    continue  # it ended while it was looked at
+                    continue  # it exited while being read
                 if row is not None:
                     found.append(row)
-        if now - self._looked_at >= SHORTEST_S:
-            self._before, self._looked_at = after, now
+        if now - self._sampled_at >= SHORTEST_S:
+            self._before, self._sampled_at = after, now
         return sorted(found, key=lambda row: row.pid)
 
     def _row(
@@ -151,7 +150,7 @@ def owner_of(pid: int) -> int:
 
 
 def same_process(pid: int, start: int) -> None:
-    """Raise MosixError `no-such-process` unless this PID is still the process the user looked at."""
+    """Raise MosixError `no-such-process` unless this PID still has the start time `start`."""
     try:
         _, fields = _stat(pid)
         if int(fields[19]) == start:

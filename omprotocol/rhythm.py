@@ -1,7 +1,7 @@
-"""A common beat for everything in a process that must look at something again and again.
+"""Aligns the periodic timers of a process to common beats, so that they share wake-ups.
 
-A processor that is woken up costs more than most looks: whoever waits for the next beat wakes up with the others.
-Each daemon has a phase of its own, or those of one machine would all look, and decide, at once.
+A wake-up costs more than most polls. Each daemon has its own phase, so that several on one machine do not all poll and
+decide at the same moment.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ import os
 
 BEAT_S = 0.2
 _EARLY_S = 0.002
-"""The clock of uvloop counts milliseconds: who is woken a hair before a beat must not be woken for it again."""
+"""uvloop's clock has millisecond resolution: a task woken just before a beat must not wait for the same beat again."""
 PHASE_S = os.getpid() % 100 / 100
 
 
 def next_beat_s(now_s: float, every_s: float = BEAT_S) -> float:
-    """When it is, on the clock of `now_s`: a multiple of `every_s`, and the phase."""
+    """The time of the first beat after `now_s`: a multiple of `every_s`, plus the phase."""
     return (math.floor((now_s - PHASE_S) / every_s) + 1) * every_s + PHASE_S
 
 
 async def next_beat(every_s: float = BEAT_S) -> None:
-    """Wait for it."""
+    """Sleep until the next beat of period `every_s`."""
     now_s = asyncio.get_running_loop().time()
     await asyncio.sleep(next_beat_s(now_s + _EARLY_S, every_s) - now_s)

@@ -1,4 +1,4 @@
-"""Through which interface this machine reaches an address. Asks the kernel; sends nothing."""
+"""Finds the interface through which this machine reaches an address, without sending anything."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _ANY_PORT = 9
 
 
 def route_to(address: str) -> tuple[str, str]:
-    """The name of the interface and the own address on it. Raises MosixError `no-route`."""
+    """Return the outgoing interface and the source address for `address`. Raises MosixError `no-route`."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((address, _ANY_PORT))

@@ -1,8 +1,7 @@
-"""The static node map: the grammar of `/etc/openmosix.map` and the checks that make `setpe` refuse it.
+"""The static node map: parsing, validation and output of `/etc/openmosix.map`.
 
-Owns reading, checking and writing maps as text (openmosix.md 1.2, 1.3) and as the binary records of
-`admin/config` (1.5); `setpe` and the daemon share it. Pure: host names are resolved by a function that the
-caller passes, and no file is opened here.
+Handles the text format (openmosix.map(5)) and the binary records of `admin/config`, for both `setpe` and the daemon.
+Pure: the caller passes a function that resolves host names, and no file is opened here.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ _RECORD = struct.Struct("<iHH4s8xi")
 Resolve = Callable[[str], str | None]
 _NUMBER = re.compile(r"-?[0-9]{1,10}", re.ASCII)
 _DOTTED = re.compile(r"[0-9.]+", re.ASCII)
-"""Meant as an address. The resolver would read 10.0.1 as 10.0.0.1, and 010 as 8."""
+"""Text that is meant as an address. It bypasses the resolver, which would read 10.0.1 as 10.0.0.1, and 010 as 8."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +50,7 @@ class MapRange:
 
 @dataclass(frozen=True, slots=True)
 class MapAlias:
-    """A further address by which a listed node may show itself."""
+    """An additional address of a node in the map."""
 
     node: int
     address: IPv4Address
@@ -198,7 +197,7 @@ def map_of(nodes: list[tuple[int, IPv4Address]]) -> StaticMap | None:
 
 
 def _entry(content: str, line: int, resolve: Resolve) -> MapRange | MapAlias:
-    """Raises ValueError with the cause."""
+    """Parse one line of the map. Raises ValueError with the cause."""
     fields = content.split()
     bad_input = f"Bad Table Input: {content[:80]}"
     if UNDECODABLE in content:

@@ -1,4 +1,4 @@
-"""Reads configuration files however an editor has saved them, and names the place of a mistake in one."""
+"""Reads configuration files whatever their encoding marks and line ends, and formats messages about errors in them."""
 
 from __future__ import annotations
 

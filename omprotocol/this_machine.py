@@ -1,4 +1,4 @@
-"""The addresses of this machine, and which entry of a node map is about it.
+"""The addresses of this machine, and its entry in a node map.
 
 Asks the kernel and the resolver; changes nothing.
 """
@@ -24,18 +24,18 @@ def resolve(host: str) -> str | None:
     """The IPv4 address of a host name, None for an unknown one."""
     try:
         return socket.gethostbyname(host)
-    except (OSError, ValueError, TypeError):  # the last two: characters that no name has
+    except (OSError, ValueError, TypeError):  # ValueError, TypeError: characters that are invalid in a host name
         return None
 
 
 def own_addresses() -> list[tuple[str, IPv4Address]]:
     """All IPv4 addresses of this machine with the names of their interfaces."""
-    room = _IFREQ.size * _MAX_ADDRESSES
-    buffer = bytearray(room)
+    size = _IFREQ.size * _MAX_ADDRESSES
+    buffer = bytearray(size)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         # The kernel writes through the pointer, so it needs this very buffer.
         pointer = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
-        answer = fcntl.ioctl(any_socket, _SIOCGIFCONF, struct.pack("iP", room, pointer))
+        answer = fcntl.ioctl(any_socket, _SIOCGIFCONF, struct.pack("iP", size, pointer))
     length = struct.unpack("iP", answer)[0]
     found = []
     for name, data in _IFREQ.iter_unpack(bytes(buffer[: length - length % _IFREQ.size])):
@@ -44,7 +44,7 @@ def own_addresses() -> list[tuple[str, IPv4Address]]:
 
 
 def find_own(table: StaticMap, node: int | None) -> tuple[int, IPv4Address, str]:
-    """Number, address and interface of this machine in a map; `node` says which it is where given.
+    """This machine's number, address and interface in a map. `node`, if given, is the number to look for.
 
     Raises MosixError `bad-map` or `not-mine`.
     """

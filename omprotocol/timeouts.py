@@ -39,5 +39,5 @@ def scale_in(configuration: str) -> int:
 
 
 def scaled(seconds: _Seconds) -> _Seconds:
-    """A time-out on this machine.  Not for polling intervals or cache lifetimes."""
+    """Return a timeout multiplied by `scale()`. Not for polling intervals or cache lifetimes."""
     return seconds * scale()

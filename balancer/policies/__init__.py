@@ -1,4 +1,4 @@
-"""Rules that choose a process and a node; all behind one interface, all fed with the same facts."""
+"""Balancing policies. All implement `Policy` and get the same `View`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ POLICIES: dict[str, Policy] = {
 
 
 def policy_named(name: str) -> Policy:
-    """The policy of that name; ValueError names those there are."""
+    """Return the named policy, or raise ValueError listing the valid names."""
     try:
         return POLICIES[name]
     except KeyError:

@@ -1,4 +1,4 @@
-"""What every policy offers. A policy has no state: all it may use is in the view and the draws it is given."""
+"""The interface of a balancing policy. Policies are stateless: they use only the view and the generator given."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Policy(Protocol):
 
     @property
     def ushers(self) -> bool:
-        """True when short memory is handled before load."""
+        """True if memory ushering (`balancer.usher`) runs before this policy."""
         ...
 
     @property
@@ -33,11 +33,11 @@ class Policy(Protocol):
 
     @property
     def plan(self) -> GossipPlan:
-        """The gossip this policy was made for."""
+        """The gossip parameters this policy was designed for."""
         ...
 
     def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
-        """Which process goes where, or why none does."""
+        """Choose a process and its targets, or give the reason why nothing moves."""
         ...
 
     def choose_place(

@@ -1,8 +1,8 @@
-"""The original's rule, as documented for openMosix 2.4.26 (openmosix.md 13.3 to 13.8).
+"""The policy of openMosix 2.4.26.
 
-A node compares its own effective load with the exported loads it has heard of. When one is lower, the
-process that has used most CPU since it was last considered (one second at least) works out a time for every
-place and goes to the cheapest. Nobody is asked first.
+A node compares its effective load with the exported loads of its peers. If one is lower, it picks the process that has
+used the most CPU since it was last considered (at least one second), estimates its run time on every node and sends it
+to the best. No lease is requested.
 """
 
 from __future__ import annotations

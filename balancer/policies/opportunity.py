@@ -82,7 +82,5 @@ def _power_above(load: float) -> float:
 
 
 def _cost(n: float, load: float, power: float, mem_used: float, mem_total: float, scale: float) -> float:
-    """n^(memory share) + n^(load / L); the load is taken relative to the node's power, as on related
-    machines.
-    """
+    """n^(memory fraction) + n^(load / L), with the load divided by the node's capacity (CPUs times speed)."""
     return float(n ** min(max(mem_used, 0.0) / mem_total, 8.0) + n ** min(max(load, 0.0) / power / scale, 8.0))

@@ -1,9 +1,8 @@
-"""Our own rule, the default (algorithms.md section 5).
+"""The default policy (docs/dev/balancing.md).
 
-A process moves when the progress gained per second, times the time it is expected to go on, exceeds what
-the move costs, and the target is better by more than the process itself. Old, small, CPU-bound processes go
-first. The target is drawn at random among the near-best, for a crowd of nodes that all choose the best one
-makes it the worst.
+A process moves when the progress gained per second, times its expected duration, exceeds the cost of the move, and the
+target is still less loaded after receiving it. Old, small, CPU-bound processes go first. The target is chosen at random
+among the nearly best, because the best node would be overloaded if all nodes chose it.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from balancer.trace import Trace
 
 
 def _paging(view: View) -> bool:
-    """True when memory is short here and nodes have swap: then the cost alone decides, thrashing there included."""
+    """True if memory is short here and the nodes have swap. A target then needs no free memory; its cost decides."""
     return view.limits.overcommit and slowdown(view.own.mem_used, view.own.mem_total) > 1
 
 
 class OursPolicy:
-    """Expected gain over remaining life against the measured cost of moving."""
+    """Weighs a move's expected gain over the process's remaining life against its measured cost."""
 
     name = "ours"
     asks_first = True
@@ -34,7 +33,7 @@ class OursPolicy:
     plan = GossipPlan(urgent=True)
 
     def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
-        peers = [peer for peer in view.peers if self._worth_a_look(view, peer, trace)]
+        peers = [peer for peer in view.peers if self._is_candidate(view, peer, trace)]
         if not peers:
             return Stay("no other node has clearly more CPU time to spare")
         best: tuple[float, float, ProcessFacts, list[tuple[float, int]]] | None = None
@@ -59,10 +58,8 @@ class OursPolicy:
         return Move(process.pid, tuple(targets), why, step, gain)
 
     @staticmethod
-    def _worth_a_look(view: View, peer: PeerFacts, trace: Trace | None) -> bool:
-        """MOSIX's 130 % rule: better by the process that moves and 0.3 of another; checked once for all
-        processes.
-        """
+    def _is_candidate(view: View, peer: PeerFacts, trace: Trace | None) -> bool:
+        """MOSIX's 130 % rule: the peer must be less loaded by 1.3 processes. Checked once for all processes."""
         reason = peer_reason(peer, view.limits)
         if reason:
             if trace is not None:
@@ -88,7 +85,10 @@ class OursPolicy:
     def _best_for(
         view: View, process: ProcessFacts, peers: list[PeerFacts], trace: Trace | None
     ) -> tuple[float, float, list[tuple[float, int]]] | None:
-        """(rank, gain, rated targets) of moving this process, or None. It ranks by gain over its whole life."""
+        """Return (rank, gain, rated targets) for moving this process, or None.
+
+        The rank uses its whole expected life.
+        """
         own, limits = view.own, view.limits
         cost_s = view.move_cost.seconds(process.rss_bytes)
         reason = process_reason(process, own, cost_s, limits)

@@ -1,4 +1,4 @@
-"""Placement only: a new program starts on the node that looks least loaded, and stays there for good."""
+"""Placement only: a new program starts on the node that looks least loaded and is never moved."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from balancer.trace import Trace
 
 
 class BestInViewPolicy:
-    """The least loaded node in view at the start, believed as it stands."""
+    """Starts a program on the least loaded node in the view, trusting the gossip without a lease."""
 
     name = "placement"
     asks_first = False

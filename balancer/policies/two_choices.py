@@ -1,6 +1,4 @@
-"""Two choices: a new program looks at two random nodes and starts on the one with the lower true load
-(Mitzenmacher 2001).
-"""
+"""The "power of two choices" (Mitzenmacher 2001): a new program starts on the less loaded of two random nodes."""
 
 from __future__ import annotations
 
@@ -11,9 +9,9 @@ from balancer.trace import Trace
 
 
 class TwoChoicesPolicy:
-    """Asks the true load of two random nodes at the start; nothing moves later.
+    """Starts a program on the less loaded of two random nodes, and never moves it.
 
-    `choose_place` answers with the two nodes to compare; the core asks both and takes the less loaded one.
+    `choose_place` returns the two nodes; the core asks both for their current load.
     """
 
     name = "two-choices"

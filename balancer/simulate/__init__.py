@@ -1,3 +1,1 @@
-"""A simulator around the real core: discrete events on a virtual clock, the same on every run with the same
-seed.
-"""
+"""A discrete-event simulator around the real `BalancerCore`. The same seed gives the same run."""

@@ -1,7 +1,7 @@
 """A simulated cluster: machines, a network and one real `BalancerCore` per node, driven by a virtual clock.
 
-Nothing is decided here. Arrivals, ticks and messages become events of the cores, and their commands become
-moves and messages. Messages take no time but may be lost; an unanswered question comes back as a refusal.
+This module decides nothing. Arrivals, ticks and messages become events for the cores, and their commands become moves
+and messages. Messages take no time but may be lost; an unanswered lease request counts as a refusal.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from balancer.simulate.streams import Arrival
 from balancer.simulate.world import Outage, World, clock_error_s, spoken
 from balancer.speed import STANDARD_SPEED
 
-QUIET_S = 40.0  # nothing changed for so long: skip to the next thing that will
+QUIET_S = 40.0  # after this long without a change, skip ahead to the next event
 PING_PONG_S = 30.0
 _DONE, _ARRIVED, _OUTSIDE = 0, 1, 2
 
@@ -92,7 +92,7 @@ class Simulation:
         self._serial = 0
         self._queue: deque[tuple[int, Command]] = deque()
         self._ticks = sorted((draw.random(), node) for node in self.machines)
-        self._idle = policy == "none"  # nobody decides anything: no ticks
+        self._idle = policy == "none"  # no decisions, so no ticks
         self._equal = len({(machine.speed, machine.cpus) for machine in self.machines.values()}) == 1
         self._crowded: set[int] = set()  # with fewer CPUs than jobs, or short of memory
         self._turn = 0
@@ -105,7 +105,7 @@ class Simulation:
     # The clock ---------------------------------------------------------------------------------------------------
 
     def at(self, when: float, action: Callable[[], None]) -> None:
-        """Do something at a virtual time."""
+        """Schedule `action` at a virtual time."""
         self._push(when, _OUTSIDE, action)
 
     def _push(self, when: float, kind: int, what: object) -> None:
@@ -113,8 +113,9 @@ class Simulation:
         heapq.heappush(self._heap, (when, self._serial, kind, what))
 
     def run(self, until_s: float = 1e12) -> None:
-        """Run until every job is done, or until `until_s`. Nodes sleep once nothing can be gained any more: no job
-        is to come, and each has a CPU like any other.
+        """Run until every job is done, or until `until_s`.
+
+        Ticks stop when no move can help any more: no arrivals are left, the nodes are equal and every job has a CPU.
         """
         jobs, heap, ticks = self.jobs, self._heap, self._ticks
         while self.unfinished:
@@ -216,7 +217,7 @@ class Simulation:
         if not self.world.places:
             self._start(job, job.home, job.size_s)
             return
-        self._notice_ends(job.home)
+        self._report_exits(job.home)
         self.feed(job.home, PlaceWanted(job.number, job.rss_bytes))
 
     # Moves -------------------------------------------------------------------------------------------------------
@@ -290,7 +291,7 @@ class Simulation:
         self.lost += 1
 
     def kill(self, node: int) -> None:
-        """A node dies with all that runs on it."""
+        """Crash a node; its jobs are lost."""
         machine = self.machines[node]
         machine.advance(self.now)
         for job in [*machine.jobs.values(), *(job for job, _ in machine.held.values())]:
@@ -300,7 +301,7 @@ class Simulation:
         self._retime(machine)
 
     def revive(self, node: int) -> None:
-        """A dead node starts again and knows nothing."""
+        """Restart a dead node with a fresh balancer."""
         self.machines[node].alive = True
         old = self.cores[node]
         self.cores[node] = BalancerCore(node, old.settings, old.draw.getrandbits(63), old.announcer.incarnation + 1)
@@ -308,7 +309,7 @@ class Simulation:
     # Commands ----------------------------------------------------------------------------------------------------
 
     def feed(self, node: int, event: Event) -> None:
-        """Give a core an event, and carry out what it wants and what follows from that."""
+        """Give an event to a node's core, and carry out the resulting commands and all that follow from them."""
         queue = self._queue
         busy = bool(queue)
         commands = self._handle(node, event)
@@ -353,7 +354,7 @@ class Simulation:
                 machine.release(command.pid)
                 self._retime(machine)
 
-    def _notice_ends(self, node: int) -> None:
+    def _report_exits(self, node: int) -> None:
         """Tell a core which of the processes it counts are gone, as the daemon finds out in /proc."""
         core, machine = self.cores[node], self.machines[node]
         counted = [*core.processes.tracked, *core.placing.known()]
@@ -370,10 +371,10 @@ class Simulation:
         ask_id = command.ask.ask_id
         if not self.network.carries(node, target):
             self.refusals += 1
-            # The timeout is taken to pass at once: a lost question costs a try, not a second.
+            # The timeout is simulated as instantaneous: a lost request costs an attempt but no time.
             self.feed(node, LeaseAnswered(ask_id, target, False, command.ask.load_seen, "no answer"))
             return
-        self._notice_ends(target)
+        self._report_exits(target)
         answers = self._handle(target, LeaseAsked(command.ask))
         answer = answers[0]
         assert isinstance(answer, AnswerLease)

@@ -24,12 +24,12 @@ class Interval(msgspec.Struct, frozen=True):
 
 
 def mean(values: Sequence[float]) -> float:
-    """The mean; 0 for nothing."""
+    """The mean; 0 for an empty sequence."""
     return math.fsum(values) / len(values) if values else 0.0
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The smallest value that at least `share` (0..1) of the values do not exceed; 0 for nothing."""
+    """The smallest value that at least `share` (0..1) of the values do not exceed; 0 for an empty sequence."""
     if not values:
         return 0.0
     ordered = sorted(values)

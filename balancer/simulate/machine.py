@@ -1,8 +1,7 @@
-"""Simulated machines and jobs: processor sharing among the jobs of a machine, thrashing when their memory
-does not fit.
+"""Simulated machines and jobs, with processor sharing and thrashing.
 
-Every running job of a machine gets the same share, so one pair of integrals per machine (CPU seconds of
-this machine, and of the standard one) stands for the progress of all of them.
+All running jobs of a machine get the same CPU share, so two running totals per machine (its own CPU seconds, and
+standard CPU seconds) track the progress of all of them.
 """
 
 from __future__ import annotations
@@ -97,7 +96,7 @@ class Machine:
         self.alive = True
 
     def advance(self, now: float) -> None:
-        """Bring the integrals up to now."""
+        """Advance the running totals to `now`."""
         elapsed = now - self.updated_s
         if elapsed > 0:
             self.progress += self.rate * elapsed
@@ -110,9 +109,7 @@ class Machine:
         return len(self.jobs) > self.cpus or bool(self.held) or self.mem_used > USABLE * self.mem_total
 
     def retime(self) -> float:
-        """Set the shares after a change; returns seconds until the next job is done, infinity when none
-        runs.
-        """
+        """Recompute the CPU shares. Returns the seconds until the next job is done, or infinity if none runs."""
         self.version += 1
         count = len(self.jobs)
         if not count:
@@ -126,7 +123,7 @@ class Machine:
         return max(0.0, (first - self.progress) / self.rate)
 
     def add(self, job: Job, left_s: float, now: float) -> None:
-        """Start a job here that still needs `left_s` standard CPU seconds; the caller retimes."""
+        """Start a job that still needs `left_s` standard CPU seconds. The caller must call `retime`."""
         job.node = self.node
         job.target = self.progress + left_s
         job.share_0 = self.share_sum
@@ -135,7 +132,7 @@ class Machine:
         self.mem_used += job.rss_bytes
 
     def remove(self, job: Job) -> float:
-        """Take a job away; returns what it still needs. The caller retimes."""
+        """Remove a job and return the CPU seconds it still needs. The caller must call `retime`."""
         if job.number in self.held:
             return self.held.pop(job.number)[1]
         del self.jobs[job.number]
@@ -147,7 +144,7 @@ class Machine:
         self.held[job.number] = (job, self.remove(job))
 
     def release(self, number: int) -> None:
-        """Let a suspended job go on."""
+        """Resume a suspended job."""
         job, left_s = self.held.pop(number)
         job.target = self.progress + left_s
         job.share_0 = self.share_sum - job.sample.cpu_s

@@ -1,6 +1,6 @@
 """The command `omsim`: runs scenarios, compares policies on the same streams, and measures the targets.
 
-The only place of the simulator that reads arguments and writes anything.
+This is the only module of the simulator that does I/O.
 """
 
 from __future__ import annotations
@@ -88,9 +88,9 @@ def _parser(targets: Mapping[str, Target]) -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str] | None = None, more_targets: Mapping[str, Target] | None = None) -> int:
-    """Entry point; 0 = done and all bounds kept, 1 = a bound was missed, 2 = usage.
+    """Entry point. Returns 0 on success, 1 if a bound was missed, 2 for a usage error.
 
-    `more_targets` are figures of other rooms, which this one does not know.
+    `more_targets` adds targets from packages that this one may not import.
     """
     targets = {**TARGETS, **(more_targets or {})}
     options = _parser(targets).parse_args(arguments)

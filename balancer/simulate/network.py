@@ -1,4 +1,4 @@
-"""The simulated network: who reaches whom, and which messages are lost."""
+"""The simulated network: partitions and message loss."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from balancer.simulate.machine import Machine
 
 
 class Network:
-    """Between the machines of one simulation."""
+    """Connectivity between the machines of one simulation."""
 
     def __init__(self, machines: Mapping[int, Machine], loss: float, draw: Draw) -> None:
         self._machines = machines
@@ -19,7 +19,7 @@ class Network:
         self._silent: set[int] = set()
 
     def cut(self, nodes: Iterable[int], *, together: bool) -> None:
-        """Part these nodes from the others, and from each other unless they stay `together`."""
+        """Disconnect these nodes from the others, and from each other unless `together`."""
         (self._cut if together else self._silent).update(nodes)
 
     def join(self, nodes: Iterable[int]) -> None:
@@ -32,11 +32,11 @@ class Network:
         return node in self._silent
 
     def connects(self, a: int, b: int) -> bool:
-        """True when both live and messages between them can arrive."""
+        """True when both nodes are alive and can reach each other."""
         if not (self._machines[a].alive and self._machines[b].alive) or a in self._silent or b in self._silent:
             return False
         return not self._cut or (a in self._cut) == (b in self._cut)
 
     def carries(self, a: int, b: int) -> bool:
-        """True when this one message arrives."""
+        """Decide whether one message from `a` to `b` arrives."""
         return self.connects(a, b) and (not self._loss or self._draw.random() >= self._loss)

@@ -1,4 +1,4 @@
-"""Makes the outages of a scenario happen, and tells the living who is left."""
+"""Applies a scenario's outages and reports the resulting membership to the live nodes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class _Simulation(Protocol):
 
 
 class Outages:
-    """The trouble of one simulation."""
+    """Schedules the outages of one simulation."""
 
     def __init__(self, simulation: _Simulation, outages: Iterable[Outage]) -> None:
         self._simulation = simulation
@@ -42,7 +42,7 @@ class Outages:
                 simulation.kill(node)
         else:
             simulation.network.cut(outage.nodes, together=outage.kind == "cut")
-        if outage.kind != "stopped":  # too short for anybody to call it dead
+        if outage.kind != "stopped":  # a stop is too short for the failure detector
             simulation.at(simulation.now + simulation.world.detect_s, self.tell)
 
     def _end(self, outage: Outage) -> None:
@@ -56,7 +56,7 @@ class Outages:
             self.tell()
 
     def tell(self) -> None:
-        """Every living node hears who its members are."""
+        """Send every live node its current member list."""
         simulation = self._simulation
         for node, machine in simulation.machines.items():
             if machine.alive:

@@ -1,4 +1,4 @@
-"""What came out of a run."""
+"""The results of a simulation run."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from balancer.simulate.figures import jain, mean, percentile
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """Figures of one run; delay is time in the system less CPU time, in seconds."""
+    """The metrics of one run. Delay is a job's time in the system less its CPU time, in seconds."""
 
     policy: str
     seed: int
@@ -26,7 +26,7 @@ class Outcome(msgspec.Struct, frozen=True):
     messages: int
     holds: int
     lost: int
-    work_jain: float  # over the work each node did, relative to its power
+    work_jain: float  # Jain's fairness index of the CPU time used per CPU on each node
 
 
 def outcome(simulation: Simulation, policy: str, seed: int, warm_s: float = 0.0) -> Outcome:

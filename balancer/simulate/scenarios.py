@@ -1,7 +1,4 @@
-"""The scenarios: which machines, which jobs, which trouble.
-
-A scenario is a function of its options and a seed.
-"""
+"""Simulation scenarios: machines, jobs and outages. Each is a function of its options and a seed."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ from balancer.simulate.streams import (
 )
 from balancer.simulate.world import Outage, World
 
-# The machines of Amir et al. page when memory is short, they do not kill.
+# In the model of Amir et al., machines page when memory is short; there is no OOM killer.
 PAGING = Limits(overcommit=True)
 
 
@@ -165,7 +162,7 @@ SCENARIOS: dict[str, tuple[Callable[[Options, int], Scenario], str]] = {
 
 
 def prepare(name: str, options: Options, seed: int) -> Scenario:
-    """The scenario of that name; ValueError names those there are."""
+    """Build the named scenario, or raise ValueError listing the valid names."""
     if name not in SCENARIOS:
         raise ValueError(f"no scenario {name!r}; there are {', '.join(SCENARIOS)}")
     return SCENARIOS[name][0](options, seed)

@@ -1,4 +1,4 @@
-"""Streams of jobs: what arrives when and where, the same for every policy.
+"""Job streams for the simulator: which jobs arrive when and where.
 
 A stream is a function of its parameters and a seed only. Times are seconds, sizes CPU seconds on the
 standard processor, memory bytes.
@@ -31,7 +31,7 @@ def bounded_pareto(draw: Draw, low: float, high: float) -> float:
 
 
 def bounded_pareto_mean(low: float, high: float) -> float:
-    """Its mean."""
+    """The mean of `bounded_pareto`."""
     return low * high / (high - low) * math.log(high / low)
 
 
@@ -92,16 +92,18 @@ def _first_above(bounds: list[float], value: float) -> int:
     return low
 
 
-# Amir, Awerbuch, Barak, Borgstrom, Keren 2000. The machines are from memory (three PPro 200 with 64 MB, two
-# P133 with 32, one P90 with 24): the version of the paper at hand does not list them.
+# The machines of Amir, Awerbuch, Barak, Borgstrom, Keren 2000: three PPro 200 with 64 MB, two P133 with 32 MB, one P90
+# with 24 MB. These figures are unverified: the available version of the paper does not list them.
 AMIR_MACHINES = ((1.0, 64.0), (1.0, 64.0), (1.0, 64.0), (0.665, 32.0), (0.665, 32.0), (0.45, 24.0))
 AMIR_MEMORY = 64.0
 AMIR_HORIZON_S = 1000.0
 
 
 def amir_stream(seed: int, rate_per_s: float = 0.1) -> list[Arrival]:
-    """One execution: 2/r CPU seconds and (1/m) % of the largest memory with r, m uniform on (0, 1); 5 % of
-    the jobs of 20/r seconds in 1 to 20 parallel parts. Parts start on the machines in turn, as PVM does it.
+    """One run of the workload of Amir et al.
+
+    A job needs 2/r CPU seconds and (1/m) % of the largest memory, with r and m uniform on (0, 1). 5 % of the jobs need
+    20/r seconds, in 1 to 20 parallel parts. Parts start on the machines round robin, as with PVM.
     """
     draw = Draw(seed)
     stream: list[Arrival] = []

@@ -1,4 +1,4 @@
-"""The figures the balancer has to reach, each by one function: value, 95 % interval, bound and verdict.
+"""Performance targets of the balancer. Each function yields checks with a value, a 95 % interval and a bound.
 
 A check is passed when the whole interval lies within the bound, not only the mean.
 """
@@ -32,7 +32,7 @@ class Check(msgspec.Struct, frozen=True):
 
     @property
     def passed(self) -> bool:
-        """True when the interval as a whole keeps the bound."""
+        """True when the whole confidence interval is within the bound."""
         return self.value.low >= self.bound if self.at_least else self.value.high <= self.bound
 
 
@@ -82,7 +82,7 @@ def _amir_run(seed: int) -> tuple[int, dict[str, float]]:
 
 
 def amir(effort: Effort, progress: Progress) -> Iterator[Check]:
-    """Mean slowdown on the stream of Amir et al. against round robin, the original's rule and n^u."""
+    """Mean slowdown on the jobs of Amir et al., relative to round robin, openMosix and opportunity cost."""
     jobs = 0
     found: dict[str, list[float]] = {policy: [] for policy in ("ours", *AMIR_BOUNDS)}
     for count, sums in effort.each(_amir_run, range(effort.first_seed, effort.first_seed + effort.runs)):
@@ -102,7 +102,7 @@ def amir(effort: Effort, progress: Progress) -> Iterator[Check]:
 
 
 def herd(effort: Effort, progress: Progress) -> Iterator[Check]:
-    """n = 100, rho 0.7: slowdown with stale news, for the newest-32 window, then for any window and loss."""
+    """Herd effect at n = 100, rho 0.7: slowdown with stale entries, for several window sizes and loss rates."""
     options = Options(nodes=100, rho=0.7, seconds=effort.seconds, window=32)
     found = _outcomes("equal", options, ("none", "ours"), effort)
     yield Check("mean slowdown, window 32", interval([o.slowdown for o in found["ours"]]), 1.30)
@@ -119,7 +119,7 @@ def herd(effort: Effort, progress: Progress) -> Iterator[Check]:
 
 
 def preemption(effort: Effort, progress: Progress) -> Iterator[Check]:
-    """Delay saved against placement only."""
+    """The share of job delay that migration saves, compared with placement only."""
     for nodes, rho, fixed_s, bound in ((16, 0.8, 0.3, 0.35), (100, 0.7, 0.1, 0.80)):
         options = Options(nodes=nodes, rho=rho, seconds=effort.seconds, fixed_cost_s=fixed_s)
         found = _outcomes("equal", options, ("placement", "ours"), effort)
@@ -160,9 +160,9 @@ def ages(effort: Effort, progress: Progress) -> Iterator[Check]:
 
 
 def windows(effort: Effort, progress: Progress) -> Iterator[Check]:
-    """Age of entries at n = 100 with the newest W in a message, within 15 % of algorithms.md 3.2 either way.
+    """Entry ages at n = 100 with the newest W entries per message must be within 15 % of the reference values below.
 
-    The table was made 60 periods after a cold start, when the oldest entries of small windows still grow.
+    The reference was taken 60 periods after a cold start, when the oldest entries of small windows are still ageing.
     """
     for window, *table in ((8, 13.9, 51.0), (16, 8.5, 33.0), (32, 5.9, 17.0), (64, 4.9, 9.9)):
         found = _ages(100, GossipPlan(window=window, oldest=0, push_pull=False), 65, effort)
@@ -180,7 +180,7 @@ def windows(effort: Effort, progress: Progress) -> Iterator[Check]:
 
 
 def liar(effort: Effort, progress: Progress) -> Iterator[Check]:
-    """n = 16, rho 0.6, one node that always says it is idle and takes everything: no herd."""
+    """With n = 16, rho 0.6 and a node that always reports idle and accepts everything, balancing must do no harm."""
     options = Options(nodes=16, rho=0.6, seconds=effort.seconds / 2)
     found = _outcomes("liar", options, ("none", "ours"), effort)
     value = ratio_interval([o.slowdown for o in found["ours"]], [o.slowdown for o in found["none"]])

@@ -1,4 +1,4 @@
-"""What is given in a simulation: the machines, the network, and what happens to them."""
+"""The fixed inputs of a simulation: machines, network and faults."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ _JUMP_S = 1000.0
 
 
 class World(msgspec.Struct, frozen=True):
-    """The machines and the network. One entry per node in `speeds`, `cpus` and `memory` (bytes); nodes are
-    1..n.
-    """
+    """The machines and the network. One entry per node in `speeds`, `cpus` and `memory` (bytes); nodes are 1..n."""
 
     speeds: tuple[float, ...]
     cpus: tuple[float, ...] = ()
     memory: tuple[float, ...] = ()
     fixed_cost_s: float = 0.1  # a move freezes its process for this long ...
-    bytes_per_s: float = 100e6  # ... and its size over this
+    bytes_per_s: float = 100e6  # ... plus its size divided by this
     free_moves: bool = False
-    places: bool = True  # programs are started with mosrun, which asks where; otherwise at home, unasked
+    places: bool = True  # programs are placed by mosrun; otherwise they start at home
     place_cost_s: float = 0.0  # starting a program elsewhere
     loss: float = 0.0
     liars: tuple[int, ...] = ()  # nodes that always say they are idle, and take everything
-    babblers: tuple[int, ...] = ()  # nodes that say loads which cannot be
+    babblers: tuple[int, ...] = ()  # nodes that report impossible loads
     jumpers: tuple[int, ...] = ()  # nodes whose clock jumps back and forth
-    detect_s: float = 6.0  # until all know of a death; see `omsim target deaths`
+    detect_s: float = 6.0  # time until all nodes know of a crash; see `omsim target deaths`
 
 
 class Outage(msgspec.Struct, frozen=True):
-    """What happens to nodes for a while. A dead one loses what runs on it; one that is cut off reaches only those
-    cut off with it; the daemon of a stopped one stands still while its jobs go on.
+    """A temporary failure of some nodes.
+
+    "dead": they crash and lose their jobs. "cut": they reach only each other. "stopped": their daemons stall while
+    their jobs keep running.
     """
 
     at_s: float
@@ -46,7 +46,7 @@ class Outage(msgspec.Struct, frozen=True):
 
 
 def spoken(world: World, node: int, entries: tuple[Aged, ...], now: float) -> tuple[Aged, ...]:
-    """What a node really sends when its balancer wants to send these entries."""
+    """The entries a node actually sends, after falsification if it is one of the world's `liars` or `babblers`."""
     if node not in world.liars and node not in world.babblers:
         return entries
     load = _ABSURD[int(now) % len(_ABSURD)] if node in world.babblers else 0.0

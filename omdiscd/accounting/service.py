@@ -37,7 +37,7 @@ class NodeCounts(msgspec.Struct):
 
 
 class Accounting:
-    """A service (see `service.Service`)."""
+    """The accounting service (see `omdiscd.service.Service`)."""
 
     def __init__(self, node: Node, migration: Migration) -> None:
         self._node = node
@@ -47,12 +47,12 @@ class Accounting:
         migration.on_attempt(self._note)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
-        """Add the verbs."""
+        """Register the verb `report` and its peer verb."""
         verbs.add("report", self._report, "anyone")
         peer_verbs.add(PEER_VERB, self._asked)
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it: nodes are asked for each report."""
+        """Do nothing: each report queries the current members."""
 
     async def run(self) -> None:
         """Sample and store until cancelled."""
@@ -74,7 +74,7 @@ class Accounting:
             del facts["cause"], facts["error"]
             log.info("move.done", extra=facts)
         own = self._node.number
-        # Any user can name any number: only real nodes get a row.
+        # A user can request any node number, so only real nodes get a row.
         is_known = attempt.target == own or self._node.member(attempt.target) is not None
         self._counters.count_move(Key(attempt.uid, own, attempt.target if is_known else 0), attempt.cause)
 
@@ -120,10 +120,10 @@ class Accounting:
             return {"nodes": {str(only): await self._counts_of(only)}, "missing": {}}
         found: dict[str, Any] = {}
         missing: dict[str, str] = {}
-        turns = asyncio.Semaphore(ASKED_AT_ONCE)
+        slots = asyncio.Semaphore(ASKED_AT_ONCE)
 
         async def ask(node: int) -> None:
-            async with turns:
+            async with slots:
                 try:
                     found[str(node)] = await self._counts_of(node)
                 except MosixError as error:

@@ -1,6 +1,6 @@
 """The verb `config.get`: the configuration in force, and where each value comes from.
 
-Owns only the telling. Files are read again for it, so that a value changed since the start is seen as such.
+The files are read again on each request to find a value's origin.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from omprotocol.paths import Paths
 
 
 class ConfigVerbs:
-    """Answers about the configuration `config` that the daemon was started with."""
+    """Reports the `config` that the daemon was started with."""
 
     def __init__(self, config: Config, paths: Paths, service: AdminService) -> None:
         self._config = config

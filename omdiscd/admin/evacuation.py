@@ -1,7 +1,7 @@
-"""Emptying a node: expel all guests, bring all own processes home, drain.
+"""Emptying a node: expelling all guests, or bringing all of its own processes home.
 
-Owns what `expel`, `bring` and `drain` do and report. Moves belong to the service, not to the one who asked:
-somebody who stops waiting stops new moves from being started, and never cuts one off in the middle.
+Implements `expel`, `bring` and `drain`. The moves run in the service's tasks, not the caller's: if the caller
+disconnects, no new move starts, but none in progress is interrupted.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from omprotocol.timeouts import scaled
 
 MOVES_AT_ONCE = 4
 PASSES = 3
-"""A guest may arrive or fail while others leave; after so many passes the rest is reported."""
+"""Guests may arrive, or fail to leave, during a pass. Those left after this many passes are reported."""
 GONE_S = scaled(10.0)
 LOOK_S = 0.05
 
 
 async def nobody_listens(_body: dict[str, Any]) -> None:
-    """Progress for nobody."""
+    """A progress callback that discards the report."""
 
 
 class Evacuation:
@@ -36,10 +36,10 @@ class Evacuation:
     ) -> None:
         self._migration = migration
         self._spawn = spawn
-        self._places = asyncio.Semaphore(MOVES_AT_ONCE)
+        self._slots = asyncio.Semaphore(MOVES_AT_ONCE)
 
     async def expel(self, progress: Progress = nobody_listens) -> int:
-        """Send every guest away; returns how many left. Raises MosixError that names those who did not."""
+        """Send every guest home and return how many left. Raises MosixError if any remain."""
         return await self._empty(
             lambda: [guest.pid for guest in self._migration.guests()],
             lambda pid: self._migration.send_guest(pid, "home"),
@@ -48,7 +48,7 @@ class Evacuation:
         )
 
     async def bring(self, progress: Progress = nobody_listens) -> int:
-        """Bring every own process home; returns how many came. Raises MosixError that names the others."""
+        """Bring this node's processes home and return how many came. Raises MosixError if any remain away."""
 
         async def home(pid: int) -> None:
             await self._migration.move(pid, "home", nobody_listens)
@@ -69,7 +69,7 @@ class Evacuation:
             return [pid for pid in remaining() if pid not in moved]
 
         async def one(pid: int, total: int) -> None:
-            async with self._places:
+            async with self._slots:
                 outcome: list[MosixError] = []
                 await asyncio.shield(self._spawn(_keep_error(move(pid), outcome)))
             if outcome:
@@ -103,7 +103,7 @@ class Evacuation:
 
 
 async def _until(is_so: Callable[[], bool], deadline_s: float) -> None:
-    # The other node says that a process has moved a moment before its last trace here is gone.
+    # The other node reports a move as done shortly before this node stops listing the process.
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(deadline_s):
             while not is_so():

@@ -1,7 +1,6 @@
-"""What administration needs from the rest of the daemon, as interfaces.
+"""The interfaces through which administration uses membership, migration and the balancer.
 
-Owns the seams to membership, migration and the balancer, so that each can be written, replaced and tested
-alone. Contains no behaviour except the answers of a daemon that cannot migrate.
+They let each part be tested alone. The only implementation here is `NoMigration`.
 """
 
 from __future__ import annotations
@@ -19,9 +18,10 @@ Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class GuestHere:
-    """A process whose home is another node; `pid` is its PID on this machine, `home_pid` that at home.
+    """A guest on this node. `pid` is its PID on this machine, `home_pid` its PID on its home node.
 
-    `came_from` is the node it was on before, `hints` what that one's balancer told. Without `gid`, /proc has it.
+    `came_from` is the node it ran on before, `hints` what that node's balancer passed on. If `gid` is None, read it
+    from /proc.
     """
 
     pid: int
@@ -37,7 +37,7 @@ class GuestHere:
 
 @dataclass(frozen=True, slots=True)
 class ProcessAway:
-    """A process whose home is here and whose body runs on `node`, with its descendants, the `members`."""
+    """A process of this home node that runs on `node`. `members` are the PIDs of its descendants."""
 
     pid: int
     node: int
@@ -46,23 +46,23 @@ class ProcessAway:
 
     @property
     def family(self) -> tuple[int, ...]:
-        """The process and its members."""
+        """The PIDs of the process and its descendants."""
         return (self.pid, *self.members)
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """What the body of a process away uses; /proc here shows only what stayed at home."""
+    """The resource usage of a migrated process on its host; the local /proc shows only the deputy."""
 
     cpu_s: float
     rss_bytes: int
     run_delay_s: float = 0.0
     is_waiting: bool = False
-    """Its host cannot be reached, so it stands still there."""
+    """True while its host is unreachable, so that the process is paused there."""
 
 
 class MigrationControl(Protocol):
-    """The migration service as administration sees it. Nothing here may block the loop."""
+    """The part of the migration service that administration uses. No method may block the event loop."""
 
     def guests(self) -> Sequence[GuestHere]:
         """Guests on this node now."""
@@ -74,10 +74,10 @@ class MigrationControl(Protocol):
         """How often this local process has moved since it started; 0 for one that never did."""
 
     def cantmove(self, pid: int) -> Sequence[str]:
-        """Reasons in the words of openmosix.md 13.9 why the local process cannot move; empty when it can."""
+        """Why the local process cannot move, as openMosix's `cantmove` keywords; empty when it can."""
 
     async def usage(self, pid: int) -> Usage | None:
-        """What the body of a process away uses, None where that is not known. Has a deadline of its own."""
+        """The usage of a migrated process on its host, or None if unknown. Applies its own timeout."""
 
     async def move(
         self, pid: int, to: Destination, progress: Progress, hints: Hints | None = None
@@ -85,11 +85,11 @@ class MigrationControl(Protocol):
         """Move a process whose home is here. Returns when it runs there. Raises MosixError; cancellable."""
 
     async def send_guest(self, pid: int, to: Destination, hints: Hints | None = None) -> Mapping[str, Any]:
-        """Ask the guest's home to move it; the report of `move`, when it has left this node. Raises MosixError."""
+        """Ask the guest's home node to move it. Returns the report of `move` once it has left. Raises MosixError."""
 
 
 class NoMigration:
-    """A node on which nothing can migrate: no guests, nobody away."""
+    """The `MigrationControl` of a node without migration: no guests and no migrated processes."""
 
     def guests(self) -> Sequence[GuestHere]:
         return ()
@@ -116,7 +116,7 @@ class NoMigration:
 
 
 class ClusterView(Protocol):
-    """Membership as administration sees it."""
+    """The part of membership that administration uses."""
 
     @property
     def own_node(self) -> int:
@@ -126,13 +126,13 @@ class ClusterView(Protocol):
         """All configured nodes with their primary addresses, this one included, by number."""
 
     def address_of(self, node: int) -> str | None:
-        """The primary address of a configured node, None for one that is not; quick however many there are."""
+        """The primary address of a configured node, else None. Takes constant time."""
 
     def is_up(self, node: int) -> bool:
         """Whether the node is believed to be alive."""
 
     async def call(self, node: int, verb: str, args: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
-        """Ask a verb of another node. Raises MosixError (PeerUnreachable, PeerRefused) by the deadline."""
+        """Call a verb on another node. Raises MosixError (PeerUnreachable, PeerRefused) within `timeout_s`."""
 
 
 class LoadSource(Protocol):
@@ -147,4 +147,4 @@ class LoadSource(Protocol):
 
     @property
     def utilizability(self) -> int:
-        """Per cent; 100 x cpus is full."""
+        """The usable CPU capacity in per cent: 100 per CPU, less while the node is paging."""

@@ -1,8 +1,4 @@
-"""Facts about this machine from /proc: processors, memory, run queue, speed.
-
-Owns the reading of those files; every read is small and does not wait. Numbers only: filtering the load and
-telling others is done elsewhere.
-"""
+"""Facts about this machine from /proc: processors, memory, run queue, speed. All reads are small and quick."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from omdiscd.core.admin import MAX_SPEED, STANDARD_SPEED
 from omdiscd.core.admin_load import NodeLoad
 
 STANDARD_BOGOMIPS = 1992.0
-"""BogoMIPS of the standard processor, a 1 GHz Pentium III (openmosix.md 13.2)."""
+"""BogoMIPS of the standard processor, a 1 GHz Pentium III."""
 _BOGOMIPS = re.compile(r"^bogomips\s*:\s*([0-9.]+)", re.MULTILINE | re.IGNORECASE)
 _X86 = ("x86_64", "i386", "i486", "i586", "i686")
 
@@ -25,7 +21,7 @@ def cpu_count() -> int:
 
 
 def measured_speed(proc: Path = Path("/proc")) -> int:
-    """Speed of one processor in openMosix units, 1-65535, from BogoMIPS where these mean something."""
+    """Speed of one processor in openMosix units (1-65535): from BogoMIPS on x86, else the standard speed."""
     if os.uname().machine not in _X86:
         return STANDARD_SPEED
     try:
@@ -38,7 +34,7 @@ def measured_speed(proc: Path = Path("/proc")) -> int:
 
 
 def memory_bytes(proc: Path = Path("/proc")) -> tuple[int, int, int]:
-    """Logically free (with what can be freed), really free, and total memory."""
+    """Return (available, free, total) memory in bytes. Available memory includes reclaimable caches."""
     values: dict[str, int] = {}
     with open(f"{proc}/meminfo", "rb", buffering=0) as file:
         lines = file.read(512).decode().splitlines()

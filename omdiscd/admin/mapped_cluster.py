@@ -1,7 +1,6 @@
-"""The cluster as administration shows it: with a static map, the nodes that were never heard are there, too.
+"""Merges the static map with the live membership, for administration.
 
-Owns only the joining of the map with membership. A node that is configured and silent must be seen as such, not
-be missing.
+A node that is in the map but has never been heard from is then listed as down instead of missing.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from omprotocol.static_map import StaticMap
 
 
 class HeardCluster(Protocol):
-    """Membership as the daemon's node tells of it."""
+    """The live membership, as provided by `omdiscd.node.Node`."""
 
     @property
     def own_node(self) -> int:
@@ -23,23 +22,23 @@ class HeardCluster(Protocol):
 
     @property
     def number(self) -> int:
-        """The number it holds or wants."""
+        """The node number it holds or is claiming."""
 
     @property
     def address(self) -> str:
         """Its primary address."""
 
     def nodes(self) -> Sequence[tuple[int, str]]:
-        """All nodes that were heard, with their addresses, this one included."""
+        """All nodes heard from, including this one, with their addresses."""
 
     def member(self, node: int) -> MemberView | None:
-        """One other node."""
+        """The member with this number, or None."""
 
     def is_up(self, node: int) -> bool:
-        """Whether it is believed to be alive."""
+        """Whether the node is considered alive."""
 
     async def call(self, node: int, verb: str, args: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
-        """Ask it a verb. Raises MosixError."""
+        """Call a verb on another node. Raises MosixError."""
 
 
 class MappedCluster:

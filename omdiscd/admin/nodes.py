@@ -1,7 +1,7 @@
-"""Facts about nodes: own ones from this machine, others' from the nodes themselves.
+"""Load, speed and memory of nodes: read locally for this node, queried over the network for the others.
 
-Owns the record a node answers with, the deadline for asking, and a short memory so that a hundred readers of
-the hpc tree cost another node one question. What a peer answers is checked field by field.
+Answers are cached briefly, so that many readers of the hpc tree cause a single query. Every field of a peer's answer is
+validated.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ FACTS_VERB = "node.facts"
 ANSWER_S = scaled(2.0)
 """How long another node may take to answer before it counts as silent."""
 REMEMBER_S = 0.4
-"""How long an answer is given again without asking anew; below the period of a monitor."""
+"""How long an answer is cached; shorter than a monitor's refresh period."""
 REMEMBER_SILENCE_S = 2.0
 HEARD_S = 3.0
-"""What a node spread about itself counts for so long: three pulses."""
+"""How long gossiped facts stay valid: three pulses."""
 ASKED_AT_ONCE = 16
 MAX_REMEMBERED = 4096
 _MAX_FACT = 2**63 - 1
@@ -36,7 +36,10 @@ _MAX_FACT = 2**63 - 1
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """What a node says about itself. Load is raw (100 = one process on one standard CPU); memory in bytes."""
+    """A node's load, speed, memory and status.
+
+    Load is raw (100 = one process on one standard CPU); memory is in bytes.
+    """
 
     load: int
     speed: int
@@ -49,7 +52,7 @@ class NodeFacts:
 
 
 class Heard(Protocol):
-    """What a node spread about itself, and when by our clock (monotonic seconds)."""
+    """A node's gossiped facts. `born` is when they were measured, in this node's monotonic seconds."""
 
     @property
     def facts(self) -> NodeFacts: ...
@@ -73,7 +76,7 @@ def no_response(node: int) -> MosixError:
 
 
 def facts_from_plain(plain: Mapping[str, Any], node: int) -> NodeFacts:
-    """Check a peer's record. Raises MosixError `no-response` for one that makes no sense."""
+    """Validate a peer's answer. Raises MosixError `no-response` if it is malformed."""
     values: dict[str, int] = {}
     for name in FACT_NAMES:
         value = plain.get(name)
@@ -86,7 +89,7 @@ def facts_from_plain(plain: Mapping[str, Any], node: int) -> NodeFacts:
 
 
 class NodeQueries:
-    """Answers about any node by number. One per daemon."""
+    """Looks up `NodeFacts` by node number. One per daemon."""
 
     def __init__(
         self,
@@ -101,18 +104,18 @@ class NodeQueries:
         self._settings = settings
         self.measured_speed = measured_speed
         self._answer_s = answer_s
-        self._remembered: dict[int, tuple[float, NodeFacts | None]] = {}
-        self._asking: dict[int, asyncio.Lock] = {}
-        self._places = asyncio.Semaphore(ASKED_AT_ONCE)
+        self._cache: dict[int, tuple[float, NodeFacts | None]] = {}
+        self._query_locks: dict[int, asyncio.Lock] = {}
+        self._slots = asyncio.Semaphore(ASKED_AT_ONCE)
         self._heard: Callable[[int], Heard | None] = lambda _node: None
         self._changed_at: dict[int, float] = {}
 
     def use_load(self, load: LoadSource) -> None:
-        """Take the load from `load` from now on."""
+        """Replace the source of this node's load."""
         self._load = load
 
     def hear_from(self, heard: Callable[[int], Heard | None]) -> None:
-        """`heard` tells what a node spread about itself last."""
+        """Set the function that returns a node's latest gossiped facts."""
         self._heard = heard
 
     def own(self) -> NodeFacts:
@@ -131,24 +134,24 @@ class NodeQueries:
         )
 
     def own_plain(self) -> dict[str, Any]:
-        """Facts of this node as a peer gets them."""
+        """This node's facts as a dict, for a peer."""
         return asdict(self.own())
 
     async def facts(self, node: int) -> NodeFacts:
-        """Facts of a node, from that node. Raises MosixError (improper, not configured, no response)."""
+        """Query a node's facts. Raises MosixError for an invalid number, an unknown node or no response."""
         if not 0 <= node <= MAX_NODE:
             raise MosixError("improper-value", "Error: Improper node number", EXIT_USAGE)
         if node in (0, self._cluster.own_node):
             return self.own()
         if self._cluster.address_of(node) is None:
             raise not_configured(node)
-        async with self._asking.setdefault(node, asyncio.Lock()):
-            return await self._remembered_or_asked(node)
+        async with self._query_locks.setdefault(node, asyncio.Lock()):
+            return await self._cached_or_queried(node)
 
     async def table(self, may_be_heard: bool = False) -> list[dict[str, Any]]:
-        """Every configured node: number, address, up, and its facts in shown units where it answers.
+        """One row per configured node: number, address, whether it is up, and its facts (load in yardstick units).
 
-        With `may_be_heard` only nodes are asked that did not speak of themselves just now.
+        With `may_be_heard`, fresh gossip is used instead of querying the node.
         """
         yardstick = self._settings().sspeed
         known = await self.known_facts(may_be_heard)
@@ -190,8 +193,8 @@ class NodeQueries:
             raise
 
     def forget(self, node: int) -> None:
-        """Ask the node anew next time: something was changed there."""
-        self._remembered.pop(node, None)
+        """Invalidate the cached and gossiped facts of a node after a change there."""
+        self._cache.pop(node, None)
         self._changed_at[node] = time.monotonic()
 
     def _fresh(self, node: int) -> NodeFacts | None:
@@ -200,23 +203,23 @@ class NodeQueries:
             return None
         return heard.facts
 
-    async def _remembered_or_asked(self, node: int) -> NodeFacts:
-        known = self._remembered.get(node)
+    async def _cached_or_queried(self, node: int) -> NodeFacts:
+        known = self._cache.get(node)
         if known is not None:
             until, facts = known
             if time.monotonic() < until:
                 if facts is None:
                     raise no_response(node)
                 return facts
-        if len(self._remembered) >= MAX_REMEMBERED:
-            self._remembered.clear()
-            self._asking = {number: lock for number, lock in self._asking.items() if lock.locked()}
+        if len(self._cache) >= MAX_REMEMBERED:
+            self._cache.clear()
+            self._query_locks = {number: lock for number, lock in self._query_locks.items() if lock.locked()}
         try:
-            async with self._places:
+            async with self._slots:
                 plain = await self._cluster.call(node, FACTS_VERB, {}, self._answer_s)
             facts = facts_from_plain(plain, node)
         except MosixError:
-            self._remembered[node] = (time.monotonic() + REMEMBER_SILENCE_S, None)
+            self._cache[node] = (time.monotonic() + REMEMBER_SILENCE_S, None)
             raise no_response(node) from None
-        self._remembered[node] = (time.monotonic() + REMEMBER_S, facts)
+        self._cache[node] = (time.monotonic() + REMEMBER_S, facts)
         return facts

@@ -1,7 +1,7 @@
-"""Moving a job of `mosrun` as soon as its program runs.
+"""Moves a job started by `mosrun` as soon as it has exec'd its program.
 
-Owns the wait between mosrun's request and its exec. A job that ends, or never becomes the program, is
-forgotten after a while. The result for a job that was sent to a named node is kept for mosrun to ask.
+A job that exits, or does not exec within EXEC_S, is dropped. For a job sent to a named node, the result is kept until
+mosrun can query it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MAX_WAITING = 1024
 
 
 class Placement:
-    """Jobs that wait for their exec."""
+    """The jobs that are waiting for their exec."""
 
     def __init__(self, migration: MigrationControl) -> None:
         self._migration = migration
@@ -36,7 +36,7 @@ class Placement:
         self._results: dict[int, tuple[int, asyncio.Future[str]]] = {}
 
     def begin(self, who: ProcessIdentity, before: str, to: Destination) -> Awaitable[None]:
-        """`after_exec`, to be run as a task; from now on `result` waits for it."""
+        """Register a placement for `result`, and return the awaitable that performs it (`after_exec`)."""
         result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         if to != "balance":
             self._results.pop(who.pid, None)
@@ -54,7 +54,7 @@ class Placement:
         return place()
 
     async def result(self, pid: int, caller: Caller) -> str:
-        """Wait for the placement of one of the caller's jobs: why it stays at home, or "". Raises MosixError."""
+        """Wait for the placement of a caller's job. Return why it stays at home, or "" if not. Raises MosixError."""
         if pid not in self._results:
             raise MosixError("no-such-process", f"No placement of process {pid} is known.", EXIT_NOT_FOUND)
         owner, result = self._results[pid]
@@ -72,7 +72,7 @@ class Placement:
             return "too many jobs start at once."
         self._waiting += 1
         try:
-            if await self._has_become_the_program(who, before):
+            if await self._wait_for_exec(who, before):
                 await self._migration.move(who.pid, to, nobody_listens)
         except MosixError as error:
             if error.code in ("no-such-process", "ended"):
@@ -84,7 +84,7 @@ class Placement:
             self._waiting -= 1
         return ""
 
-    async def _has_become_the_program(self, who: ProcessIdentity, before: str) -> bool:
+    async def _wait_for_exec(self, who: ProcessIdentity, before: str) -> bool:
         deadline = time.monotonic() + EXEC_S
         while time.monotonic() < deadline:
             stat = process_facts.read_stat(who.pid)

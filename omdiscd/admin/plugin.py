@@ -1,7 +1,4 @@
-"""Administration and the hpc tree as one service of the daemon.
-
-Owns how they are hooked into the composition root; what they do is elsewhere.
-"""
+"""Plugs administration and the hpc tree into the daemon as one service."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
 
 
 class Administration:
-    """A service (see `service.Service`). Without `migration` nothing moves and nobody is a guest."""
+    """The administration service (see `omdiscd.service.Service`). Without `migration`, nothing can move."""
 
     def __init__(self, node: Node, migration: MigrationControl | None = None, load: LoadSource | None = None) -> None:
         self._node = node
@@ -59,7 +56,7 @@ class Administration:
                 tasks.create_task(serve_hpc(self._node.paths.hpc_dir, self.service, version_text()), name="hpc tree")
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it: nodes are asked when somebody wants to know."""
+        """Do nothing: nodes are queried on demand."""
 
 
 def version_text() -> str:

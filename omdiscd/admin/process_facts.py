@@ -1,7 +1,6 @@
-"""Facts about single processes of this machine from /proc: identity, owner, parents, program.
+"""Facts about local processes from /proc: identity, owner, ancestors, program.
 
-Owns the reading and parsing of `/proc/PID/stat`. A process that ends while it is looked at is "no such
-process", never an exception of another kind.
+A process that exits while it is being read gives `no-such-process`, never another exception.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from omprotocol.job_mark import JOB_VARIABLE
 _ENVIRONMENT_LIMIT_BYTES = 1 << 17
 _JOB_MARK = b"\0" + JOB_VARIABLE.encode() + b"="
 MAX_PARENTS = 64
-"""How far up the family settings are looked for."""
+"""How many ancestors are searched for inherited settings."""
 
 
 class ProcessStat(NamedTuple):
@@ -31,7 +30,7 @@ class ProcessStat(NamedTuple):
 
 
 def no_such_process(pid: int) -> MosixError:
-    """The error for a PID that nobody has."""
+    """The error for a PID that does not exist."""
     return MosixError("no-such-process", f"No such process ({pid}).", EXIT_NOT_FOUND)
 
 
@@ -50,7 +49,7 @@ def read_stat(pid: int) -> ProcessStat:
 
 
 def owner(pid: int) -> int:
-    """Effective uid of a process; root's when nobody may look into it. Raises `no-such-process`."""
+    """The effective uid of a process, or 0 if it is not dumpable. Raises `no-such-process`."""
     try:
         return os.stat(f"/proc/{pid}").st_uid if pid > 0 else _refuse(pid)
     except OSError:
@@ -70,7 +69,7 @@ def all_owners(pid: int) -> frozenset[int]:
 
 
 def program(pid: int) -> str:
-    """What identifies the program a process runs; empty when that cannot be read."""
+    """The device and inode of the process's executable; empty if unreadable."""
     try:
         found = quiet_stat(f"/proc/{pid}/exe")
     except OSError:
@@ -79,7 +78,7 @@ def program(pid: int) -> str:
 
 
 def image(pid: int) -> str:
-    """What changes with every exec, even of the same program: the program and where its stack begins."""
+    """A value that changes with every exec, even of the same program: the executable and the stack address."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as stat:
             fields = stat.read(4096).rpartition(b")")[2].split()
@@ -109,12 +108,12 @@ def job_of(pid: int) -> int:
 
 
 def exists(pid: int) -> bool:
-    """Whether this PID is somebody now."""
+    """Whether a process with this PID exists."""
     return pid > 0 and os.path.exists(f"/proc/{pid}")
 
 
 def process_of(pid: int) -> int:
-    """The process that a thread belongs to; file system requests carry thread numbers. Raises MosixError."""
+    """The thread group id of a thread; FUSE requests carry thread ids. Raises MosixError."""
     try:
         with open(f"/proc/{pid}/status", "rb") as status:
             for line in status.read(4096).splitlines():
@@ -126,7 +125,7 @@ def process_of(pid: int) -> int:
 
 
 def parents(pid: int) -> Iterator[ProcessIdentity]:
-    """The parents of a process, nearest first, at most MAX_PARENTS; fewer when one ends meanwhile."""
+    """The ancestors of a process, nearest first, at most MAX_PARENTS; fewer if one exits meanwhile."""
     try:
         parent = read_stat(pid).parent
         for _ in range(MAX_PARENTS):

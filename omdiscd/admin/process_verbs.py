@@ -1,7 +1,7 @@
-"""Processes of this node for those who cannot look themselves: the list, nice values, signals, sending guests away.
+"""Verbs for clients without local access to processes: list, renice, signal, and send a guest away.
 
-Owns the check that a user may steer a process, for orders that the daemon carries out with its own rights. It is as
-strict as the kernel: a process with any other uid about it, as setuid programs have, is not the user's.
+The daemon acts with its own privileges, so this module checks permissions. A process belongs to a user only if all its
+uids are that user's, which excludes setuid programs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from omprotocol.process_page import Wanted, page_of
 from omprotocol.process_rows import FIRST_ORDINARY_UID, ProcessLook, ProcessRow, as_plain
 
 MAX_TOLD = 600
-"""Rows of one answer, which must fit a frame between nodes even when every command is as long as it may be."""
+"""Rows per answer. The answer must fit in one frame between nodes even if every command has the maximum length."""
 MAX_FILTER = 200
 SIGNALS = {name: getattr(signal, name) for name in ("SIGTERM", "SIGKILL", "SIGSTOP", "SIGCONT", "SIGHUP", "SIGINT")}
 
@@ -35,8 +35,8 @@ class ProcessVerbs:
     def __init__(self, processes: ProcessSettings, send_guest: Callable[[int, Destination], None]) -> None:
         self._processes = processes
         self._send_guest = send_guest
-        self._look = ProcessLook()
-        self._looking = asyncio.Lock()
+        self._sampler = ProcessLook()
+        self._sampler_lock = asyncio.Lock()
 
     def register(self, verbs: Registry) -> None:
         """Add the verbs."""
@@ -46,12 +46,12 @@ class ProcessVerbs:
         verbs.add("guest.send", self._send, "owner")
 
     async def _table(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        """The first `count` processes that match, in order, or the one of `pid`; how many match, and who has any."""
+        """The first `count` matching processes in order, or only `pid`; also the totals and the list of users."""
         is_for_sending = args.get("guests") == "only"
         places = {row["pid"]: row for row in await self._processes.listing(args.get("cantmove") is True)}
-        async with self._looking:
+        async with self._sampler_lock:
             rows = await asyncio.to_thread(
-                lambda: [_as_seen_by(caller, row, is_for_sending) for row in self._look.rows(places)]
+                lambda: [_as_seen_by(caller, row, is_for_sending) for row in self._sampler.rows(places)]
             )
         if "pid" in args:
             page = [row for row in rows if row.pid == whole(args, "pid")]
@@ -87,7 +87,7 @@ class ProcessVerbs:
         try:
             fd = os.pidfd_open(pid)
             try:
-                # Judged with the descriptor open: from here on the number cannot become another process.
+                # Check with the pidfd open, so that the signal cannot reach a process that reuses the PID.
                 check_steering(caller, args)
                 signal.pidfd_send_signal(fd, SIGNALS[name])
             finally:
@@ -97,7 +97,7 @@ class ProcessVerbs:
         return {"pid": pid, "signal": name}
 
     async def _send(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        """Ask for a guest to go `home` or where it is best (`balance`); returns before it has gone."""
+        """Start sending a guest `home` or to the best node (`balance`); returns without waiting."""
         pid, to = check_steering(caller, args), args.get("to")
         if to != "home" and to != "balance":
             raise MosixError("improper-value", "A guest can only be sent to 'home' or 'balance'.", EXIT_USAGE)
@@ -106,7 +106,7 @@ class ProcessVerbs:
 
 
 def check_steering(caller: Caller, args: dict[str, Any]) -> int:
-    """The PID of `args`, when it is still the process begun at `start` and the caller may steer it.
+    """Return the `pid` argument if that process has the start time `start` and the caller may control it.
 
     Raises MosixError `no-such-process` or `permission`.
     """
@@ -143,9 +143,10 @@ def _wanted(args: dict[str, Any]) -> Wanted:
 
 
 def _as_seen_by(caller: Caller, row: ProcessRow, is_for_sending: bool) -> ProcessRow:
-    """Arguments may hold secrets: strangers get the name of the program only, and can search for no more.
+    """Restrict a row to what the caller may see and do.
 
-    A guest is steered at its home, but may be sent away from here.
+    Arguments may hold secrets, so other users can see and search only the program's name. A guest is controlled from
+    its home node, but may be sent away from here.
     """
     why_not = f"is a guest: steer it at its home, node {row.guest}" if row.guest and not is_for_sending else ""
     why_not = why_not or _why_not(caller, frozenset({row.uid}))

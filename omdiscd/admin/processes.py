@@ -1,7 +1,7 @@
-"""Settings and whereabouts of single processes, and who may change them.
+"""Per-process settings (lock, allowed nodes, decay) and the location of processes.
 
-Owns the rules table of this node at run time: it finds owners and parents, carries settings on to children
-whose parents end, and forgets the dead. Owners steer their own processes, administrators all.
+Maintains this node's rules table: children inherit their parent's settings and keep them when it exits, and exited
+processes are removed. Owners may change their own processes, administrators all.
 """
 
 from __future__ import annotations
@@ -25,15 +25,17 @@ from omprotocol.rhythm import next_beat
 log = logging.getLogger(__name__)
 
 CARRY_ON_S = 1.0
-"""How often settings are carried on to new children. A parent that ends sooner is known to them by the mark of
-mosrun; what it set through the hpc tree is not.
+"""How often settings are copied to new children.
+
+If a parent exits sooner, its children are matched through mosrun's environment variable; settings it made through the
+hpc tree are not inherited.
 """
 MAX_ASKED = 256
-"""Processes away whose use is asked for in one listing."""
+"""The most migrated processes whose usage is queried for one listing."""
 
 
 def not_yours(pid: int) -> MosixError:
-    """The error for somebody else's process."""
+    """The error for a process of another user."""
     return MosixError("permission", f"Permission denied: process {pid} belongs to another user.", EXIT_REFUSED)
 
 
@@ -46,7 +48,7 @@ class ProcessSettings:
         self._stored = load_rules(state_dir)
         self._table = ProcessRulesTable(self._stored)
         self._known: set[ProcessIdentity] = set()
-        self._looking = asyncio.Lock()
+        self._survey_lock = asyncio.Lock()
 
     def rules(self, pid: int) -> ProcessRules:
         """Rules in force for a process, own or inherited. Raises MosixError `no-such-process`."""
@@ -66,7 +68,7 @@ class ProcessSettings:
         return rules
 
     def check_owner(self, pid: int, uid: int, is_admin: bool) -> None:
-        """Raise MosixError unless `uid` may steer the process.  A set-user-ID program is not its caller's alone."""
+        """Raise MosixError unless `uid` may control the process. A setuid program does not belong to its caller."""
         if {process_facts.owner(pid), *process_facts.all_owners(pid)} != {uid} and not is_admin:
             raise not_yours(pid)
 
@@ -91,17 +93,16 @@ class ProcessSettings:
         return 0
 
     def has_moved(self, pid: int, _report: Mapping[str, Any]) -> None:
-        """Send the process the signal it wants when it has moved (`sigmig`)."""
+        """After a move, send the process the signal it asked for (`sigmig`)."""
         with contextlib.suppress(MosixError, ProcessLookupError):  # it has ended meanwhile
             if wanted := self.rules(pid).sigmig:
                 os.kill(pid, wanted)
 
     async def listing(self, with_cantmove: bool) -> list[dict[str, Any]]:
-        """One row per process of this node for `mps`: where, nmigs, lock, use of those away, and cantmove; `guest`
-        is the home of a process that is not of this node, `home_pid` its PID there; `jail_of` is that home for
-        every process in a guest's jail, its descendants included.
+        """One row per local process for `mps`: location, nmigs, lock, usage if migrated, and optionally cantmove.
 
-        Reasons are looked for in a thread, since that reads much of /proc.
+        For a guest, `guest` is its home node and `home_pid` its PID there. `jail_of` is that home node for every
+        process in a guest's jail. The cantmove reasons are collected in a thread, because that reads much of /proc.
         """
         away = {pid: process for process in self._migration.away() for pid in process.family}
         locked = self._locked()
@@ -126,7 +127,7 @@ class ProcessSettings:
             if usage is not None:
                 row |= {"cpu_s": usage.cpu_s, "rss_bytes": usage.rss_bytes, "waiting": usage.is_waiting}
         if with_cantmove:
-            async with self._looking:
+            async with self._survey_lock:
                 await asyncio.to_thread(self._add_reasons, rows)
         return rows
 
@@ -148,10 +149,10 @@ class ProcessSettings:
             except MosixError:
                 row["cantmove"] = []
             except OSError:
-                row["cantmove"] = ["system"]  # not even root may look into it
+                row["cantmove"] = ["system"]  # not even root may inspect it
 
     async def run(self) -> None:
-        """Carry settings on, forget the dead, and store it, until cancelled. Idle while nobody has settings."""
+        """Update and store the rules table periodically, until cancelled. Idle while the table is empty."""
         try:
             while True:
                 await next_beat(CARRY_ON_S)
@@ -172,7 +173,7 @@ class ProcessSettings:
             log.warning("admin.rules_not_stored", extra={"path": str(self._state_dir), "error": error.strerror})
 
     def carry_on(self) -> None:
-        """Give inherited settings to children as their own, and drop settings of processes that ended."""
+        """Copy inherited settings to new children, and drop the settings of processes that have exited."""
         stats = {}
         for pid in process_facts.all_pids():
             try:

@@ -1,6 +1,6 @@
-"""Keeps the settings of single processes across restarts of the daemon, in one file below the state directory.
+"""Stores per-process settings across daemon restarts, in `processes.json` in the state directory.
 
-Owns `processes.json`. It is good for one boot of the machine; what is torn, old or strange counts as none.
+The file is valid for one boot; a damaged or outdated file is treated as empty.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class _Stored(msgspec.Struct):
 
 
 def load_rules(state_dir: Path) -> RulesByProcess:
-    """What was stored during this boot. Blocks briefly; call it before the loop runs."""
+    """Load the rules stored during this boot. Blocks briefly; call it before the event loop runs."""
     path = state_dir / FILE_NAME
     try:
         stored = msgspec.json.decode(path.read_bytes(), type=_Stored)
@@ -41,8 +41,8 @@ def load_rules(state_dir: Path) -> RulesByProcess:
 
 
 def save_rules(state_dir: Path, rules: RulesByProcess) -> None:
-    """Store them atomically. Blocks for one write without a sync. Raises OSError."""
+    """Store the rules atomically. Blocks for one write without a sync. Raises OSError."""
     path = state_dir / FILE_NAME
-    beside = path.with_suffix(".new")
-    beside.write_bytes(msgspec.json.encode(_Stored(boot_id(), [(*who, one) for who, one in rules.items()])))
-    os.replace(beside, path)
+    draft = path.with_suffix(".new")
+    draft.write_bytes(msgspec.json.encode(_Stored(boot_id(), [(*who, one) for who, one in rules.items()])))
+    os.replace(draft, path)

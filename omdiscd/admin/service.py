@@ -1,7 +1,6 @@
-"""Administration of one node, put together: settings, node facts, process settings, evacuation.
+"""The administration of one node: settings, node facts, process settings and evacuation.
 
-Owns the settings in force and their storing, and the tasks of administration. Everything that changes the
-node on somebody's order goes through here, whether it came by control socket, hpc tree or another node.
+Every administrative change goes through here, whether it comes from the control socket, the hpc tree or another node.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from omprotocol.rhythm import next_beat
 log = logging.getLogger(__name__)
 
 SAMPLE_S = 1.0
-_SAID = {
+_LOG_MESSAGES = {
     ("stay", True): "automatic process-migration from this node disabled",
     ("stay", False): "automatic process-migration from this node re-enabled",
     ("lstay", True): "auto-migration of local-processes disabled",
@@ -71,7 +70,7 @@ class AdminService:
         self.processes = ProcessSettings(migration, state_dir)
         self.placement = Placement(migration)
         self.find_node: Callable[[str], int] = _no_names
-        """The node with an address or a host name. Raises MosixError."""
+        """Returns the number of the node with an address or a host name. Raises MosixError."""
         self._evacuation = Evacuation(migration, self._spawn)
 
     @property
@@ -80,11 +79,11 @@ class AdminService:
         return admin.in_force(self._settings)
 
     def start_with(self, config: OpenmosixConfig) -> None:
-        """Let the original's configuration file override stored settings; for the start of the daemon."""
+        """Apply openmosix.config on top of the stored settings, at daemon start."""
         self._settings = apply_to(self._settings, config)
 
     def use_load(self, load: LoadSource) -> None:
-        """Take the load of this node from `load` from now on."""
+        """Replace the source of this node's load."""
         self._load = load
         self.nodes.use_load(load)
 
@@ -94,7 +93,7 @@ class AdminService:
         return admin.shown_speed(self._settings, self.measured_speed)
 
     def speed_is(self, measured: int) -> None:
-        """Take what was measured from now on; the listeners hear of it."""
+        """Set the measured speed and notify the listeners."""
         self.measured_speed = self.nodes.measured_speed = measured
         for listener in self._listeners:
             listener(self.settings)
@@ -104,44 +103,44 @@ class AdminService:
         self._listeners.append(listener)
 
     def change(self, name: str, value: object) -> bool:
-        """Set one value and store it; True when it was so already. Raises MosixError."""
+        """Set and store one value. Returns True if it already had that value. Raises MosixError."""
         return self._accept(admin.change(self._settings, name, value), name)
 
     def change_decay(self, interval_s: object, slow: object, fast: object) -> bool:
-        """Set the decay of statistics; True when it was so already. Raises MosixError."""
+        """Set the decay parameters. Returns True if they already had these values. Raises MosixError."""
         return self._accept(admin.change_decay(self._settings, interval_s, slow, fast), "setdecay")
 
     async def expel(self, progress: Progress = nobody_listens) -> int:
-        """Accept no more guests and send all away; returns how many left. Raises MosixError for the rest."""
+        """Set `block`, send all guests home and return how many left. Raises MosixError if any remain."""
         self.change("block", True)
         gone = await self._evacuation.expel(progress)
         log.info("all guests evacuated and no further guests allowed in")
         return gone
 
     async def bring(self, progress: Progress = nobody_listens) -> int:
-        """Keep own processes here and bring those away home. Raises MosixError for those that cannot come."""
+        """Set `lstay` and bring this node's processes home. Raises MosixError if any remain away."""
         self.change("lstay", True)
         home = await self._evacuation.bring(progress)
         log.info("all local processes brought home and will not auto-migrate away")
         return home
 
     async def drain(self, progress: Progress = nobody_listens) -> int:
-        """Like expel, but remembered as the node's role until `undrain`. Raises MosixError for the rest."""
+        """Like `expel`, but sets `drain`, which lasts until `undrain`. Raises MosixError if any guests remain."""
         self.change("drain", True)
         return await self._evacuation.expel(progress)
 
     async def stop(self, progress: Progress = nobody_listens) -> int:
-        """Take no part in the cluster until `stopped` is unset: guests leave, own processes come home.
+        """Take no part in the cluster until `stopped` is unset: expel the guests and bring processes home.
 
-        Returns how many moved. Raises MosixError for the rest; the node is stopped nevertheless.
+        Returns how many moved. Raises MosixError if some could not move; the node is stopped even then.
         """
         self.change("stopped", True)
         return await self._evacuation.expel(progress) + await self._evacuation.bring(progress)
 
     def start_move(self, pid: int, to: Destination) -> None:
-        """Begin to move a process of this node and return at once; its end is logged.
+        """Start moving a local process in the background; the result is logged.
 
-        Raises MosixError when it is known now that it cannot be: `unmovable`, `no-such-node`, no process.
+        Raises MosixError for failures known in advance: `unmovable`, `no-such-node`, `no-such-process`.
         """
         process_facts.read_stat(pid)
         self._check_destination(to)
@@ -155,7 +154,7 @@ class AdminService:
         self._spawn(_log_error(move(), pid))
 
     def start_move_of_guest(self, pid: int, to: Destination) -> None:
-        """Begin to send a guest somewhere and return at once; its end is logged. Raises MosixError."""
+        """Start moving a guest in the background; the result is logged. Raises MosixError."""
         self._check_destination(to)
         if all(guest.pid != pid for guest in self.migration.guests()):
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
@@ -167,7 +166,7 @@ class AdminService:
         if isinstance(to, int) and not self.cluster.is_up(to):
             raise no_response(to)
         who = process_facts.read_stat(pid).identity
-        # Looked at now: once the answer is on its way, the process may become the program at any moment.
+        # Read the image now: the process may exec as soon as it gets our answer.
         self._spawn(self.placement.begin(who, process_facts.image(pid), to))
 
     def clear_statistics(self, pid: int) -> None:
@@ -176,17 +175,17 @@ class AdminService:
             listener(pid)
 
     def on_clear(self, listener: Callable[[int], None]) -> None:
-        """Call `listener` with a PID whose statistics shall start anew."""
+        """Call `listener` with the PID whenever a process's statistics are cleared."""
         self._clear_listeners.append(listener)
 
     def end_file_connections(self) -> None:
-        """End what other nodes have open here over MFS; they may connect anew. Raises MosixError without MFS."""
+        """Close all MFS connections to this node; clients may reconnect. Raises MosixError without MFS."""
         if self._end_files is None:
             raise MosixError("no-mfs", "This node serves no files over MFS.", EXIT_FAILED)
         self._end_files()
 
     def end_files_with(self, end: Callable[[], None]) -> None:
-        """Let `end` end the connections of MFS."""
+        """Set the function that `end_file_connections` calls."""
         self._end_files = end
 
     async def run(self, ready: asyncio.Event | None = None) -> None:
@@ -210,7 +209,7 @@ class AdminService:
         async def owned() -> None:
             try:
                 await work
-            except Exception:  # it was begun on a request: in the task group it would end the daemon
+            except Exception:  # a request's failure must not reach the task group, which would stop the daemon
                 log.exception("admin.move_failed")
 
         return self._tasks.create_task(owned(), name="admin move")
@@ -228,8 +227,8 @@ class AdminService:
             message = f"{name}: could not be stored below {self._state_dir} ({error.strerror}); nothing changed"
             raise MosixError("not-stored", message, EXIT_FAILED) from None
         self._settings = change.settings
-        said = _SAID.get((name, bool(getattr(change.settings, name, None))))
-        log.info(said or f"{name} changed")
+        log_message = _LOG_MESSAGES.get((name, bool(getattr(change.settings, name, None))))
+        log.info(log_message or f"{name} changed")
         if name in ("overheads", "mfscosts"):
             log.warning("%s is stored, but has no effect: the balancer measures what a move costs", name)
         for listener in self._listeners:

@@ -1,7 +1,6 @@
-"""Keeps the administrator's settings across restarts, in one small file below the state directory.
+"""Stores the administrator's settings across restarts, in `admin.json` in the state directory.
 
-Owns `admin.json`. A torn, missing or strange file gives defaults and a warning, never a daemon that does not
-start. Writes are whole or not at all.
+A missing or damaged file gives the defaults and never keeps the daemon from starting. Writes are atomic.
 """
 
 from __future__ import annotations
@@ -36,9 +35,9 @@ def load_settings(state_dir: Path) -> AdminSettings:
 def save_settings(state_dir: Path, settings: AdminSettings) -> None:
     """Store settings atomically. Blocks for one small write without a sync. Raises OSError."""
     path = state_dir / FILE_NAME
-    beside = path.with_suffix(".new")
+    draft = path.with_suffix(".new")
     text = json.dumps(to_plain(settings), indent=1) + "\n"
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644)
+    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644)
     with os.fdopen(descriptor, "w") as out:
         out.write(text)
-    os.replace(beside, path)
+    os.replace(draft, path)

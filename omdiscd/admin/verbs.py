@@ -1,7 +1,7 @@
-"""The verbs of administration, for the control socket and for other nodes.
+"""The administration verbs of the control socket and the peer protocol.
 
-Owns reading their arguments and nothing else: what they do is in the service. A verb with a `node` is passed
-on to that node, which trusts the asking node to have checked that its user is an administrator.
+This module parses arguments; `AdminService` does the work. A verb with a `node` argument is forwarded to that node,
+which trusts the forwarding node to have checked that the user is an administrator.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from omprotocol.timeouts import scaled
 
 REMOTE_SETTING_S = scaled(10.0)
 REMOTE_EVACUATION_S = 3600.0
-"""Emptying a node takes as long as its processes are large; the asker may leave sooner."""
+"""Long, because emptying a node takes time in proportion to process size. The caller may disconnect earlier."""
 PEER_VERB = "admin.do"
 
 Action = Callable[[dict[str, Any], Progress], Awaitable[dict[str, Any]]]
@@ -188,7 +188,7 @@ async def _no_progress(_body: dict[str, Any]) -> None:
 
 
 def whole(args: dict[str, Any], name: str, default: int | None = None) -> int:
-    """A whole number among the arguments. Raises MosixError `bad-request`."""
+    """Return the integer argument `name`. Raises MosixError `bad-request`."""
     value = args.get(name, default)
     if isinstance(value, bool) or not isinstance(value, int):
         raise MosixError("bad-request", f"{name}: a whole number is expected.", EXIT_USAGE)

@@ -1,1 +1,1 @@
-"""The balancer in the daemon: what it is told about this machine, and what is done of what it says."""
+"""Connects the `balancer` package to the daemon: samples this machine and carries out the commands."""

@@ -1,7 +1,4 @@
-"""What migration asks the balancer: where a program belongs, what to tell the next host, what speaks against a move.
-
-Owns the questions that wait for the core's answer.  Decides nothing.
-"""
+"""The migration service's queries to the balancer: placement, hints for the next host, objections to a move."""
 
 from __future__ import annotations
 
@@ -25,12 +22,14 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 PLACE_S = scaled(15.0)
-"""Longer than the core waits for all the nodes it asks."""
+"""Longer than the core's timeouts for all the nodes it asks."""
 
 
 class Advice:
-    """A `migration.Advisor` over one core; `feed` hands it an event and carries out what it commands, `notice_ends`
-    tells it who has ended since the last tick.
+    """Implements `omdiscd.migration.Advisor` with a `BalancerCore`.
+
+    `feed` gives the core an event and carries out its commands. `notice_ends` reports the processes that have exited
+    since the last tick.
     """
 
     def __init__(
@@ -45,11 +44,11 @@ class Advice:
         self._admin = administration
         self._migration = migration
         self._feed = feed
-        self._notice_ends = notice_ends
+        self._report_exits = notice_ends
         self._waiting: dict[int, asyncio.Future[Placed]] = {}
 
     async def place(self, pid: int) -> Placed:
-        """The node where this process of here, which has just started, is best off, and the lease it has there."""
+        """Choose the best node for a local process that has just started; returns the node and the lease."""
         settings = self._core.settings
         if settings.stay or settings.lstay:
             return Placed(self._core.node)
@@ -60,7 +59,7 @@ class Advice:
         answer = self._waiting.get(pid)
         if answer is None:
             answer = self._waiting[pid] = asyncio.get_running_loop().create_future()
-            self._notice_ends()
+            self._report_exits()
             self._feed(PlaceWanted(pid, resident_bytes(pid), allowed))
         try:
             async with asyncio.timeout(PLACE_S):
@@ -71,13 +70,13 @@ class Advice:
             self._waiting.pop(pid, None)
 
     def placed(self, command: Place) -> None:
-        """The core has answered."""
+        """Pass the core's answer to the waiting `place` call."""
         answer = self._waiting.get(command.token)
         if answer is not None and not answer.done():
             answer.set_result(Placed(command.node, command.ask_id))
 
     def hints(self, pid: int) -> Hints:
-        """What the next host shall know of a process that runs here."""
+        """The history and settings of a process here, for the balancer of its next host."""
         guest = next((guest for guest in self._migration.guests() if guest.pid == pid), None)
         known = guest.hints if guest is not None else _of_rules(self._rules(pid))
         tracked = self._core.processes.tracked.get(pid)
@@ -95,7 +94,7 @@ class Advice:
         return "" if to == self._core.node or rules.allows(to) else f"its user does not allow node {to}"
 
     def came_home(self, pid: int, host: int, hints: Hints) -> None:
-        """A host has sent a process of ours back into its place."""
+        """Tell the core that a host has sent one of our processes home."""
         self._feed(came_home(pid, self._core.node, host, hints, self._core.settings.speed))
 
     def _rules(self, pid: int) -> ProcessRules:

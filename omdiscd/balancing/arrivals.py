@@ -1,4 +1,4 @@
-"""What the core is told of a process that has come here: a guest, or our own that a host sent back into its place."""
+"""Builds the `GuestArrived` event for a guest, or for a local process that has returned home."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from omdiscd.balancing.sampler import cpu_used_s
 
 
 def guest_arrived(guest: GuestHere) -> GuestArrived:
-    """Its counters in /proc begin at zero here: what it used before is told by the hints."""
+    """The event for a guest. Its /proc counters start at zero here; its earlier CPU time comes from the hints."""
     hints = guest.hints
     return GuestArrived(
         pid=guest.pid,
@@ -24,7 +24,10 @@ def guest_arrived(guest: GuestHere) -> GuestArrived:
 
 
 def came_home(pid: int, own_node: int, host: int, hints: Hints, speed: int) -> GuestArrived:
-    """Its counters here go on where they stood when it left, so that part is not told twice."""
+    """The event for a returned process.
+
+    Its /proc counters still hold the CPU time from before it left, so that is subtracted.
+    """
     before_s = cpu_used_s(pid) * relative_speed(speed)
     return GuestArrived(
         pid=pid,

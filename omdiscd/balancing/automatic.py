@@ -41,7 +41,10 @@ NO_LISTS = Selection()
 
 
 def is_part_of_openmosix(seen: Seen, names: Collection[str] = ()) -> bool:
-    """Whether it is the daemon, one of its helpers or one of the commands. `names`: see `exempt_reason`."""
+    """Whether the process is the daemon, one of its helpers or an openMosix command.
+
+    For `names` see `exempt_reason`.
+    """
     return seen.command in OWN or any(
         name in COMMANDS or _OWN_MODULE.fullmatch(name) for name in (seen.command, *names)
     )

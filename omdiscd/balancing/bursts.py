@@ -1,7 +1,7 @@
-"""Noticing between two ticks that many processes have just been started, for the price of one small read.
+"""Cheaply detects between two ticks that many processes have just started.
 
-/proc/loadavg tells how many tasks want to run, on the whole machine, and the PID given out last, in our namespace.  The
-first alone rises with other containers, the second with every script: a burst is both.  Source: proc_loadavg(5).
+/proc/loadavg gives the number of runnable tasks on the whole machine and the last PID allocated in our namespace. The
+first alone rises with other containers, the second with every script; in a burst both rise. Source: proc_loadavg(5).
 """
 
 from __future__ import annotations
@@ -10,18 +10,18 @@ import os
 from typing import Final
 
 BURST: Final = 3
-"""So many more processes."""
+"""The increase in processes that counts as a burst."""
 
 
 class Bursts:
-    """Compares each look with the one before.  `fd`: /proc/loadavg, which stays the caller's."""
+    """Compares each reading with the previous one. `fd` is an open /proc/loadavg, which the caller closes."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
         self._running, self._last_pid = self._read()
 
     def has_begun(self) -> bool:
-        """Whether there was one since this was asked last.  Raises OSError."""
+        """Whether a burst has started since the last call. Raises OSError."""
         running, last_pid = self._running, self._last_pid
         self._running, self._last_pid = self._read()
         return min(self._running - running, abs(self._last_pid - last_pid)) >= BURST

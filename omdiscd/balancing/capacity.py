@@ -1,5 +1,6 @@
-"""What this node has to offer: processors (or the quota of them) and memory (or the limit of it), as the daemon may
-use them.  A node in a container or a virtual cluster is as large as its control group lets it be.
+"""The CPUs and memory available to this node.
+
+In a container or a virtual cluster, the cgroup's CPU quota and memory limit determine the node's size.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from omdiscd.admin.machine import memory_bytes
 from omdiscd.balancing.cgroups import groups_of, read_file
 
 BELIEVED_S = 5.0
-"""For how long the size of the node is taken for what it was; what is in use is looked at each time."""
+"""How long the limits are cached. Memory usage is read every time."""
 _UNLIMITED_BYTES = 1 << 60
 
 
 class MemoryLimit(NamedTuple):
-    """What one of our control groups may use; `version` is that of its hierarchy."""
+    """The memory limit of one of our cgroups; `version` is the cgroup version."""
 
     bytes: float
     directory: Path
@@ -26,7 +27,7 @@ class MemoryLimit(NamedTuple):
 
     @property
     def used_bytes(self) -> float:
-        """Without pages of files, which the kernel drops when it needs room."""
+        """Memory in use, excluding the page cache, which the kernel can reclaim."""
         name, prefix = ("memory.usage_in_bytes", "total_") if self.version == 1 else ("memory.current", "")
         counted = dict(line.split() for line in read_file(self.directory, "memory.stat").splitlines())
         cache = sum(float(counted.get(f"{prefix}{kind}_file", 0)) for kind in ("active", "inactive"))
@@ -34,25 +35,25 @@ class MemoryLimit(NamedTuple):
 
 
 class Capacity:
-    """The size of this node, asked for every second."""
+    """The node's CPU and memory limits, cached."""
 
     def __init__(self) -> None:
-        self._looked_s = float("-inf")
+        self._read_at_s = float("-inf")
         self._processors = processors()
         self._limits: list[MemoryLimit] = []
 
     def look(self, now_s: float) -> None:
-        """Read the limits again when they are old."""
-        if now_s - self._looked_s >= BELIEVED_S:
-            self._looked_s, self._processors, self._limits = now_s, processors(), memory_limits()
+        """Reread the limits if the cached values have expired."""
+        if now_s - self._read_at_s >= BELIEVED_S:
+            self._read_at_s, self._processors, self._limits = now_s, processors(), memory_limits()
 
     @property
     def processors(self) -> float:
-        """See `processors`."""
+        """The CPUs available to this node."""
         return self._processors
 
     def memory(self) -> tuple[float, float]:
-        """See `memory`."""
+        """Return (total, used) memory in bytes."""
         return memory(self._limits)
 
 
@@ -63,7 +64,7 @@ def processors() -> float:
 
 
 def memory(limits: Sequence[MemoryLimit]) -> tuple[float, float]:
-    """(total, used) bytes; used is what cannot be had by dropping caches."""
+    """Return (total, used) memory in bytes, within the tightest limit. Reclaimable caches do not count as used."""
     available, _free, total = memory_bytes()
     tightest = min((limit for limit in limits if limit.bytes < total), default=None)
     if tightest is not None:
@@ -72,7 +73,7 @@ def memory(limits: Sequence[MemoryLimit]) -> tuple[float, float]:
 
 
 def memory_limits() -> list[MemoryLimit]:
-    """Those of our control groups and their parents, as far as visible."""
+    """The memory limits of our cgroups and their visible ancestors."""
     found = []
     for directory in groups_of("self", "memory"):
         limit = read_file(directory, "memory.limit_in_bytes")

@@ -8,8 +8,9 @@ from pathlib import Path
 
 
 def groups_of(pid: int | str, controller: str) -> list[Path]:
-    """The group of process `pid` (or "self") in the hierarchy of `controller` ("" is version 2), then its parents as
-    far as they are visible. Empty if there is no such hierarchy or process.
+    """The cgroup of process `pid` (or "self") for `controller` ("" means cgroup v2), then its visible ancestors.
+
+    Empty if there is no such hierarchy or process.
     """
     return _groups_in(read_file(f"/proc/{pid}", "cgroup"), controller)
 

@@ -1,7 +1,7 @@
-"""Whether the machine under this node gives it the CPU it is supposed to have.
+"""Detects whether this node gets the CPU time it should. Pure.
 
-A node in a virtual machine or a busy test machine gets less than its processors or its quota say, and so do its
-neighbours: then nobody's promise of CPU can be judged by what a process gets there.  Pure.
+A node in a virtual machine or on a busy test machine gets less than its CPUs or quota suggest, and so do its
+neighbours. Slow progress of a process on another host is then no evidence against that host.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from collections.abc import Iterable
 from balancer.events import ProcessSample
 
 KEPT = 0.7
-"""Of the old average, at each tick."""
+"""The weight of the old average at each tick."""
 ENOUGH = 0.75
 
 
 class Delivery:
-    """An average over the last ticks; one per daemon."""
+    """A moving average of CPU time received against CPU time due. One per daemon."""
 
     def __init__(self) -> None:
         self._before: dict[int, tuple[float, float]] = {}
@@ -24,7 +24,7 @@ class Delivery:
         self._got = self._due = 0.0
 
     def observe(self, samples: Iterable[ProcessSample], cpus: float, now: float) -> None:
-        """Take a tick's samples: what they got, and what they should have got of `cpus`."""
+        """Add a tick's samples: the CPU time they got, and what `cpus` CPUs should have given them."""
         current = {sample.pid: (sample.cpu_s, sample.run_delay_s) for sample in samples}
         both = [(self._before[pid], current[pid]) for pid in current.keys() & self._before.keys()]
         elapsed = now - self._at if self._at is not None else 0.0
@@ -36,5 +36,5 @@ class Delivery:
 
     @property
     def is_short(self) -> bool:
-        """True when this node gets clearly less than it should."""
+        """True if this node gets clearly less CPU time than it should."""
         return self._got < ENOUGH * self._due

@@ -1,6 +1,6 @@
-"""The verb `explain`: why a process is where it is, by the balancer of the node on which it runs.
+"""The verb `explain`: why a process runs where it does.
 
-Owns asking that node about a process that is away: only the balancer there decides about it.
+For a migrated process the request is forwarded to its host, whose balancer decides about it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ANSWER_S = scaled(5.0)
 
 
 class Explained(msgspec.Struct, frozen=True):
-    """An explanation as it is told: the PID on the node that gives it, lines for people, and the terms behind.
+    """The answer to `explain`: the PID on the answering node, readable lines, and the trace terms.
 
     `reason`: why the process stays where it is, as in the first line; empty when it is to move.
     """
@@ -38,7 +38,7 @@ class Explained(msgspec.Struct, frozen=True):
 
 
 class Explaining:
-    """Answers for one node."""
+    """Serves `explain` on one node."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Explaining:
         facts: ProcessFactsOfHere,
         why_off: Callable[[], str],
     ) -> None:
-        """`why_off` says why this node moves nothing by itself, if there is more to it than the switch stay."""
+        """`why_off` returns why automatic migration is off, for any reason other than the `stay` switch."""
         self._core = core
         self._node = node
         self._migration = migration
@@ -61,11 +61,11 @@ class Explaining:
         peer_verbs.add(PEER_VERB, self._explain_guest)
 
     async def _explain(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        pid, node = _asked(args)
+        pid, node = _parse_args(args)
         away = next((process for process in self._migration.away() if pid in process.family), None)
         if away is None:
             identity = process_facts.read_stat(pid).identity
-            here = self._of_here(pid, node)
+            here = self._explain_local(pid, node)
             here.text[1:1] = self._migration.recalls.history(pid, identity.start_ticks, time.monotonic())
             return _plain(here)
         host = away.node
@@ -74,12 +74,12 @@ class Explaining:
             return _plain(Explained(pid, [f"It runs on node {host}: {reason}."], [], reason))
         answer = await self._node.call_peer(host, PEER_VERB, {"pid": pid, "node": node}, ANSWER_S)
         try:
-            told = msgspec.convert(answer, Explained)
+            remote = msgspec.convert(answer, Explained)
         except msgspec.ValidationError as error:
             raise MosixError("bad-answer", f"Node {host} sent an explanation that cannot be read: {error}.") from None
-        where = f"It runs on node {host}, as process {told.pid} there"
-        first = f"{where}, and stays: {told.reason}." if told.reason else " ".join([f"{where}.", *told.text[:1]])
-        return _plain(Explained(pid, [first, *self._why_it_left(pid), *told.text[1:]], told.terms, told.reason))
+        where = f"It runs on node {host}, as process {remote.pid} there"
+        first = f"{where}, and stays: {remote.reason}." if remote.reason else " ".join([f"{where}.", *remote.text[:1]])
+        return _plain(Explained(pid, [first, *self._why_it_left(pid), *remote.text[1:]], remote.terms, remote.reason))
 
     def _why_it_left(self, pid: int) -> list[str]:
         last = self._core.ring.last_about(pid)
@@ -89,13 +89,13 @@ class Explaining:
         return [f"The balancer sent it away {ago_s:.0f} s ago ({last.outcome.text}): {last.decision.choice.why}."]
 
     async def _explain_guest(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
-        pid, node = _asked(args)
+        pid, node = _parse_args(args)
         for guest in self._migration.guests():
             if (guest.home, guest.home_pid) == (peer.node, pid):
-                return _plain(self._of_here(guest.pid, node))
+                return _plain(self._explain_local(guest.pid, node))
         raise MosixError("no-such-process", f"Process {pid} of node {peer.node} is not here.", EXIT_NOT_FOUND)
 
-    def _of_here(self, pid: int, node: int | None) -> Explained:
+    def _explain_local(self, pid: int, node: int | None) -> Explained:
         now = time.monotonic()
         explanation = self._core.explain(pid, node, now)
         obstacles, cure = self._facts.obstacles(pid, now) if pid not in self._core.departures else ([], "")
@@ -110,7 +110,7 @@ def _plain(explained: Explained) -> dict[str, Any]:
     return plain
 
 
-def _asked(args: dict[str, Any]) -> tuple[int, int | None]:
+def _parse_args(args: dict[str, Any]) -> tuple[int, int | None]:
     pid, node = args.get("pid"), args.get("node")
     if not isinstance(pid, int) or (node is not None and not isinstance(node, int)):
         raise MosixError("bad-request", "A PID, and perhaps a node number, are expected.")

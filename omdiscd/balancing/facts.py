@@ -1,7 +1,7 @@
-"""What the balancer must know of each busy process of this machine: what it used, and what speaks against a move.
+"""Builds the balancer's `ProcessSample` for each busy local process: its usage and any reasons not to move it.
 
-Joins the sampler's sweep with the users' rules, the guests and the survey's reasons, which are asked for a while
-apart since they cost more.
+Combines the sampler's data with per-process rules, the guest list and the `cantmove` survey. Survey results are cached,
+because they are expensive.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ REASONS_FOR_S = 5.0
 REFUSED_FOR_S = 30.0
 ARRIVING_S = 5.0
 MAX_SURVEYS = 16
-"""Processes whose reasons are looked for in one tick; the others wait for the next."""
+"""Processes surveyed per tick; the others wait for a later one."""
 
 
 class ProcessFactsOfHere:
-    """Remembers reasons for a while; one per daemon."""
+    """Samples local processes and caches their reasons not to move. One per daemon."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class ProcessFactsOfHere:
         self._held: dict[int, float] = {}
 
     def refused(self, pid: int, reason: str, now: float, code: str = "") -> None:
-        """A move failed with this error code: leave the process alone for a while, or until its next program."""
+        """Record a failed move, so that the process is left alone for a while or until its next exec."""
         self._failed.note(pid, _program(pid), reason, code, now, is_guest=self.is_guest(pid))
 
     def is_guest(self, pid: int) -> bool:
@@ -61,17 +61,17 @@ class ProcessFactsOfHere:
         return pid in self._guests
 
     def new_guests(self) -> list[GuestHere]:
-        """Guests that have come since this was last asked."""
+        """The guests that have arrived since the last call."""
         before = self._guests
         self._guests = {guest.pid: guest for guest in self._migration.guests()}
         return [guest for pid, guest in self._guests.items() if pid not in before]
 
     def keep(self, pid: int) -> None:
-        """This process is being suspended: it is told all the same, with the memory it has now."""
+        """Keep reporting a process that is being suspended, with its current memory size."""
         self._held[pid] = resident_bytes(pid)
 
     def forget(self, pid: int) -> None:
-        """It goes on, or has ended."""
+        """Undo `keep`: the process has resumed or exited."""
         self._held.pop(pid, None)
 
     @property
@@ -107,7 +107,7 @@ class ProcessFactsOfHere:
         return samples
 
     def obstacles(self, pid: int, now: float) -> tuple[list[str], str]:
-        """What keeps the balancer from moving this process, busy or not, as of now; and what its user can do."""
+        """Return the reasons that keep the balancer from moving this process now, and advice for its user."""
         guests = self._migration.guests()  # also those that have come since the last tick
         guest = next((one for one in guests if one.pid == pid), None)
         if guest is None and guest_group(pid) is not None:
@@ -118,7 +118,7 @@ class ProcessFactsOfHere:
             found, cure = [listed(reasons)], advice(pid, reasons[0])
         elif failure := self._failed.veto(pid, now):
             found = [failure]
-        rules = self._rules(pid) if guest is None else _wishes(guest.hints)
+        rules = self._rules(pid) if guest is None else _rules_from_hints(guest.hints)
         if rules is not None and rules.lock:
             found.append(LOCKED)
         if entry is not None and (exempt := self._exempt(entry, DesktopClients().server_of(pid))):
@@ -143,7 +143,7 @@ class ProcessFactsOfHere:
         own_node: int,
         members: Collection[int],
     ) -> ProcessSample:
-        rules = self._rules(entry.pid) if guest is None else _wishes(guest.hints)
+        rules = self._rules(entry.pid) if guest is None else _rules_from_hints(guest.hints)
         return ProcessSample(
             pid=entry.pid,
             home=guest.home if guest is not None else own_node,
@@ -163,7 +163,9 @@ class ProcessFactsOfHere:
         )
 
     def _serves_a_move(self, entry: Seen, uptime: float) -> bool:
-        """Whether it is ours, or was just started by a shim: a tool, or a copy whose lease counts for it as yet."""
+        """Whether the process is part of a move: one of ours, a tool a shim started, or a restored process whose lease
+        still counts.
+        """
         is_new = age_s(entry, uptime) < ARRIVING_S
         return entry.command in OWN or (is_new and self._sampler.command_of(entry.parent) in OWN)
 
@@ -176,7 +178,7 @@ class ProcessFactsOfHere:
     def _vetoes(
         self, entry: Seen, now: float, may_ask: bool, desktop: DesktopClients
     ) -> tuple[tuple[str, ...], str, int]:
-        """Reasons against a move, the desktop server that it uses, and 1 if a survey was made for that."""
+        """Return the reasons against a move, the desktop server it uses, and the number of surveys made (0 or 1)."""
         key = (entry.pid, entry.start_ticks)
         known = self._reasons.get(key)
         if known is not None and (now - known[0] < REASONS_FOR_S or not may_ask):
@@ -195,15 +197,15 @@ class ProcessFactsOfHere:
 
 
 def _program(pid: int) -> Hashable | None:
-    """Changes when the process starts another program or the PID is used again; None when it has ended."""
+    """A key that changes on exec or PID reuse; None if the process has exited."""
     try:
         return read_facts(pid).start_ticks, layout_of(pid)
     except ProcessVanished:
         return None
 
 
-def _wishes(hints: Hints) -> ProcessRules:
-    """What home told of a guest's settings; which nodes it may go to, home says when it is asked to move it."""
+def _rules_from_hints(hints: Hints) -> ProcessRules:
+    """A guest's settings, from its hints. Its allowed nodes are checked by its home node when a move is requested."""
     return ProcessRules(hints.locked, hints.decay, hints.own_rate, hints.own_interval_s)
 
 

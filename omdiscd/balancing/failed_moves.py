@@ -14,7 +14,10 @@ from migrated.criu.error import PASSING_FAILURES
 
 LONGEST_PAUSE_S: Final = 3600.0
 _TRIES: Final = {"criu-failed": 1, "dump-failed": 1, "guest-failed": 2, "timeout": 2, "internal": 2}
-"""By error code: after how many such failures the reason counts as lasting.  A restore may fail for the other node."""
+"""By error code: the number of failures after which the cause counts as permanent.
+
+A restore may fail because of the target.
+"""
 
 
 @dataclass(frozen=True)
@@ -26,14 +29,14 @@ class _Failure:
 
 
 class FailedMoves:
-    """The last failed move of each process of this machine.  `pause_s`: after a failure that may pass."""
+    """The last failed move of each local process. `pause_s` is the delay after a transient failure."""
 
     def __init__(self, pause_s: float) -> None:
         self._pause_s = pause_s
         self._known: dict[int, _Failure] = {}
 
     def note(self, pid: int, program: Hashable, reason: str, code: str, now: float, *, is_guest: bool) -> None:
-        """A move has failed.  A guest is never given up, since it must be able to leave: its pause doubles instead."""
+        """Record a failed move. A guest must be able to leave, so it is never given up on: its delay doubles."""
         count = self._known[pid].count if pid in self._known else 0
         tries = _TRIES.get(code) if program is not None else None
         pause_s = self._pause_s

@@ -12,13 +12,13 @@ from balancer.vector import Aged, LoadEntry, VectorError, decode, encode
 
 MAX_BYTES = 1300
 NEWS_LOAD = 0.25
-"""Processes by which the load must have changed for others to be told at once."""
+"""A change of load, in processes, that is announced immediately."""
 NEWS_MEMORY = 0.02
-"""The same for free memory, as a part of all."""
+"""The same for free memory, as a fraction of the total."""
 
 
 class LoadGossip:
-    """A `GossipPayload` over one BalancerCore; `deliver` takes what arrived, `flags` are added to the own entry."""
+    """A `GossipPayload` for a `BalancerCore`. `deliver` gets received vectors; `flags` are added to our entry."""
 
     def __init__(
         self, core: BalancerCore, deliver: Callable[[VectorReceived, float], None], flags: Callable[[], int]
@@ -27,31 +27,31 @@ class LoadGossip:
         self._deliver = deliver
         self._flags = flags
         self.refused = 0
-        self._told: LoadEntry | None = None
+        self._last_sent: LoadEntry | None = None
 
     def encode_own(self, now: float) -> bytes:
-        """Our own entry, for everybody."""
+        """Encode this node's entry, for a pulse to all members."""
         if self._core.gossip.entry is None or self._core.settings.quiet:
             return b""
         self._core.announcer.publish(now)
         entries = self._flagged(self._core.gossip.own_entry(now))
-        self._told = entries[0][0]
+        self._last_sent = entries[0][0]
         return encode(self._core.node, entries)
 
     def has_news(self) -> bool:
-        """Whether a decision of another node could be a different one by now."""
-        core, told = self._core, self._told
-        if core.gossip.entry is None or told is None:
+        """Whether this node's state has changed enough to affect another node's decisions."""
+        core, last_sent = self._core, self._last_sent
+        if core.gossip.entry is None or last_sent is None:
             return core.gossip.entry is not None
         return (
-            abs(core.load() - told.load) >= NEWS_LOAD
-            or abs(core.mem_free() - told.mem_free) >= NEWS_MEMORY * core.mem_total
-            or (core.settings.speed, core.settings.cpus) != (told.speed, told.cpus)
-            or core.gossip.entry.flags | self._flags() != told.flags
+            abs(core.load() - last_sent.load) >= NEWS_LOAD
+            or abs(core.mem_free() - last_sent.mem_free) >= NEWS_MEMORY * core.mem_total
+            or (core.settings.speed, core.settings.cpus) != (last_sent.speed, last_sent.cpus)
+            or core.gossip.entry.flags | self._flags() != last_sent.flags
         )
 
     def encode_vector(self, now: float) -> bytes:
-        """The newest entries we have, for one member."""
+        """Encode the newest entries, for gossip to one member."""
         if self._core.gossip.entry is None or self._core.settings.quiet:
             return b""
         self._core.announcer.publish(now)
@@ -63,12 +63,12 @@ class LoadGossip:
         return data
 
     def _flagged(self, entries: list[Aged]) -> list[Aged]:
-        """The same with our flags in the first one, which is our own."""
+        """Add the daemon's flags to the first entry, which is this node's."""
         (own, age_s), *others = entries
         return [(msgspec.structs.replace(own, flags=own.flags | self._flags()), age_s), *others]
 
     def absorb(self, sender: int, payload: bytes, now: float) -> None:
-        """Take what another node sent; nonsense is counted and dropped."""
+        """Handle a received payload; a malformed one is counted and dropped."""
         if not payload:
             return
         try:

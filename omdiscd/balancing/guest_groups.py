@@ -29,5 +29,5 @@ def guest_cpu_s(pid: int) -> float:
         name, _, value = line.partition(" ")
         if name == "usage_usec":
             return int(value) / 1e6
-    # The freezer of cgroup v1 keeps no account.
+    # The cgroup v1 freezer does no CPU accounting.
     return sum(cpu_used_s(member, with_children=True) for member in guest_members(pid))

@@ -1,7 +1,7 @@
-"""Facts of other nodes from the load vectors they send anyway, for tables that ask about all nodes at once.
+"""Derives `NodeFacts` from gossiped load entries, so that a table of all nodes needs no queries. Pure.
 
-Owns the way from a vector to the facts of administration, and the bits that the daemon adds to its own vector: two
-switches the balancer has no use for, and a count of migrations, by which others see that there are new ones. Pure.
+Also defines the flags that the daemon adds to its entry: two switches that the balancer ignores, and a migration
+counter from which other nodes see that there are new moves.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _STATUS = (
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What a node said, by our clock when (monotonic seconds), and how many migrations it counts (modulo COUNTS)."""
+    """A node's gossiped facts, their time by our monotonic clock, and its migration count modulo COUNTS."""
 
     facts: NodeFacts
     born: float
@@ -40,12 +40,12 @@ class Heard:
 
 
 def added_flags(settings: AdminSettings, moves: int) -> int:
-    """The bits of the daemon in the flags of its own vector."""
+    """The flag bits that the daemon adds to its load entry."""
     return settings.nomfs * NOMFS | settings.stopped * STOPPED | moves % COUNTS << COUNT_SHIFT
 
 
 def heard_of(entry: LoadEntry, born: float) -> Heard:
-    """The facts in a vector that is not absurd. Memory that could be freed is not told: `rmem` is `mem`."""
+    """Convert a valid load entry. It holds only one figure for free memory, so `rmem` equals `mem`."""
     status = admin_status.CONFIGURED | admin_status.UP
     for flag, bit in _STATUS:
         status |= bit if entry.flags & flag else 0

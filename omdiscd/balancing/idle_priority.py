@@ -22,7 +22,7 @@ SLICE = "openmosix.slice"
 V1_GROUP = "openmosix-idle"
 _SYSTEMCTL_S = scaled(10.0)
 _IDLE_VALUES = {"cpu.idle": "1", "cpu.weight": "1", "cpu.shares": "2"}
-"""By file; the first that exists is used. cpu.idle came with Linux 5.15."""
+"""The idle value for each control file; the first that exists is used. cpu.idle needs Linux 5.15."""
 
 
 class IdlePriority:
@@ -75,7 +75,7 @@ class IdlePriority:
 
 
 def _group_for(pid: int) -> Path | None:
-    """The group whose weight is that of the guest, made if need be; None if the guest is gone. Raises OSError."""
+    """The cgroup that sets the guest's CPU weight, created if needed. None if the guest is gone. Raises OSError."""
     if version_1 := groups_of(pid, "cpu"):
         jail = next((group for group in version_1 if group.name.startswith(_JAIL_PREFIX)), None)
         return jail or _move_below(version_1[0], guest_members(pid))
@@ -93,7 +93,7 @@ def _group_for(pid: int) -> Path | None:
 
 
 def _move_below(present: Path, members: Iterable[int]) -> Path:
-    """In version 1 only a guest with a CPU quota has a group of its own for the CPU: the others share one."""
+    """Move guests into a shared idle cgroup. In cgroup v1 only a guest with a CPU quota has a cpu cgroup of its own."""
     group = present if present.name == V1_GROUP else present / V1_GROUP
     group.mkdir(mode=0o755, exist_ok=True)
     for pid in set(members) - set(map(int, read_file(group, "cgroup.procs").split())):
@@ -103,7 +103,7 @@ def _move_below(present: Path, members: Iterable[int]) -> Path:
 
 
 def _make_idle(group: Path) -> str:
-    """Returns the value that `_restore` needs."""
+    """Make the cgroup idle and return its previous weight, for `_restore`."""
     if group.name == SLICE:
         weight = "idle" if read_file(group, "cpu.idle") == "1" else read_file(group, "cpu.weight") or "100"
         try:

@@ -21,11 +21,11 @@ from omprotocol.rhythm import next_beat
 log = logging.getLogger(__name__)
 POLL_S = 1.0
 RETRY_S = 30.0
-"""Between two attempts to send away a guest that could not leave."""
+"""The delay before another attempt to send away a guest that could not leave."""
 
 
 class Lending:
-    """Lending of the node `node`; does nothing but undo an earlier lending unless `form.lend` is set."""
+    """Implements lending for `node`. Unless `form.lend` is set, it only resets priorities left by an earlier daemon."""
 
     def __init__(self, node: int, form: BalancingForm, migration: MigrationControl, run_dir: Path) -> None:
         self.is_on = form.lend
@@ -47,7 +47,7 @@ class Lending:
         return f"Node {self._node} takes no guests: it is a workstation that its owner is using."
 
     def observe(self, processes: ProcessTable, now: float) -> None:
-        """Take the busy processes after a tick of the balancer."""
+        """Update the owner's activity from the process table, after a balancer tick."""
         if not self.is_on:
             return
         was_active, demands = self.is_owner_active, self._owner_demands(processes)
@@ -60,7 +60,7 @@ class Lending:
             log.info("lending.owner_gone")
 
     async def run(self) -> None:
-        """Look after the guests until cancelled."""
+        """Lower the guests' priority or send them home, until cancelled."""
         await asyncio.to_thread(self._priority.reset)
         while self.is_on:
             guests = [guest.pid for guest in self._migration.guests() if guest.home != self._node]
@@ -69,14 +69,14 @@ class Lending:
             if self.is_owner_active and (leaving := [pid for pid in guests if pid not in self._retry_at]):
                 # At idle priority on a busy machine a guest would stay frozen for minutes while it is saved.
                 await asyncio.to_thread(self._priority.reset)
-                turns = asyncio.Semaphore(MOVES_AT_ONCE)
-                await asyncio.gather(*(self._send_home(pid, turns) for pid in leaving))
+                slots = asyncio.Semaphore(MOVES_AT_ONCE)
+                await asyncio.gather(*(self._send_home(pid, slots) for pid in leaving))
             else:
                 await asyncio.to_thread(self._priority.lower, guests)
             await next_beat(POLL_S)
 
-    async def _send_home(self, pid: int, turns: asyncio.Semaphore) -> None:
-        async with turns:
+    async def _send_home(self, pid: int, slots: asyncio.Semaphore) -> None:
+        async with slots:
             try:
                 await self._migration.send_guest(pid, "home")
             except (MosixError, OSError) as error:
@@ -84,7 +84,7 @@ class Lending:
         self._retry_at[pid] = time.monotonic() + RETRY_S
 
     def _owner_demands(self, processes: ProcessTable) -> dict[int, float]:
-        """CPUs wanted, by PID, by everything but guests, their descendants and openMosix itself."""
+        """The CPU demand by PID of everything but guests, their descendants and openMosix itself."""
         # A process of this node that came home as a guest of its own node is the owner's, too.
         own_groups = {None, *(guest_group(one.pid) for one in self._migration.guests() if one.home == self._node)}
         return {

@@ -1,6 +1,6 @@
-"""Carries out what the balancer's core commands: questions to other nodes, moves, suspensions.
+"""Carries out the balancer's commands: lease requests, moves and suspensions.
 
-Every command that can fail comes back to the core as an event that says so.
+The result of a lease request or a move, success or failure, goes back to the core as an event.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from omprotocol.timeouts import scaled
 log = logging.getLogger(__name__)
 RELEASE_TIMEOUT_S = scaled(2.0)
 UNKNOWN_MS = -1.0
-"""What a move cost that did not tell: nothing is learned from it."""
+"""The freeze time of a move that reported none; the cost model ignores it."""
 
 
 class Orders:
-    """`feed` hands the core an event. Commands that come before `tasks` is set are not carried out."""
+    """Runs commands as tasks; `feed` gives the core an event. Commands are dropped until `tasks` is set."""
 
     def __init__(
         self,
@@ -57,13 +57,13 @@ class Orders:
         self._feed = feed
 
     def carry_out(self, commands: list[Command]) -> None:
-        """Begin; returns at once."""
+        """Start the commands and return immediately."""
         for command in commands:
             match command:
                 case AskLease():
                     self._spawn(self._ask_lease(command), "ask lease")
                 case ReleaseLease(node=node, ask_id=ask_id):
-                    self._spawn(self._tell_release(node, ask_id), "release lease")
+                    self._spawn(self._release_lease(node, ask_id), "release lease")
                 case StartMove():
                     self._spawn(self._move(command), f"move {command.pid}")
                 case HoldProcess():
@@ -93,7 +93,7 @@ class Orders:
             reason = str(error)
         self._feed(LeaseAnswered(ask_id=ask_id, node=node, granted=granted, load=load, reason=reason))
 
-    async def _tell_release(self, node: int, ask_id: int) -> None:
+    async def _release_lease(self, node: int, ask_id: int) -> None:
         try:
             await self._node.call_peer(node, "lease-release", {"ask_id": ask_id}, RELEASE_TIMEOUT_S)
         except MosixError as error:
@@ -107,7 +107,7 @@ class Orders:
             if self._facts.is_guest(pid):
                 report = dict(await self._migration.send_guest(pid, command.node, hints))
             else:
-                report = dict(await self._migration.move(pid, command.node, _nobody, hints))
+                report = dict(await self._migration.move(pid, command.node, _no_progress, hints))
         except (MosixError, OSError, TimeoutError) as error:
             reason = str(error) or type(error).__name__
             self._facts.refused(pid, reason, time.monotonic(), error.code if isinstance(error, MosixError) else "")
@@ -130,5 +130,5 @@ class Orders:
             self._facts.forget(pid)
 
 
-async def _nobody(_body: dict[str, Any]) -> None:
+async def _no_progress(_body: dict[str, Any]) -> None:
     return None

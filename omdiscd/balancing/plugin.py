@@ -1,6 +1,6 @@
-"""The balancer as a service of the daemon: feeds the pure core with facts and carries out its commands.
+"""The balancer as a service of the daemon: feeds `BalancerCore` with samples and carries out its commands.
 
-Owns the clock tick and the verbs.  Every decision is the core's.
+This module provides the tick and the verbs; the core makes all decisions.
 """
 
 from __future__ import annotations
@@ -64,14 +64,14 @@ log = logging.getLogger(__name__)
 TICK_S = 1.0
 LOOKS_PER_TICK = 4
 NEW_CROWD_S = 6.0
-"""A crowd that has just come up is looked at more often: the sooner it is known to last, the sooner it spreads."""
+"""An overload younger than this is sampled more often, so that a lasting one is recognised and spread sooner."""
 ASK_S = scaled(1.0)
 PLACE_LEASE_S = scaled(10.0)
-"""A program moves to its place as soon as it runs."""
+"""The lease of a new program, which moves as soon as it has exec'd."""
 
 
 class Balancing:
-    """A service (see `service.Service`)."""
+    """The balancing service (see `omdiscd.service.Service`)."""
 
     def __init__(self, node: Node, administration: Administration, migration: Migration, form: BalancingForm) -> None:
         self._node = node
@@ -91,7 +91,7 @@ class Balancing:
         node.use_gossip(LoadGossip(self.core, self._vector, self._added_flags))
         self._admin.on_change(lambda _settings: self._feed(SettingsChanged(self._settings())))
         self._admin.on_clear(lambda pid: self._feed(ClearStatistics(pid)))
-        advice = Advice(self.core, administration.service, migration, self._feed, self._notice_ends)
+        advice = Advice(self.core, administration.service, migration, self._feed, self._report_exits)
         self._orders = Orders(node, migration, self._facts, advice, self._feed)
         migration.take_advice_of(advice)
 
@@ -110,7 +110,7 @@ class Balancing:
             self._orders.tasks = tasks
             tasks.create_task(self._away.run(), name="usage of processes away")
             tasks.create_task(self._lending.run(), name="lending")
-            await self._know_speed(tasks)
+            await self._init_speed(tasks)
             load_average = os.open("/proc/loadavg", os.O_RDONLY | os.O_CLOEXEC)
             try:
                 await self._tick_forever(Bursts(load_average))
@@ -118,22 +118,24 @@ class Balancing:
                 os.close(load_average)
 
     async def _tick_forever(self, bursts: Bursts) -> None:
-        for look in itertools.cycle(range(LOOKS_PER_TICK)):
+        for poll in itertools.cycle(range(LOOKS_PER_TICK)):
             try:
-                if bursts.has_begun() or look == 0 or self._is_crowd_new():
+                if bursts.has_begun() or poll == 0 or self._is_overload_recent():
                     self._tick()
-            except OSError:  # a process or group vanished in an unforeseen place: the next tick sees what is left
+            except OSError:  # a process or cgroup vanished unexpectedly; the next tick will sample again
                 log.exception("balancer.tick_failed")
             await next_beat(TICK_S / LOOKS_PER_TICK)
 
-    def _is_crowd_new(self) -> bool:
-        """While no more can leave, another look would only take the processor from those who do."""
+    def _is_overload_recent(self) -> bool:
+        """Whether a recent overload warrants an extra tick. Not while no more moves can start: it would slow them."""
         core = self.core
         is_crowded = core.load() - core.departures.load() >= core.settings.cpus + 1 and not core.departures.is_full
         return is_crowded and core.steadiness.lasted_s(time.monotonic()) < NEW_CROWD_S
 
-    async def _know_speed(self, tasks: asyncio.TaskGroup) -> None:
-        """Before others hear of it: by its BogoMIPS a node may look twice as fast as its equals, and draw jobs."""
+    async def _init_speed(self, tasks: asyncio.TaskGroup) -> None:
+        """Measure the CPU speed before gossiping it: by BogoMIPS a node may look twice as fast as it is and attract
+        jobs.
+        """
         state_dir = self._node.paths.state_dir
 
         async def measured() -> None:
@@ -145,17 +147,17 @@ class Balancing:
         self._admin.speed_is(speed)
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Tell the core who is there."""
+        """Pass the live members and their incompatibilities to the core."""
         alive = tuple(view.node for view in self._node.members() if view.is_up and view.state != "joining")
         self._obstacles[member.node] = self._migration.obstacle_to(member.node)
         self._feed(MembersChanged(alive, {node: why for node in alive if (why := self._obstacles.get(node))}))
 
     def count_moves_by(self, count: Callable[[], int]) -> None:
-        """Spread the number that `count` gives with the load."""
+        """Set the function whose migration count is gossiped with the load."""
         self._count_moves = count
 
     def heard(self, node: int) -> Heard | None:
-        """What another node said of itself last, None when that is not known."""
+        """The latest gossiped facts of a node, or None."""
         known = self.core.gossip.table.get(node)
         return heard_of(*known) if known is not None else None
 
@@ -171,11 +173,11 @@ class Balancing:
 
     @property
     def utilizability(self) -> int:
-        """Per cent; 100 x cpus is full."""
+        """The usable CPU capacity in per cent: 100 per CPU, less while the node is paging."""
         return round(100 * self.core.settings.cpus * self.core.efficiency)
 
     def sample(self, speed: int) -> None:
-        """Part of `LoadSource`: the core measures by itself."""
+        """Do nothing: `LoadSource` requires this method, but the core takes its own samples."""
 
     def _tick(self) -> None:
         now = time.monotonic()
@@ -183,7 +185,7 @@ class Balancing:
         settings = self._settings()
         if settings != self.core.settings:
             self._feed(SettingsChanged(settings))
-        self._notice_arrivals()
+        self._report_arrivals()
         total, used = self._capacity.memory()
         processes: Sequence[ProcessSample] = self._facts.sample(now, self._node.number, self.core.members)
         self._delivery.observe(processes, settings.cpus, now)
@@ -193,13 +195,13 @@ class Balancing:
         self._feed(Tick(processes=tuple(processes), mem_total=total, mem_used=used, away=away, is_short=is_short))
         self._lending.observe(self.core.processes, now)
 
-    def _notice_arrivals(self) -> None:
-        """Who has come is on his way no more: his lease must not keep out the next one."""
+    def _report_arrivals(self) -> None:
+        """Report new guests to the core, so that their leases are released and do not block the next request."""
         for guest in self._facts.new_guests():
             self._feed(guest_arrived(guest))
 
-    def _notice_ends(self) -> None:
-        """Between two ticks a short job may have ended: it must not speak against a guest."""
+    def _report_exits(self) -> None:
+        """Report processes that have exited since the last tick, so that they no longer count as load."""
         counted = (*self.core.processes.tracked, *self.core.placing.known())
         gone = tuple(pid for pid in counted if not Path(f"/proc/{pid}").exists())
         if gone:
@@ -217,8 +219,8 @@ class Balancing:
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The request for a lease cannot be read: {error}.") from None
         ask = msgspec.structs.replace(ask, asker=peer.node)
-        self._notice_arrivals()
-        self._notice_ends()
+        self._report_arrivals()
+        self._report_exits()
         for command in self.core.handle(LeaseAsked(ask), time.monotonic()):
             if isinstance(command, AnswerLease):
                 return {"granted": command.granted, "load": command.load, "reason": command.reason}

@@ -24,7 +24,7 @@ _COMMAND_LINE_BYTES = 4096
 
 
 def selection_of(form: BalancingForm) -> Selection:
-    """The lists of the configuration; unknown users are left out. Blocks on the name service."""
+    """The include and exclude lists of the configuration, without unknown users. Blocks on the name service."""
 
     def uids(users: Iterable[str | int]) -> frozenset[int]:
         return frozenset(uid for user in users if (uid := uid_of(user)) is not None)
@@ -64,7 +64,7 @@ def control_group(pid: int) -> str:
 
 
 class DesktopClients:
-    """Which sockets are connected to a display or sound server; asks the kernel once, when first needed."""
+    """Finds sockets connected to a display or sound server. Queries the kernel once, on first use."""
 
     def __init__(self) -> None:
         self._servers: dict[str, str] | None = None
@@ -80,7 +80,7 @@ class DesktopClients:
 
 def _servers_by_link() -> dict[str, str]:
     found: dict[str, str] = {}
-    # A kernel without sock_diag tells of no socket; the survey then keeps such a process at home.
+    # Without sock_diag no sockets are listed; the survey then keeps such a process at home.
     with contextlib.suppress(OSError):
         sockets = unix_sockets()
         for one in sockets.values():

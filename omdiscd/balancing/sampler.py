@@ -1,9 +1,8 @@
-"""Which processes of this machine want the CPU, and how much they got: a cheap sweep over /proc, once a second.
+"""Finds the busy processes of this machine and their CPU time, by a cheap scan of /proc once a second.
 
-Processes that have been idle are looked at every fourth time only, every sixteenth when they have slept for long,
-kernel threads never; a new process is looked at at once.  CPU time is that of all threads; run delay comes from
-schedstat.  Never waits; reads only.
-Source of the fields: proc_pid_stat(5), Documentation/scheduler/sched-stats.rst.
+New processes are read at once, idle ones on every fourth scan, long-idle ones on every sixteenth, kernel threads never.
+CPU time covers all threads; run delay comes from schedstat. Read-only, and never waits. Source of the fields:
+proc_pid_stat(5), Documentation/scheduler/sched-stats.rst.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from omdiscd.balancing.traffic import Traffic, traffic_of
 
 _IDLE_EVERY = 4
 _ASLEEP_EVERY = 16
-_ASLEEP_AFTER = 4  # idle looks in a row
+_ASLEEP_AFTER = 4  # consecutive idle samples
 _KERNEL_PARENT = 2
 _MAX_THREADS_READ = 64
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -28,7 +27,7 @@ _NO_TRAFFIC = Traffic()
 
 @dataclass(slots=True)
 class Seen:
-    """A process as of its last look.  Times in seconds; `cpu_s`, `run_delay_s` are totals of its life."""
+    """The last sample of a process. Times are in seconds; `cpu_s` and `run_delay_s` are lifetime totals."""
 
     pid: int
     start_ticks: int
@@ -49,20 +48,18 @@ class Seen:
 
 
 class Sampler:
-    """Remembers what it saw, so that idle processes cost nearly nothing."""
+    """Scans /proc and caches the samples, so that idle processes cost almost nothing."""
 
     def __init__(self) -> None:
         self._seen: dict[int, Seen] = {}
         self._kernel: set[int] = set()
-        self._turn = 0
+        self._scan_count = 0
 
     def sweep(self, now: float, always: Container[int] = ()) -> list[Seen]:
-        """The processes that used the CPU or waited for it since they were last looked at, and those in `always`, by
-        PID.
-        """
-        self._turn += 1
+        """Return the processes that ran or were runnable since their last sample, plus those in `always`, by PID."""
+        self._scan_count += 1
         pids = {int(name) for name in os.listdir("/proc") if name.isdigit()}
-        pids.discard(os.getpid())  # who looks is always found running
+        pids.discard(os.getpid())  # the daemon itself is always running during a scan
         self._kernel &= pids
         for pid in self._seen.keys() - pids:
             del self._seen[pid]
@@ -70,21 +67,21 @@ class Sampler:
             before = self._seen.get(pid)
             if before is not None and not before.busy:
                 every = _ASLEEP_EVERY if before.idle_looks >= _ASLEEP_AFTER else _IDLE_EVERY
-                if (pid + self._turn) % every:
+                if (pid + self._scan_count) % every:
                     continue
-            self._look(pid, before, now)
+            self._sample(pid, before, now)
         return [self._seen[pid] for pid in sorted(self._seen) if self._seen[pid].busy or pid in always]
 
     def look_at(self, pid: int, now: float) -> Seen | None:
         """One process as it is now, busy or not; None if it has ended or is a kernel thread."""
-        self._look(pid, None, now)
+        self._sample(pid, None, now)
         return self._seen.get(pid)
 
     def command_of(self, pid: int) -> str:
-        """The name of a process as of its last look; empty when it is not known."""
+        """The name of a process in its last sample; empty if unknown."""
         return self._seen[pid].command if pid in self._seen else ""
 
-    def _look(self, pid: int, before: Seen | None, now: float) -> None:
+    def _sample(self, pid: int, before: Seen | None, now: float) -> None:
         try:
             with open(f"/proc/{pid}/stat", "rb") as file:
                 line = file.read(2048)
@@ -102,7 +99,7 @@ class Sampler:
             known = before.cpu_s if before is not None else 0.0
             changed = before is None or cpu_s > known or fields[0] == b"R"
             delay_s = _run_delay_s(pid, threads) if changed else (before.run_delay_s if before else 0.0)
-            # Who starts a job for somebody (cron, su, sshd) begins as root and gives that up.
+            # Reread the uid: cron, su and sshd start jobs as root and then drop privileges.
             uid = os.stat(f"/proc/{pid}").st_uid if before is None or changed else before.uid
         except (OSError, ValueError, IndexError):
             self._seen.pop(pid, None)

@@ -1,7 +1,7 @@
-"""How fast a processor of this node is: measured once, at the first start, and kept in the state directory.
+"""Measures this node's CPU speed at the first start, and stores it in the state directory.
 
-Takes the fastest of several short loops in CPU time, spread over a second: what else the machine does then, and a CPU
-quota, make little difference.
+The fastest of several short loops, timed in CPU time and spread over a second, is used, so other load and CPU quotas
+have little effect.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PAUSE_S = 0.04
 
 
 def kept_speed(state_dir: Path) -> int | None:
-    """What was measured before, in openMosix units; None when that is not known."""
+    """The stored speed in openMosix units, or None."""
     try:
         speed = int((state_dir / FILE).read_text())
     except (OSError, ValueError):
@@ -28,12 +28,12 @@ def kept_speed(state_dir: Path) -> int | None:
 
 
 def estimate() -> int:
-    """From a single loop, for the time in which it is measured.  Blocks for a twentieth of a second."""
+    """A rough speed from one loop, for use until `measure` finishes. Blocks for about 50 ms."""
     return speed_from_rounds(ROUNDS, _loop_s())
 
 
 def measure(state_dir: Path) -> int:
-    """Measure and keep.  Blocks for a second, a tenth of it busy; for a thread.  Needs no place to succeed."""
+    """Measure and store the speed; a failure to store is ignored. Blocks for a second, so run it in a thread."""
     speed = speed_from_rounds(ROUNDS, min(_loop_s() for _ in range(LOOPS)))
     draft = state_dir / f".{FILE}"
     try:

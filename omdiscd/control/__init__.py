@@ -1,1 +1,1 @@
-"""The control socket: who may ask what, and the registry of verbs."""
+"""The control socket: its server, the callers' credentials and the registry of verbs."""

@@ -1,7 +1,6 @@
-"""Who is at the other end of a Unix socket, by the word of the kernel.
+"""The credentials of a Unix socket's peer (SO_PEERCRED, SO_PEERGROUPS), and whether it is an administrator.
 
-Owns reading SO_PEERCRED and SO_PEERGROUPS and the rule that makes somebody an administrator. Looks names up
-in the system's group database, which may block: only `admin_group_id` does that, at start and on reload.
+Only `admin_group_id` uses the name service, which may block; it is called at start and on reload.
 """
 
 from __future__ import annotations
@@ -20,9 +19,7 @@ _UCRED = struct.Struct("3i")
 
 
 def admin_group_id() -> int | None:
-    """Return the gid of the group `openmosix`, None when there is no such group. May block on the name
-    service.
-    """
+    """Return the gid of the group `openmosix`, None when there is no such group. May block on the name service."""
     try:
         return grp.getgrnam(ADMIN_GROUP).gr_gid
     except KeyError:
@@ -30,7 +27,7 @@ def admin_group_id() -> int | None:
 
 
 def caller_of(connection: socket.socket, admin_gid: int | None) -> Caller:
-    """Return who connected, as of the moment of connect(). Raises OSError."""
+    """Return the peer's credentials as of its connect(). Raises OSError."""
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
     pid, uid, gid = _UCRED.unpack(raw)
     groups = _supplementary_groups(connection) | {gid}

@@ -1,8 +1,7 @@
-"""Verbs of the control socket and who may say them.
+"""The verbs of the control socket, with their handlers and access levels.
 
-Owns the table from verb to handler and the one place where access is judged. Handlers of access "owner" are
-open to everybody and must compare `caller.uid` with the owner of what they act on. Never knows what a verb
-does.
+The access level is checked here. Verbs with access "owner" are open to all users, so their handlers must compare
+`caller.uid` with the owner of what they act on.
 """
 
 from __future__ import annotations
@@ -17,27 +16,25 @@ Access = Literal["anyone", "owner", "admin"]
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
-async def _nobody_listens(_body: dict[str, Any]) -> None:
+async def _no_progress(_body: dict[str, Any]) -> None:
     return None
 
 
 @dataclass
 class Caller:
-    """Who asks: the credentials the kernel gave for the socket, and a way to report progress to them."""
+    """A client of the control socket: its credentials from the kernel, and a callback for progress reports."""
 
     uid: int
     gid: int
     pid: int
     groups: frozenset[int] = frozenset()
     is_admin: bool = False
-    report: Progress = field(default=_nobody_listens, repr=False)
+    report: Progress = field(default=_no_progress, repr=False)
     is_gone: bool = False
     """True once the caller has hung up; a handler that only feeds the caller should end then."""
 
     async def progress(self, body: dict[str, Any]) -> None:
-        """Send one progress line; waits while the caller is slow to read, and drops it once the caller is
-        gone.
-        """
+        """Send one progress line; waits while the caller is slow to read, and drops it once the caller is gone."""
         await self.report(body)
 
     def may_act_for(self, uid: int) -> bool:
@@ -65,9 +62,7 @@ class Registry:
         return {verb: access for verb, (_handler, access) in sorted(self._verbs.items())}
 
     async def handle(self, caller: Caller, verb: str, args: dict[str, Any]) -> dict[str, Any]:
-        """Run the handler of `verb` for `caller`. Raises MosixError `unknown-verb`, `permission`, or the
-        handler's.
-        """
+        """Run the handler of `verb` for `caller`. Raises MosixError `unknown-verb`, `permission`, or the handler's."""
         entry = self._verbs.get(verb)
         if entry is None:
             raise MosixError(

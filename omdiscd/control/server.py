@@ -1,9 +1,8 @@
-"""The server of the control socket: JSON lines from local users, answered one after another.
+"""The server of the control socket: JSON lines from local users, answered in order.
 
-Owns connections, their caps and their deadlines. A client that sends nonsense, nothing, half a line or too
-much, or never reads, costs one bounded connection and is then hung up on; it never delays anybody else.
-An exception ends its request or its connection, never the server. A handler is not cancelled when its caller
-hangs up: the work it has begun, such as a move, runs to its end. Access is judged by the registry.
+Connections are limited in number and have timeouts. A client that sends garbage, too little or too much, or never
+reads, is disconnected and never delays other clients. An exception ends its request or connection, never the server. A
+handler is not cancelled when its caller disconnects: work such as a move runs to its end. The registry checks access.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ LINE_LIMIT_BYTES = 64 << 10
 CONNECTIONS_PER_UID = 128
 """Open connections of one user, root included."""
 CONNECTIONS_IN_ALL = 512
-"""Open connections of all users other than root, who always finds a place."""
+"""Open connections of all users together. Root is exempt, so it can always connect."""
 IDLE_S = scaled(60.0)
 """How long a client may take from one answer to the end of its next request line."""
 WRITE_S = scaled(10.0)
@@ -72,7 +71,7 @@ class ControlServer:
         self._open: Counter[int] = Counter()
 
     async def run(self, ready: asyncio.Event | None = None) -> None:
-        """Serve until cancelled. The caller must own the directory, for an older socket there is removed."""
+        """Serve until cancelled. The caller must own the directory, because an old socket there is removed."""
         listener = _listen(self._path)
         try:
             async with asyncio.TaskGroup() as connections:
@@ -100,8 +99,8 @@ class ControlServer:
         except OSError:
             writer.transport.abort()
             return
-        strangers = self._open.total() - self._open[0]
-        full = caller.uid != 0 and strangers >= CONNECTIONS_IN_ALL
+        unprivileged = self._open.total() - self._open[0]
+        full = caller.uid != 0 and unprivileged >= CONNECTIONS_IN_ALL
         if full or self._open[caller.uid] >= CONNECTIONS_PER_UID:
             self.refused_connections += 1
             busy = MosixError("busy", "Too many connections to the openMosix daemon are open: try again.")
@@ -124,7 +123,7 @@ class ControlServer:
         try:
             if writer.is_closing():
                 return
-            # So that drain() means: all of it is read or in the socket.
+            # Make drain() wait until everything has been passed to the kernel.
             writer.transport.set_write_buffer_limits(high=0)
             while not caller.is_gone:
                 line = await self._next_line(caller, reader, writer)

@@ -1,8 +1,7 @@
-"""The administrator's settings of one node: names, ranges, defaults, and what "already so" means.
+"""The administrator's settings of one node: names, ranges, defaults and validation. Pure.
 
-Owns the values behind `admin/*` of the hpc tree and behind `mosctl`: five switches, two speeds, the decay
-of statistics, the cost tables, the gateways. Values only: it stores nothing, tells nobody and never acts.
-Defaults and ranges are those of the openMosix 2.4.26 kernel (openmosix.md 4.1, 5.4, 5.5).
+These are the values behind `admin/*` in the hpc tree and behind `mosctl`: switches, speeds, decay parameters, cost
+tables and gateways. Defaults and ranges are those of the openMosix 2.4.26 kernel.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ OVERHEAD_LABELS = (
 
 @dataclass(frozen=True, slots=True)
 class AdminSettings:
-    """What the administrator of this node decided; `speed` None means the measured speed."""
+    """The settings of this node. A `speed` of None means the measured speed."""
 
     stay: bool = False
     lstay: bool = False
@@ -64,7 +63,7 @@ class AdminSettings:
 
 
 class Change(NamedTuple):
-    """Settings after a request, and whether they were so before it."""
+    """The settings after a change. `already` is True if the change made no difference."""
 
     settings: AdminSettings
     already: bool
@@ -106,14 +105,14 @@ def change(settings: AdminSettings, name: str, value: object) -> Change:
 
 
 def in_force(settings: AdminSettings) -> AdminSettings:
-    """What counts now: a stopped node takes no part, whatever its own switches say; they count again at its start."""
+    """The effective settings: a stopped node has stay, lstay, block and quiet set, whatever is stored."""
     if not settings.stopped:
         return settings
     return replace(settings, stay=True, lstay=True, block=True, quiet=True)
 
 
 def change_decay(settings: AdminSettings, interval_s: object, slow: object, fast: object) -> Change:
-    """`mosctl setdecay`: all three or none. Interval 1-65535 s; 1 <= fast <= slow <= 1000 (of 1000 kept)."""
+    """Apply `mosctl setdecay` atomically. The interval is 1-65535 s; 1 <= fast <= slow <= 1000 (per mille kept)."""
     interval_checked = _integer("interval", interval_s, 1, MAX_DECAY_INTERVAL_S)
     slow_checked = _integer("slow", slow, 1, DECAY_PER_MILLE)
     fast_checked = _integer("fast", fast, 1, DECAY_PER_MILLE)

@@ -1,7 +1,7 @@
-"""The load of this node as openMosix filters it: one number for own use, one to tell others.
+"""openMosix's two load filters: the local load and the exported load. Pure.
 
-Owns the two averages of openmosix.md 13.3: the accumulated load falls at once and rises slowly, the upper
-load rises at once and falls slowly and already contains one process more. Pure: samples in, numbers out.
+The accumulated load falls at once and rises slowly. The upper load rises at once and falls slowly; it is exported with
+one additional process.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _ONE_MORE = 1.02
 
 
 class NodeLoad:
-    """Filters of one node; `sample` once a second. Speeds in openMosix units, loads 100 per process."""
+    """The load filters of one node; call `sample` once a second. Speeds and loads are in openMosix's units."""
 
     def __init__(self) -> None:
         self._accumulated = 0.0
@@ -26,7 +26,7 @@ class NodeLoad:
         self._speed = STANDARD_SPEED
 
     def sample(self, runnable: float, paging_share: float, cpus: int, speed: int) -> None:
-        """One second: mean number of runnable processes, and the share (0..1) lost waiting for memory."""
+        """Add one second's sample: the runnable processes, and the share of time (0..1) lost waiting for memory."""
         self._cpus, self._speed = max(1, cpus), max(1, speed)
         load = max(0.0, runnable) * PROCESS_LOAD * STANDARD_SPEED / (self._speed * self._cpus)
         if load <= self._accumulated:
@@ -39,12 +39,12 @@ class NodeLoad:
 
     @property
     def local(self) -> int:
-        """What the node uses about itself and answers to queries; time lost to paging inflates it."""
+        """The load for local use and for queries. Time lost to paging inflates it."""
         return round(self._accumulated * 100.0 / max(self._efficiency, _LOWEST_EFFICIENCY))
 
     @property
     def exported(self) -> int:
-        """What the node tells others: pessimistic, with one more process."""
+        """The load exported to other nodes: a pessimistic value that includes one additional process."""
         one = PROCESS_LOAD * STANDARD_SPEED / (self._speed * self._cpus)
         return round((self._upper + _ONE_MORE * one) * 100.0 / max(self._efficiency, _LOWEST_EFFICIENCY))
 
@@ -55,5 +55,5 @@ class NodeLoad:
 
 
 def shown_load(raw_load: float, yardstick: int) -> int:
-    """A raw load in the units people see: as if on the processor of the yardstick."""
+    """Convert a raw load to display units, relative to the yardstick processor."""
     return round(raw_load * yardstick / STANDARD_SPEED)

@@ -1,7 +1,7 @@
-"""What users decided about single processes: lock, decay of statistics, allowed nodes, and who inherits it.
+"""Per-process settings (lock, decay, allowed nodes) and their inheritance.
 
-Owns the settings behind `pid/PID/*`, `decay/*` and `mosrun`, keyed by process identity so that a reused PID
-never gets a stranger's settings. Pure: the caller says who the parents are and which program runs.
+These are the values behind `pid/PID/*`, `decay/*` and `mosrun`. They are keyed by PID and start time, so a reused PID
+never gets another process's settings. Pure: the caller supplies ancestors and programs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _RANGES = {
 
 
 class ProcessIdentity(NamedTuple):
-    """A process for its whole life: PID and start time in clock ticks since boot."""
+    """Identifies a process despite PID reuse: its PID and its start time in clock ticks since boot."""
 
     pid: int
     start_ticks: int
@@ -73,7 +73,7 @@ class ProcessRules:
         )
 
     def without_decay(self) -> ProcessRules:
-        """The same with the default decay: what is left after an exec that decay does not survive."""
+        """A copy with the default decay, for an exec that the decay setting does not survive."""
         plain = ProcessRules()
         return replace(
             self,
@@ -128,7 +128,7 @@ class ProcessRulesTable:
         return len(self._rules)
 
     def identities(self) -> list[ProcessIdentity]:
-        """Everybody with rules of its own."""
+        """The processes that have rules of their own."""
         return list(self._rules)
 
     def all(self) -> dict[ProcessIdentity, ProcessRules]:
@@ -142,7 +142,7 @@ class ProcessRulesTable:
         self._rules[who] = rules
 
     def of(self, who: ProcessIdentity, parents: Iterable[ProcessIdentity]) -> ProcessRules:
-        """Own rules, else those inherited from the nearest parent (given nearest first) that has some."""
+        """The process's own rules, else those inherited from the nearest of `parents` (nearest first) that has any."""
         own = self._rules.get(who)
         if own is not None:
             return own
@@ -167,7 +167,7 @@ class ProcessRulesTable:
             self._rules[who] = rules.without_decay()
 
     def keep_only(self, alive: Container[ProcessIdentity]) -> dict[int, ProcessRules]:
-        """Forget processes that have ended; returns what they had, by PID."""
+        """Drop the processes that have exited, and return their rules by PID."""
         ended = {who.pid: rules for who, rules in self._rules.items() if who not in alive}
         for who in [who for who in self._rules if who not in alive]:
             del self._rules[who]

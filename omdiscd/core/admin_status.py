@@ -1,7 +1,4 @@
-"""The status bits of a node: what `nodes/N/status`, `mosctl status` and gossip say about it.
-
-Owns the bit values of openMosix (openmosix.md 4.6) and their words. Knows nothing of how nodes are reached.
-"""
+"""A node's status bits, with openMosix's values, as shown by `nodes/N/status` and `mosctl status`."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ BLOCK = 16
 QUIET = 32
 NOMFS = 64
 STOPPED = 128
-"""Ours: openMosix is stopped on the node, whose daemon waits for the order to start."""
+"""Not in the original: openMosix is stopped on the node, and its daemon waits for `mosctl start`."""
 
 NOT_CONFIGURED_ANSWER = -6
 """Read from `nodes/N/*` for a node that is not in the map (-ENXIO in the original)."""

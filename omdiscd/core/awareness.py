@@ -1,8 +1,7 @@
-"""How healthy this node itself is, and so how patient it must be with others.
+"""The local health score, which lengthens this node's failure-detection timeouts.
 
-A node that is slow, or loses datagrams, hears from nobody in time and would call everybody else dead. Its
-own score rises with every such sign and multiplies its timeouts. Source: the Lifeguard paper (arXiv
-1707.00788), section IV-A.
+A node that is slow or loses datagrams misses replies and would declare healthy members dead. Its score rises with each
+sign of that and multiplies its timeouts. Source: the Lifeguard paper (arXiv 1707.00788), section IV-A.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from __future__ import annotations
 SCORE_MAX = 8
 """Highest score, and so the most that timeouts are multiplied with."""
 RECOVERY_S = 30.0
-"""Time without a bad sign after which the score falls by one."""
+"""The score falls by one after this long without a late timer or a false suspicion."""
 
 
 class Awareness:
@@ -22,11 +21,11 @@ class Awareness:
 
     @property
     def factor(self) -> int:
-        """What to multiply own timeouts with, 1 to SCORE_MAX: one sign alone may be chance."""
+        """The multiplier for timeouts, 1 to SCORE_MAX. A score of 1 has no effect, since one event may be chance."""
         return max(1, self.score)
 
     def bad_sign(self, now: float, weight: int = 1) -> None:
-        """Take note of a late timer, or of a suspicion that proved false."""
+        """Raise the score after a late timer or a false suspicion."""
         self.score = min(SCORE_MAX, self.score + weight)
         self._last_sign = now
 

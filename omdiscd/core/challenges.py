@@ -1,8 +1,7 @@
-"""Challenges to unknown boot ids, and how many this node gives and answers.
+"""Challenge-response for unknown boot ids, with rate limits.
 
-An authentic datagram under a boot id that is not known may be a recording of a daemon long gone. Before it
-counts, its sender must send a fresh random number back. Owns the open challenges, with their caps; answers
-carry the counter below which everything of that boot id is old.
+An authenticated datagram with an unknown boot id may be a replay from a daemon that is long gone, so its sender must
+first echo a fresh nonce. The answer's counter becomes the floor of the sender's replay window.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ if TYPE_CHECKING:
 OPEN_MAX = 512
 """Challenges open at a time; a cluster of 1000 that starts at once needs a few rounds."""
 PATIENCE_S = 3.0
-"""How long an answer is waited for."""
+"""The timeout for an answer."""
 REPEAT_S = 0.5
 """Shortest time between two challenges to one boot id."""
 ANSWERS_PER_S = 500
-"""Challenges answered in a second; an answer is small and goes to whoever proved to hold the key."""
+"""The most challenges answered per second. Answers are small and go only to holders of the cluster key."""
 
 
 @dataclass(slots=True)
@@ -40,7 +39,7 @@ class Challenges:
         self._second = -1
 
     def give(self, node: int, boot_id: bytes, now: float) -> bytes | None:
-        """Return the nonce to send to that boot id, None when it should not be asked (again) now."""
+        """Return the nonce to send to this boot id, or None if a rate limit forbids a challenge now."""
         sender = (node, boot_id)
         known = self._open.get(sender)
         if known is not None and now - known.began <= PATIENCE_S:

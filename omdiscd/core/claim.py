@@ -1,10 +1,9 @@
-"""The claim of this node to its number, and other nodes that claim the same.
+"""This node's claim to its node number, and conflicts with other hosts ("rivals") that claim it.
 
-A node number follows from an address, so two hosts of different networks can arrive at the same. The later
-one stays out: a node that starts yields to one that holds the number; of two that held it apart, the longer
-holder keeps it; and when that is too close to call, the smaller boot id. A node that is out goes on looking
-and takes the number when it is free. Never trusts a recording: rivals are admitted by challenge like every
-other boot id.
+Numbers derive from addresses, so hosts in different networks can collide. A starting node yields to one that holds the
+number. If both hold it, the one that has held it longer wins, and if that is too close to call, the smaller boot id.
+The loser keeps announcing itself and takes the number when it is free. Rivals must pass a challenge like any other boot
+id, so replays have no effect.
 """
 
 from __future__ import annotations
@@ -15,17 +14,17 @@ from enum import Enum
 from omdiscd.core.replay_window import ReplayWindow
 
 RIVALS_MAX = 8
-"""Rivals kept at a time; a further one is looked at when one of these is gone."""
+"""The most rivals tracked at once; others are ignored until one of these is gone."""
 RIVAL_FRESH_S = 8.0
-"""Silence after which a rival no longer holds the number."""
+"""A rival that has been silent this long no longer holds the number."""
 TOO_CLOSE_S = 2.0
-"""Ages of two claims that differ by less are not compared: a datagram takes time, too."""
+"""Claims whose ages differ by less count as equally old, to allow for network delay."""
 REPORT_S = 60.0
 """Shortest time between two reports of the same rival."""
 
 
 class ClaimState(Enum):
-    """How this node stands to its number."""
+    """Whether this node is about to take its number, holds it, or has lost it to a rival."""
 
     JOINING = "joining"
     ACTIVE = "active"
@@ -41,18 +40,18 @@ class Rival:
     gossip_port: int
     window: ReplayWindow
     active_s: float
-    """For how long it held the number when last heard; 0 while it does not."""
+    """How long it had held the number when last heard from; 0 if it does not hold it."""
     heard_at: float
     reported_at: float = float("-inf")
     answered_at: float = float("-inf")
 
     def age(self, now: float) -> float:
-        """For how long it holds the number by now; 0 while it does not."""
+        """How long it has held the number by now; 0 if it does not hold it."""
         return self.active_s + (now - self.heard_at) if self.active_s else 0.0
 
 
 class Claim:
-    """State of the own number. `judge` must run after every change and at every tick."""
+    """The state of this node's claim to its number. Call `judge` after every change and on every tick."""
 
     def __init__(self, boot_id: bytes, joining_s: float, now: float) -> None:
         self.state = ClaimState.JOINING
@@ -63,11 +62,11 @@ class Claim:
         self._active_since = now
 
     def active_ms(self, now: float) -> int:
-        """How long this node has held its number, at least 1 while it does, 0 while it does not."""
+        """The milliseconds for which this node has held its number (at least 1), or 0 if it does not hold it."""
         return max(1, int((now - self._active_since) * 1000)) if self.state is ClaimState.ACTIVE else 0
 
     def add(self, rival: Rival) -> bool:
-        """Take a rival in; False when the table is full."""
+        """Add a rival. Returns False if the table is full."""
         if rival.boot_id not in self.rivals and len(self.rivals) >= RIVALS_MAX:
             return False
         self.rivals[rival.boot_id] = rival

@@ -1,7 +1,7 @@
-"""Spreading membership by hearsay, for networks without multicast and for datagrams that were lost.
+"""Membership digests: second-hand member lists, for networks without multicast and to repair lost datagrams.
 
-Owns what a digest names and what is believed of one. Hearsay keeps a known member fresh and makes an
-unknown one worth a challenge; it never makes or kills a member by itself.
+A digest refreshes known members and triggers a challenge to unknown ones. It never adds a member or declares one dead
+by itself.
 """
 
 from __future__ import annotations
@@ -15,35 +15,35 @@ from omdiscd.core.roster import Roster
 from omdiscd.wire.messages import DIGEST_MAX, DigestEntry
 
 OLDEST_IN_TURN = 8
-"""Entries of a digest given to members in turn, so that none is forgotten; the others are the newest."""
+"""Digest slots that rotate through all members, so that none is left out. The rest hold the most recently heard."""
 STALE_PERIODS = 10.0
-"""Hearsay older than this is not worth a challenge."""
+"""A digest entry older than this many periods triggers no challenge."""
 
 
 class Hearsay:
-    """Builds and believes digests for the members of `roster`."""
+    """Builds digests of the members in `roster`, and merges received ones."""
 
     def __init__(self, node: int, roster: Roster, detector: FailureDetector, timings: Timings) -> None:
         self._node = node
         self._roster = roster
         self._detector = detector
         self._timings = timings
-        self._turn = 0
+        self._rotation = 0
 
     def entries(self, now: float) -> tuple[DigestEntry, ...]:
-        """Return the newest members and a few of the others in turn, DIGEST_MAX at most."""
+        """The next digest: the most recently heard members and a rotating few others, up to DIGEST_MAX."""
         known = [m for m in self._roster if m.is_present]
         if len(known) > DIGEST_MAX:
             newest = heapq.nlargest(DIGEST_MAX - OLDEST_IN_TURN, known, key=lambda m: m.heard_at)
             named = {m.node for m in newest}
             others = [m for m in known if m.node not in named]
-            start = self._turn % len(others)
-            self._turn += OLDEST_IN_TURN
+            start = self._rotation % len(others)
+            self._rotation += OLDEST_IN_TURN
             known = newest + (others[start:] + others[:start])[:OLDEST_IN_TURN]
         return tuple(_entry(member, now) for member in known)
 
     def absorb(self, entries: Iterable[DigestEntry], now: float) -> list[DigestEntry]:
-        """Take in what another member knows; return the entries that are worth a challenge."""
+        """Merge a received digest and return the entries that should be challenged."""
         unknown: list[DigestEntry] = []
         for entry in entries:
             if entry.node == self._node:
@@ -54,10 +54,10 @@ class Hearsay:
                 if now - heard_at <= STALE_PERIODS * self._timings.period_s:
                     unknown.append(entry)
             elif heard_at > member.heard_at:
-                self._believe(member, heard_at, now)
+                self._refresh(member, heard_at, now)
         return unknown
 
-    def _believe(self, member: Member, heard_at: float, now: float) -> None:
+    def _refresh(self, member: Member, heard_at: float, now: float) -> None:
         if member.state is MemberState.ALIVE:
             member.heard_at = heard_at
         elif member.state is MemberState.JOINING:

@@ -1,8 +1,7 @@
-"""Membership of one node: what it hears and when it speaks.
+"""The membership protocol of one node, as a pure state machine.
 
-The heart of the daemon's pure core. Authentic messages and clock readings go in, effects come out; see
-`effects`. A sender whose boot id is not known is challenged first and changes nothing until it answered.
-Never parses bytes and never reads a clock.
+It takes authenticated messages and clock readings, and returns the effects in `omdiscd.core.effects`. A sender with an
+unknown boot id is challenged and changes nothing until it has answered.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ if TYPE_CHECKING:
 
 
 class Discovery:
-    """One node's membership. `me` is its announcement, `boot_id` of this start of its daemon."""
+    """One node's membership state. `me` is its announcement; `boot_id` identifies this start of its daemon."""
 
     def __init__(
         self,
@@ -65,22 +64,20 @@ class Discovery:
         self.claim = Claim(boot_id, timings.joining_s, now)
         self.detector = FailureDetector(node, self.roster, timings, rng, self._out, now)
         self.detector.uses_multicast = uses_multicast
-        self._hearsay = Hearsay(node, self.roster, self.detector, timings)
+        self._digests = Hearsay(node, self.roster, self.detector, timings)
         channels = Channels(tuple(seeds), uses_multicast)
-        self.speech = Speech(self.claim, self.roster, self._hearsay, me, channels, timings, rng, self._out, now)
+        self.speech = Speech(self.claim, self.roster, self._digests, me, channels, timings, rng, self._out, now)
         self._strangers = Strangers(self.speech, number_of, rng, self._out, self.counts)
         self._rivalry = Rivalry(node, self.claim, self.speech, self._strangers, self._out, self.counts)
         self._timings = timings
 
     def start(self, now: float) -> list[Effect]:
-        """Say for the first time that this node is there."""
+        """Send the first announcement."""
         self.speech.announce(now)
         return self._drain()
 
     def tick(self, now: float, expected_s: float) -> list[Effect]:
-        """Do what is due; call it about four times a period. `expected_s`: the usual time between two
-        calls.
-        """
+        """Run the timers; call it about four times a period. `expected_s` is the nominal time between calls."""
         self.detector.tick(now, expected_s)
         self._rivalry.judge(now)
         self.speech.tick(now)
@@ -88,18 +85,18 @@ class Discovery:
         return self._drain()
 
     def interfaces_changed(self, addresses: tuple[int, ...], now: float) -> list[Effect]:
-        """Take note of the addresses this node has now, primary first, and announce them."""
+        """Set this node's addresses, primary first, and announce them."""
         self.speech.me = msgspec.structs.replace(self.speech.me, addresses=addresses)
         self.speech.announce(now)
         return self._drain()
 
     def leave(self, now: float) -> list[Effect]:
-        """Say that this node goes. Nothing may be sent afterwards."""
+        """Announce that this node is leaving. Nothing may be sent afterwards."""
         self.speech.leave()
         return self._drain()
 
     def receive(self, header: Header, message: Message, source: Source, now: float) -> list[Effect]:
-        """Take in one authentic message. Raises nothing for any message another node could send."""
+        """Handle one authenticated message. No message from another node makes it raise."""
         to = getattr(message, "to", self.node)
         if header.boot_id == self.boot_id:
             self.counts["own"] += 1
@@ -136,15 +133,15 @@ class Discovery:
     def _from_member(self, member: Member, message: Message, source: Source, now: float) -> None:
         match message:
             case Pulse():
-                self._hold(member, message.incarnation, message.active_ms, now)
+                self._update_claim(member, message.incarnation, message.active_ms, now)
                 self.speech.payload.absorb(member.node, message.payload, now)
             case Gossip():
-                self._hold(member, message.incarnation, message.active_ms, now)
+                self._update_claim(member, message.incarnation, message.active_ms, now)
                 self.speech.payload.absorb(member.node, message.payload, now)
                 if message.wants_answer and self.claim.state is ClaimState.ACTIVE:
                     self.speech.gossip_to(member.node, source.address, source.port, False, now)
             case Digest():
-                for entry in self._hearsay.absorb(message.entries, now):
+                for entry in self._digests.absorb(message.entries, now):
                     at = Source(entry.address, entry.gossip_port)
                     self._strangers.challenge(entry.node, entry.boot_id, at, now)
                 if message.wants_answer:
@@ -165,7 +162,7 @@ class Discovery:
             case _:
                 pass
 
-    def _hold(self, member: Member, incarnation: int, active_ms: int, now: float) -> None:
+    def _update_claim(self, member: Member, incarnation: int, active_ms: int, now: float) -> None:
         member.incarnation = max(member.incarnation, incarnation)
         if active_ms:
             member.active_since = now - active_ms / 1000
@@ -178,7 +175,7 @@ class Discovery:
         member.addresses = announce.addresses
         member.gossip_port, member.peer_port = announce.gossip_port, announce.peer_port
         member.name, member.version = announce.name, announce.version
-        self._hold(member, announce.incarnation, announce.active_ms, now)
+        self._update_claim(member, announce.incarnation, announce.active_ms, now)
 
     def _ping_for(self, asker: Member, request: PingRequest) -> None:
         target = self.roster.get(request.target)

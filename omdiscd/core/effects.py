@@ -1,7 +1,6 @@
-"""What the pure core asks of the daemon around it.
+"""The effects that the pure membership core returns, for the daemon to carry out in order.
 
-Effects are values: the core returns them, the daemon carries them out in order. An effect that cannot be
-carried out (no interface, a full socket) may be dropped; the protocol says everything more than once.
+An effect that cannot be carried out (no interface, a full socket) may be dropped; the protocol repeats its messages.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class Send:
 
 @dataclass(frozen=True)
 class MemberChanged:
-    """A member came to be in another state, or another start of its daemon took its place."""
+    """A member changed state, or its daemon restarted."""
 
     member: Member
     before: MemberState | None
@@ -40,7 +39,7 @@ class MemberChanged:
 
 @dataclass(frozen=True)
 class Report:
-    """Something for the log: a fixed event name and its facts."""
+    """A log record: a fixed event name and its fields."""
 
     level: Literal["info", "warning"]
     event: str

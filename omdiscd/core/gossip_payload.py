@@ -1,6 +1,6 @@
-"""What travels with pulses and gossip besides membership: the load of nodes, as bytes nobody here reads.
+"""The interface for the balancer's data that rides on pulses and gossip; opaque bytes to membership.
 
-Owns the seam to the balancer only. Implementations must be quick and must not raise on any bytes.
+Implementations must be quick and must not raise for any input.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from typing import Protocol
 
 
 class GossipPayload(Protocol):
-    """Both ends of the load gossip of one node."""
+    """Encodes and decodes one node's load gossip."""
 
     def encode_own(self, now: float) -> bytes:
-        """Return this node's own entry, at most 1300 bytes; sent to everybody once a period."""
+        """Return this node's entry, at most 1300 bytes, for a pulse to all members."""
         ...
 
     def has_news(self) -> bool:
-        """Return whether others would want to know the own entry at once; they get it every other period anyway."""
+        """Whether this node's entry has changed enough to send it now. It is sent every other period anyway."""
         ...
 
     def encode_vector(self, now: float) -> bytes:
@@ -24,7 +24,7 @@ class GossipPayload(Protocol):
         ...
 
     def absorb(self, sender: int, payload: bytes, now: float) -> None:
-        """Take in what another node sent, which it encoded a moment ago."""
+        """Handle a payload that another node has just sent."""
         ...
 
 
@@ -32,15 +32,15 @@ class NoPayload:
     """The payload of a daemon without a balancer."""
 
     def encode_own(self, now: float) -> bytes:
-        """Return nothing."""
+        """Return an empty payload."""
         return b""
 
     def has_news(self) -> bool:
-        """There never is any."""
+        """Return False."""
         return False
 
     def encode_vector(self, now: float) -> bytes:
-        """Return nothing."""
+        """Return an empty payload."""
         return b""
 
     def absorb(self, sender: int, payload: bytes, now: float) -> None:

@@ -1,6 +1,6 @@
-"""One member of the cluster as this node sees it, and the timings it is judged by.
+"""The record of one cluster member, and the timings of failure detection.
 
-Owns data only. Times are readings of the caller's monotonic clock in seconds.
+Times are readings of the caller's monotonic clock, in seconds.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from omdiscd.core.suspicion import Suspicion
 
 
 class MemberState(Enum):
-    """Where a member stands."""
+    """A member's state, as seen by this node."""
 
     JOINING = "joining"
     """Known and authentic, but does not hold its node number (yet)."""
@@ -22,7 +22,7 @@ class MemberState(Enum):
     """Not heard of, and did not answer a probe; still counts as a member."""
     DEAD = "dead"
     LEFT = "left"
-    """Said so itself; this start of its daemon does not come back."""
+    """It announced that it was leaving; this boot id does not come back."""
 
 
 PRESENT = (MemberState.ALIVE, MemberState.SUSPECT)
@@ -31,21 +31,23 @@ PRESENT = (MemberState.ALIVE, MemberState.SUSPECT)
 
 @dataclass(frozen=True)
 class Timings:
-    """Periods and patience, in seconds."""
+    """The periods and timeouts of membership."""
 
     period_s: float = 1.0
-    """Between two pulses of a node."""
+    """The interval between a node's pulses (heartbeats)."""
     announce_s: float = 10.0
-    """Between two announcements of a node that is settled."""
+    """The interval between announcements once a node has started."""
     joining_s: float = 1.0
     """How long a new node listens for another user of its number before it takes the number."""
     silent_periods: float = 2.5
-    """Silence after which a member is probed: a little more than lies between the pulses of an idle one."""
+    """A member is probed after this many silent periods: slightly more than the pulse interval of an idle node."""
     probe_periods: float = 0.5
     """How long each of the direct and the indirect probe waits."""
     suspicion_min_periods: float = 3.5
-    """With both probes 4.5 periods from the first question that was not answered: who stands still for 4 is not called
-    dead, however long ago it was last heard."""
+    """With both probes, 4.5 periods pass after the first unanswered ping.
+
+    A node that stalls for 4 periods is thus never declared dead.
+    """
     suspicion_max_periods: float = 6.0
     forget_s: float = 86400.0
     """How long a dead member is remembered."""
@@ -61,7 +63,7 @@ class Timings:
 
 @dataclass(slots=True)
 class Probe:
-    """A probe under way: when it began, its number, and whether others were asked to help."""
+    """A probe in progress: its start time, its sequence number, and whether it has become indirect."""
 
     began: float
     sequence: int
@@ -70,7 +72,7 @@ class Probe:
 
 @dataclass(slots=True)
 class Member:
-    """One start of the daemon of one node."""
+    """A member of the cluster. Each start of a node's daemon is a new `Member`."""
 
     node: int
     boot_id: bytes
@@ -82,15 +84,15 @@ class Member:
     incarnation: int
     state: MemberState
     heard_at: float
-    """When anybody last heard it."""
+    """When it was last heard from, by this node or another."""
     state_since: float
     active_since: float
-    """Since when it holds its node number, by its own word."""
+    """Since when it has held its node number, as it reports."""
     window: ReplayWindow
     probe: Probe | None = None
     suspicion: Suspicion | None = None
     profile: bytes = b""
-    """As announced; it does not change during one start of a daemon."""
+    """Its announced migration profile, which is constant for one start of its daemon."""
 
     @property
     def address(self) -> int:

@@ -1,19 +1,19 @@
-"""The sliding window that lets each datagram of a sender count once.
+"""Replay protection: a sliding window that accepts each of a sender's datagrams once.
 
-Owns which counters of one (node, boot id) were seen. Counters may arrive out of order within the window;
-older ones count as seen. Source: RFC 4303 section 3.4.3, with a window of 1024.
+There is one window per (node, boot id). Counters may arrive out of order within the window; older ones are rejected.
+Source: RFC 4303 section 3.4.3, with a window of 1024.
 """
 
 from __future__ import annotations
 
 WINDOW_BITS = 1024
-"""Counters of a sender that may overtake each other; at 20 datagrams a second, 50 seconds."""
+"""How far datagrams may be reordered: 50 seconds at 20 datagrams a second."""
 
 _MASK = (1 << WINDOW_BITS) - 1
 
 
 class ReplayWindow:
-    """Counters seen of one sender. Everything up to `floor` counts as seen from the start."""
+    """The counters seen from one sender. All up to `floor` count as seen from the start."""
 
     def __init__(self, floor: int = 0) -> None:
         self._newest = floor
@@ -25,7 +25,7 @@ class ReplayWindow:
         return self._newest
 
     def accept(self, counter: int) -> bool:
-        """Mark `counter` as seen; False when it was, or is too old to tell."""
+        """Mark `counter` as seen. Returns False if it was seen before or is older than the window."""
         ahead = counter - self._newest
         if ahead > 0:
             self._seen = ((self._seen << ahead) | 1) & _MASK if ahead < WINDOW_BITS else 1

@@ -1,6 +1,6 @@
-"""Dealing with other hosts that use this node's number.
+"""The messages exchanged with rivals: other hosts that use this node's number.
 
-Owns what is heard from rivals and said to them; who has to yield is decided by the claim.
+`omdiscd.core.claim` decides which of them yields.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from omdiscd.wire.header import Header
 from omdiscd.wire.messages import Answer, Challenge, Conflict, Leave, Message
 
 OBJECTION_S = 1.0
-"""Shortest time between two objections to the same rival."""
+"""The minimum interval between `Conflict` messages to one rival."""
 
 
 class Rivalry:
-    """Hears messages whose sender has the number `node`, which is this node's own."""
+    """Handles messages from other senders that use this node's number, `node`."""
 
     def __init__(
         self,
@@ -39,9 +39,9 @@ class Rivalry:
         self._counts = counts
 
     def hear(self, header: Header, message: Message, source: Source, now: float) -> None:
-        """Take in one message of a rival, and bring the claim up to date."""
+        """Handle one message from a rival and update the claim."""
         if source.address in self._speech.me.addresses:
-            self._counts["own"] += 1  # this host, under another start of its daemon: a recording
+            self._counts["own"] += 1  # a replay from an earlier start of this host's daemon
             return
         rival = self._claim.rivals.get(header.boot_id)
         if rival is None:
@@ -73,7 +73,7 @@ class Rivalry:
             rival.active_s = active_ms / 1000
         rival.heard_at = now
         if not isinstance(message, Conflict):
-            self._object(rival, now)
+            self._report_conflict(rival, now)
 
     def _admit(self, header: Header, message: Message, source: Source, now: float) -> None:
         announce = self._strangers.hear(header, message, source, now)
@@ -83,9 +83,9 @@ class Rivalry:
         active_s = announce.active_ms / 1000
         rival = Rival(header.boot_id, source.address, source.port, window, active_s, now)
         if self._claim.add(rival):
-            self._object(rival, now)
+            self._report_conflict(rival, now)
 
-    def _object(self, rival: Rival, now: float) -> None:
+    def _report_conflict(self, rival: Rival, now: float) -> None:
         if now - rival.reported_at >= REPORT_S:
             rival.reported_at = now
             facts = (("node", self._node), ("address", rival.address))

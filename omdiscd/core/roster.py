@@ -1,7 +1,6 @@
-"""The table of members, with its cap and its changes of state.
+"""The member list, bounded in size.
 
-Owns who is a member and in which state; every change is said as an effect, exactly once. Never decides why
-a state changes.
+Every state change emits exactly one `MemberChanged`. Other modules decide when a state changes.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ MEMBERS_MAX = 4096
 
 
 class Roster:
-    """Members by node number, this node not among them."""
+    """The members by node number, excluding this node."""
 
     def __init__(self, out: list[Effect]) -> None:
         self._members: dict[int, Member] = {}

@@ -1,8 +1,8 @@
-"""What this node says by itself, and when: announcements, pulses, gossip, farewell.
+"""The schedule of this node's outgoing membership messages: announcements, pulses, gossip, digests and leave.
 
-Owns the schedule. One pulse a period while there is news, every other period while there is none, with a random phase
-and no jitter, because strictly periodic senders spread news fastest; announcements often at first and then rarely.
-Never sends: it says what is to be sent.
+A pulse (heartbeat) is sent every period while the load changes and every other period otherwise. The phase is random
+but there is no jitter, because strictly periodic senders spread updates fastest. Announcements are frequent at first,
+then rare. Messages are emitted as effects.
 """
 
 from __future__ import annotations
@@ -27,32 +27,33 @@ EARLY_ANNOUNCEMENTS = 3
 """Announcements in quick succession after a start or a change, since any may be lost."""
 EARLY_S = 0.3
 OUT_S = 3.0
-"""Between announcements of a node that waits for its number."""
+"""The interval between announcements while a rival holds this node's number."""
 FAN_OUT_UNICAST = 3
 """Members gossiped with in a period where there is no multicast."""
 REPAIR_PERIODS = 5.0
-"""Periods between digests, and between load vectors, to a single member where everybody hears the pulses: they only
-repair what was lost.
-"""
+"""With multicast, the periods between unicast digests and load vectors, which then only repair lost pulses."""
 FAREWELLS_MAX = 64
-"""Members told one by one that this node leaves, where there is no multicast."""
+"""Without multicast, the most members that get a `Leave` message by unicast."""
 
 
 @dataclass(frozen=True)
 class Channels:
-    """How this node reaches others: `seeds` are (IPv4 as an integer, UDP port) told of it one by one."""
+    """How this node reaches others.
+
+    `seeds` are (IPv4 as an integer, UDP port) pairs that get announcements by unicast.
+    """
 
     seeds: tuple[tuple[int, int], ...] = ()
     uses_multicast: bool = True
 
     @property
     def is_broad(self) -> bool:
-        """Whether one datagram reaches everybody; with seeds, it is not relied upon."""
+        """Whether multicast is relied on to reach all members, which it is not if seeds are set."""
         return self.uses_multicast and not self.seeds
 
 
 class Speech:
-    """The schedule of one node; `me` is its announcement without the parts that change."""
+    """Emits one node's periodic messages. `me` holds the constant fields of its announcement."""
 
     def __init__(
         self,
@@ -71,7 +72,7 @@ class Speech:
         self.payload: GossipPayload = NoPayload()
         self._claim = claim
         self._roster = roster
-        self._hearsay = hearsay
+        self._digests = hearsay
         self._channels = channels
         self._timings = timings
         self._rng = rng
@@ -84,7 +85,7 @@ class Speech:
         self._digest_at = now + rng.random() * timings.period_s
 
     def announcement(self, now: float) -> Announce:
-        """Return what is to be known about this node by now."""
+        """Return this node's current announcement."""
         return msgspec.structs.replace(
             self.me,
             incarnation=self.incarnation,
@@ -98,30 +99,30 @@ class Speech:
         self._announce(now)
 
     def tick(self, now: float) -> None:
-        """Say what is due."""
+        """Emit the messages that are due."""
         if now >= self._announce_at:
             self._announce(now)
         if self._claim.state is not ClaimState.ACTIVE:
             return
         period_s = self._timings.period_s
         if now >= self._pulse_at:
-            has_stood_still = now - self._pulse_at >= period_s
+            has_stalled = now - self._pulse_at >= period_s
             self._pulse_at = _next(self._pulse_at, period_s, now)
-            self._is_quiet = not (self._is_quiet or has_stood_still or self.payload.has_news())
+            self._is_quiet = not (self._is_quiet or has_stalled or self.payload.has_news())
             if not self._is_quiet:
                 self._pulse(now)
-        told_s = period_s * (REPAIR_PERIODS if self._channels.is_broad else 1.0)
+        unicast_period_s = period_s * (REPAIR_PERIODS if self._channels.is_broad else 1.0)
         if now >= self._gossip_at:
-            self._gossip_at = _next(self._gossip_at, told_s, now)
+            self._gossip_at = _next(self._gossip_at, unicast_period_s, now)
             for member in self._partners():
                 self.gossip_to(member.node, member.address, member.gossip_port, True, now)
         if now >= self._digest_at:
-            self._digest_at = _next(self._digest_at, told_s, now)
+            self._digest_at = _next(self._digest_at, unicast_period_s, now)
             for member in self._partners():
                 self.digest_to(member.node, member.address, member.gossip_port, True, now)
 
     def gossip_to(self, node: int, address: int, port: int, wants_answer: bool, now: float) -> None:
-        """Send the load vector to one member; nothing when there is none and no answer is wanted."""
+        """Send the load vector to one member. An empty one is skipped if multicast reaches all members."""
         payload = self.payload.encode_vector(now)
         if payload or not self._channels.is_broad:
             active_ms = self._claim.active_ms(now)
@@ -129,19 +130,19 @@ class Speech:
             self._out.append(Send(address, port, message))
 
     def digest_to(self, node: int, address: int, port: int, wants_answer: bool, now: float) -> None:
-        """Send to one member what is known of the others."""
-        message = Digest(node, wants_answer, self._hearsay.entries(now))
+        """Send a membership digest to one member."""
+        message = Digest(node, wants_answer, self._digests.entries(now))
         self._out.append(Send(address, port, message))
 
     def refute(self, incarnation: int, address: int, port: int, now: float) -> None:
-        """Answer the suspicion against this node, to the accuser and to everybody."""
+        """Refute a suspicion of this node: announce a higher incarnation to the accuser and to the group."""
         self.incarnation = max(self.incarnation, incarnation) + 1
         announcement = self.announcement(now)
         self._out.append(Send(address, port, announcement))
         self._multicast("gossip", announcement)
 
     def leave(self) -> None:
-        """Say farewell."""
+        """Announce that this node is leaving."""
         message = Leave(self.incarnation)
         self._multicast("discovery", message)
         self._multicast("gossip", message)
@@ -179,6 +180,6 @@ class Speech:
 
 
 def _next(due: float, period_s: float, now: float) -> float:
-    """Return the next time in step with `due`, left out what was missed."""
+    """Return the next time in phase with `due`, skipping missed periods."""
     due += period_s
     return due if due > now else now + period_s - (now - due) % period_s

@@ -1,7 +1,6 @@
-"""Senders that are authentic but not known to live, and the checks on what they say of themselves.
+"""Handles authenticated senders with an unknown boot id: challenges them and checks their announcements.
 
-Owns challenging and answering, for future members and for rivals alike. Never makes a member: it says who
-passed.
+Used for new members and rivals alike. The caller decides what to do with a sender that has passed.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from random import Random
 
 NumberOf = Callable[[int], int | None]
-"""From an address to the node number it must have; None: no node of this cluster."""
+"""Maps an address to its node number; None if it cannot be a node of this cluster."""
 
 
 @dataclass(frozen=True)
@@ -33,7 +32,7 @@ class Source:
 
 
 class Strangers:
-    """Challenges unknown boot ids through `out`, and counts those that say what is not true."""
+    """Challenges unknown boot ids through `out`, and counts invalid announcements in `counts`."""
 
     def __init__(
         self, speech: Speech, number_of: NumberOf, rng: Random, out: list[Effect], counts: Counter[str]
@@ -45,7 +44,10 @@ class Strangers:
         self._counts = counts
 
     def hear(self, header: Header, message: Message, source: Source, now: float) -> Announce | None:
-        """Take in a message under an unknown boot id; the announcement of the sender once it has passed."""
+        """Handle a message with an unknown boot id.
+
+        Returns the sender's announcement once it has passed the challenge.
+        """
         if isinstance(message, Answer):
             if not self._challenges.passes(header.node, header.boot_id, message.nonce, now):
                 self._counts["stale_answer"] += 1
@@ -59,14 +61,14 @@ class Strangers:
         return None
 
     def challenge(self, node: int, boot_id: bytes, source: Source, now: float) -> None:
-        """Ask that boot id to show that it lives, unless it was asked just now."""
+        """Send a challenge to this boot id, unless one was just sent."""
         nonce = self._challenges.give(node, boot_id, now)
         if nonce is not None:
             self._counts["challenged"] += 1
             self._out.append(Send(source.address, source.port, Challenge(to=node, nonce=nonce)))
 
     def answer(self, node: int, nonce: bytes, source: Source, now: float) -> None:
-        """Show that this node lives, within the limit of answers per second."""
+        """Answer a challenge, subject to the rate limit."""
         if self._challenges.may_answer(now):
             answer = Answer(to=node, nonce=nonce, announce=self._speech.announcement(now))
             self._out.append(Send(source.address, source.port, answer))

@@ -1,7 +1,7 @@
-"""How long a silent member stays suspect before it counts as dead.
+"""The suspicion timeout: how long a silent member stays suspect before it is declared dead.
 
-The more nodes independently say that they do not hear it either, the sooner. Source: the Lifeguard paper
-(arXiv 1707.00788), section IV-B: timeout = max - (max - min) * log(c + 1) / log(k + 1).
+It shrinks as other nodes confirm the suspicion. Source: the Lifeguard paper (arXiv 1707.00788), section IV-B: timeout =
+max - (max - min) * log(c + 1) / log(k + 1).
 """
 
 from __future__ import annotations
@@ -9,13 +9,13 @@ from __future__ import annotations
 import math
 
 CONFIRMATIONS_WANTED = 3
-"""k of the formula: with this many confirmations the shortest time holds."""
+"""k in the formula: with this many confirmations the minimum timeout applies."""
 
 
 def timeout_s(confirmations: int, min_s: float, max_s: float, wanted: int = CONFIRMATIONS_WANTED) -> float:
-    """Return how long a suspicion lasts in all; between `min_s` and `max_s`.
+    """Return the total duration of a suspicion, between `min_s` and `max_s`.
 
-    `wanted` 0 means that there is nobody else to ask: the shortest time.
+    `wanted` is 0 if no other member could confirm; the minimum then applies.
     """
     if wanted <= 0:
         return min_s
@@ -24,26 +24,26 @@ def timeout_s(confirmations: int, min_s: float, max_s: float, wanted: int = CONF
 
 
 class Suspicion:
-    """One suspicion: since when, and who confirmed it."""
+    """The suspicion of one member: when it began and which nodes have confirmed it."""
 
     def __init__(self, now: float) -> None:
         self.since = now
         self.is_told = False
-        """Whether this node has said that it does not hear the member."""
+        """Whether this node has announced the suspicion."""
         self._confirmed_by: set[int] = set()
 
     @property
     def is_news(self) -> bool:
-        """Whether others should hear of it from this node too: not when enough have said so, or a thousand would."""
+        """Whether this node should announce the suspicion: not once it is confirmed, or every node would."""
         return not self.is_told and not self.is_confirmed
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether so many do not hear the member that the fault is not this node's."""
+        """Whether enough other nodes suspect the member to rule out a fault of this node."""
         return len(self._confirmed_by) >= CONFIRMATIONS_WANTED
 
     def confirm(self, node: int) -> None:
-        """Count `node` as one that does not hear the member either; once each, at most as many as matter."""
+        """Count a confirmation by `node`. Each node counts once, up to CONFIRMATIONS_WANTED nodes."""
         if not self.is_confirmed:
             self._confirmed_by.add(node)
 

@@ -1,1 +1,1 @@
-"""The checks of `mosctl doctor`: this machine, and what lies between it and each other node."""
+"""The checks of `mosctl doctor`: this machine, and its connection to each other node."""

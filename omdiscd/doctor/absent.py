@@ -1,4 +1,4 @@
-"""Why a machine that should be a member is none."""
+"""Diagnoses why an expected node is not a member."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _JOIN = "run `mosctl invite` on a member of the cluster and its line on the othe
 
 
 async def check_absent(own: Node, node: int, address: str) -> Finding:
-    """The finding for a known node that is not up; its peer port tells a stopped daemon from a foreign one."""
+    """The finding for a known node that is not up.
+
+    Its peer port shows whether its daemon is down or has another key.
+    """
     network = own.config.network
     try:
         await peer.call(address, network.peer_port, own.identity, node, "ping", timeout_s=CONNECT_S)
@@ -34,7 +37,7 @@ async def check_absent(own: Node, node: int, address: str) -> Finding:
 
 
 def check_strangers(addresses: Sequence[str], is_alone: bool, network: Network) -> list[Finding]:
-    """The findings for daemons of another key that were heard, and for a node that knows no other."""
+    """The findings for daemons heard with another key, and for a node that sees no other node."""
     why = f"it has another cluster key or label; {_JOIN}, or give each cluster its own [network] group"
     findings = [Finding("key", "failed", why, address) for address in addresses]
     if is_alone and not findings:

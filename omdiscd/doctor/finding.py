@@ -9,7 +9,7 @@ import msgspec
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """`text` is one line; for a failure it has the cause and the cure. `subject` is whom the check was about."""
+    """`text` is one line; for a failure it gives the cause and the fix. `subject` names the node that was checked."""
 
     check: str
     state: Literal["ok", "failed", "skipped"]
@@ -18,5 +18,5 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 def judged(check: str, failures: Sequence[str], otherwise: str) -> list[Finding]:
-    """One finding for each failure, or one that says `otherwise`."""
+    """One failed finding per entry of `failures`, or a single passed one with the text `otherwise`."""
     return [Finding(check, "failed", text) for text in failures] or [Finding(check, "ok", otherwise)]

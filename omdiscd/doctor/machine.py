@@ -26,7 +26,7 @@ _KEY_ERRORS = ("no-key", "bad-key")
 
 
 def check_machine(paths: Paths, read: Callable[[], Settings], in_force: Settings | None = None) -> list[Finding]:
-    """`read` returns the settings on disk; `in_force` are those of the daemon, if one runs."""
+    """Check this machine. `read` returns the settings on disk; `in_force` are those of the running daemon, if any."""
     return [*_kernel(), _criu(), _cgroups(), _key(paths), *_configuration(read, in_force)]
 
 

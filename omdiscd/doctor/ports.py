@@ -1,4 +1,4 @@
-"""Whether one node reaches the TCP ports of another: the peer verb `doctor.connect`, and asking for it.
+"""Tests whether one node can reach the TCP ports of another, through the peer verb `doctor.connect`.
 
 A closed port and one that a firewall rejects look alike, so the node under test listens, on the lowest and the
 highest free port for guests, and asks the other to connect.
@@ -26,7 +26,7 @@ from omprotocol.timeouts import scaled
 
 CONNECT_VERB = "doctor.connect"
 CONNECT_S = scaled(3.0)
-_LOOK_S = 0.2
+_POLL_S = 0.2
 _Ports = Annotated[list[Port], msgspec.Meta(max_length=2)]
 _Form = TypeVar("_Form")
 Tried = list[tuple[int, str]]
@@ -34,14 +34,14 @@ Tried = list[tuple[int, str]]
 
 
 class _Request(msgspec.Struct):
-    """`tls`: ports of servers that would log a connection without a handshake as an intruder."""
+    """The ports to test. `tls` lists those whose servers would log a connection without a handshake as an intrusion."""
 
     plain: _Ports
     tls: _Ports
 
 
 class PortTests:
-    """`serves_files` tells whether this node's MFS port is open."""
+    """Tests TCP ports between two nodes. `serves_files` returns whether this node's MFS port is open."""
 
     def __init__(self, node: Node, guest_ports: range, serves_files: Callable[[], bool]) -> None:
         self._node = node
@@ -57,7 +57,7 @@ class PortTests:
         with contextlib.ExitStack() as listeners:
             plain = []
             for ports in (self._guest_ports, reversed(self._guest_ports)):
-                with contextlib.suppress(MosixError):  # guests have all of them: they are reachable
+                with contextlib.suppress(MosixError):  # all in use by guests, so they are reachable
                     plain.append(listeners.enter_context(listen_on_first_free(self._node.address, ports)))
             request = _Request(
                 plain=[listener.getsockname()[1] for listener in plain],
@@ -77,17 +77,17 @@ class PortTests:
         return {"tried": list(zip(ports, errors, strict=True))}
 
     async def _until_listening(self, port: int) -> None:
-        """The MFS server starts a moment after the daemon; that must not look like a firewall."""
+        """Wait for the MFS server, which starts just after the daemon; its absence would look like a firewall."""
         node, deadline = self._node, time.monotonic() + CONNECT_S
         while await _connect(node.address, port, self._tls_to(node.number)) and time.monotonic() < deadline:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     def _tls_to(self, node: int) -> dict[str, Any]:
         return {"ssl": client_context(self._node.identity), "server_hostname": node_name(node)}
 
 
 def checked(raw: object, form: type[_Form]) -> _Form:
-    """What another node's doctor has sent, as `form`. Raises MosixError `bad-request`."""
+    """Convert data from another node to the type `form`. Raises MosixError `bad-request`."""
     try:
         return msgspec.convert(raw, form)
     except msgspec.ValidationError as error:

@@ -1,6 +1,7 @@
 """The verb `doctor`, and the peer verb by which another node takes part in its checks.
 
-Owns gathering the observations; `verdicts` words them. The test move is made by the command, as an ordinary client.
+This module gathers the observations; `omdiscd.doctor.verdicts` turns them into findings. The test move is made by the
+command itself, as an ordinary client.
 """
 
 from __future__ import annotations
@@ -37,14 +38,14 @@ BEACONS = 2
 BEACON_S = scaled(0.15)
 """The time that a datagram is given to arrive."""
 BEACONS_AGO_S = scaled(3.0)
-"""How long before a probe its beacons may have been sent."""
+"""How long before a probe its beacons (test announcements) may have been sent."""
 _NOBODY = 65534
 
 
 class Probed(msgspec.Struct):
-    """What the other node has seen: paths on which it heard the asker, its accounts, its ports as the asker tried them.
+    """Another node's answer to a probe: the paths on which it heard us, its accounts, and our test of its ports.
 
-    `untried`: why it could not ask for the last, or empty.
+    `untried` is why it could not request that test, or empty.
     """
 
     heard: list[str]
@@ -54,7 +55,7 @@ class Probed(msgspec.Struct):
 
 
 class Doctor:
-    """A service (see `service.Service`) that only answers. `reread` returns the settings on disk, and blocks."""
+    """The `doctor` service (see `omdiscd.service.Service`). `reread` returns the settings on disk, and blocks."""
 
     def __init__(
         self,
@@ -81,10 +82,10 @@ class Doctor:
         peer_verbs.add(CONNECT_VERB, self._ports.connect)
 
     async def run(self) -> None:
-        """Return at once."""
+        """Do nothing: this service has no background work."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it."""
+        """Do nothing."""
 
     async def _doctor(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """{"findings": [...], "movable": [{"node", "subject"}]}: the nodes to which a test move makes sense."""
@@ -150,7 +151,7 @@ class Doctor:
         if member is None or not member.is_up or own is None or theirs is None:
             return [await check_absent(self._node, node, address)]
         findings = [
-            Finding("key", "ok", "the same"),  # else its datagrams would not open
+            Finding("key", "ok", "the same"),  # otherwise its datagrams would not decrypt
             *verdicts.compatibility(__version__, own, member.version, theirs, self._migration.obstacle_to(node)),
         ]
         try:
@@ -196,6 +197,6 @@ class Doctor:
 
 
 def _ordinary_users() -> verdicts.Users:
-    """Blocks on the name service."""
+    """The uid and name of each ordinary account. Blocks on the name service."""
     accounts = (entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY)
     return [(entry.pw_uid, entry.pw_name[:64]) for entry in accounts][: verdicts.USERS_MAX]

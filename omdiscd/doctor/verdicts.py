@@ -50,7 +50,7 @@ def accounts(own: Users, theirs: Users) -> list[Finding]:
 
 
 def datagrams(network: Network, has_seeds: bool, here: Collection[str], there: Collection[str]) -> list[Finding]:
-    """The checks `multicast` and `udp`, from the paths (see `io.datagrams`) on which each side heard the other."""
+    """The checks `multicast` and `udp`, from the paths (`omdiscd.io.datagrams`) on which each heard the other."""
     ports = {"discovery": network.discovery_port, "gossip": network.gossip_port}
     lost = [
         f"UDP {port} of {network.group} does not arrive {where}"

@@ -1,7 +1,6 @@
-"""The directory `admin/`: the settings of the node as files.
+"""The directory `admin/` of the hpc tree: the node's settings as files.
 
-Owns names, modes and texts of openmosix.md 4.1; the values and what a change does belong to the administration
-service.
+Names, modes and formats are openMosix's (see openmosix-hpc(7)); `AdminService` holds the values.
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ def _mospe(service: AdminService) -> Callable[[Visitor, str], Awaitable[None]]:
 
 
 def _use_setpe(_visitor: Visitor, _text: str) -> None:
-    # The map decides who may speak to this node at all, so it is changed by a command that checks it as a whole.
+    # The map decides which nodes are admitted, so only setpe, which validates it as a whole, may change it.
     raise MosixError("permission", "The map is changed by setpe, not through this file.", EXIT_REFUSED)
 
 

@@ -1,7 +1,7 @@
-"""The answers of the hpc tree to single file system requests.
+"""The handlers of the hpc tree's FUSE requests.
 
-Owns inode numbers, open files and what an open file shows: its content as of the first read from the start,
-like the kernel's own proc files. Knows nothing of descriptors and loops.
+Tracks inode numbers and open files. As in procfs, an open file shows the content as of its last read from offset 0. The
+FUSE device and the event loop are handled in `omdiscd.hpc.server`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from omdiscd.hpc.inodes import Inodes
 from omdiscd.hpc.tree import Content, Directory, Entry, File, Visitor, find
 
 MAX_OPEN_FILES = 8192
-"""Twice as many for root, so that strangers cannot take every place."""
+"""Root may open twice as many, so that other users cannot lock it out."""
 MAX_NAME_BYTES = 255
 _DT_DIR, _DT_REG = 4, 8
 _HARMLESS = (
@@ -40,14 +40,14 @@ _CHANGING = (
 
 @dataclass(slots=True)
 class OpenFile:
-    """An open file or directory: what it shows, once it has been read."""
+    """An open file or directory, with its content cached by the first read."""
 
     content: bytes | None = None
     names: list[tuple[str, int]] | None = None
 
 
 class Answers:
-    """Answers about `root`. Methods raise OSError, or MosixError from the files themselves."""
+    """The FUSE operations on the tree `root`. Methods raise OSError, or MosixError from the files themselves."""
 
     def __init__(self, root: Directory) -> None:
         self.inodes = Inodes()
@@ -78,7 +78,7 @@ class Answers:
         return self.attributes(number, visitor)
 
     def open(self, number: int, flags: int, wants_directory: bool, visitor: Visitor) -> bytes:
-        """OPEN and OPENDIR. A direction the file does not have is EACCES."""
+        """OPEN and OPENDIR. An access mode that the file does not support gives EACCES."""
         entry = self._entry(number, visitor)
         if len(self._open) >= (MAX_OPEN_FILES if visitor.uid else 2 * MAX_OPEN_FILES):
             raise OSError(errno.ENFILE, "too many open files")
@@ -97,7 +97,7 @@ class Answers:
         return fs.OPEN_OUT.pack(handle, reply_flags, 0)
 
     def read(self, number: int, wanted: fs.ReadIn, visitor: Visitor) -> bytes | Awaitable[bytes]:
-        """READ: from the content as it was when the reader began at the start."""
+        """READ: from a snapshot of the content, taken at offset 0."""
         opened = self._opened(wanted.fh)
         entry = self._entry(number, visitor)
         if not isinstance(entry, File) or entry.read is None:
@@ -111,7 +111,7 @@ class Answers:
         return self._read_later(opened, content, wanted)
 
     def write(self, number: int, body: memoryview, visitor: Visitor) -> bytes | Awaitable[bytes]:
-        """WRITE: one order to the file. Raises what the file says to it."""
+        """WRITE: pass the data to the file's handler, whose errors propagate."""
         head = fs.WRITE_IN.unpack(body)
         data = bytes(body[fs.WRITE_IN.size : fs.WRITE_IN.size + head.size])
         entry = self._entry(number, visitor)
@@ -124,7 +124,7 @@ class Answers:
         return _write_later(done, written)
 
     def list(self, number: int, wanted: fs.ReadIn, visitor: Visitor) -> bytes:
-        """READDIR: as many entries as fit, from the list as it was when the reader began."""
+        """READDIR: as many entries as fit, from a snapshot taken at offset 0."""
         opened = self._opened(wanted.fh)
         if opened.names is None or wanted.offset == 0:
             directory = self._entry(number, visitor)
@@ -149,7 +149,7 @@ class Answers:
         return b""
 
     def refusal(self, opcode: int) -> int:
-        """The errno for a request this tree has no answer to."""
+        """The errno for an unsupported request."""
         if opcode in _CHANGING:
             return errno.EPERM
         if opcode in (Opcode.GETXATTR, Opcode.LISTXATTR):

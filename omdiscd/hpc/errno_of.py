@@ -1,7 +1,6 @@
-"""Which errno a refusal has in the hpc tree.
+"""Maps `MosixError` codes to the errno values of the hpc tree.
 
-Owns the one table from error codes to errno, so that `echo abc > admin/block` says "Invalid argument" and
-`migrate` can tell "unmovable" from "busy" as with openMosix (openmosix.md section 6).
+As with openMosix, `echo abc > admin/block` gives "Invalid argument", and `migrate` can tell "unmovable" from "busy".
 """
 
 from __future__ import annotations

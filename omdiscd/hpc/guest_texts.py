@@ -1,7 +1,6 @@
-"""The texts of `remote/PID/identity`, `stats` and `statm`.
+"""The contents of `remote/PID/identity`, `stats` and `statm`, in openMosix's format.
 
-Owns their lines (openmosix.md 4.5). Values come from this machine's /proc; a guest that leaves while it is
-looked at is "no such process".
+Values come from this machine's /proc. A guest that leaves during the read gives `no-such-process`.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from omdiscd.admin.process_facts import no_such_process
 
 
 def identity_text(guest: GuestHere) -> str:
-    """Who the guest is at home. Raises MosixError `no-such-process`."""
+    """The guest's identity on its home node. Raises MosixError `no-such-process`."""
     fields = _stat_fields(guest.pid)
     command = guest.command or fields[0]
     # The jail keeps PIDs, groups and sessions as they are at home; seen from here they have other numbers.
@@ -29,7 +28,7 @@ def identity_text(guest: GuestHere) -> str:
 
 
 def stats_text(pid: int) -> str:
-    """Times in clock ticks, sizes in bytes and pages. Raises MosixError `no-such-process`."""
+    """The content of `stats`: times in clock ticks, sizes in bytes and pages. Raises MosixError `no-such-process`."""
     fields = _stat_fields(pid)
     lines = {
         "utime": fields[12],
@@ -59,7 +58,7 @@ def _stat_fields(pid: int) -> list[str]:
 
 
 def _escaped(text: str) -> str:
-    """A process chooses its own name: it must not add a line to the file or steer the reader's terminal."""
+    """Escape a process name, which could otherwise inject lines or terminal control sequences."""
     return "".join(c if c.isprintable() and c != "\\" else c.encode("unicode_escape").decode("ascii") for c in text)
 
 

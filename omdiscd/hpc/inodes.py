@@ -1,7 +1,6 @@
-"""Numbers of the entries that the kernel knows at present.
+"""The inode numbers of the hpc tree, with their paths and FUSE lookup counts.
 
-Owns the table from inode number to path and its look-up counts. An entry leaves the table when the kernel
-forgets it, so the table is as large as the kernel's own.
+An entry is removed when the kernel forgets it, so the table is no larger than the kernel's.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ class Inodes:
         return number
 
     def forget(self, number: int, lookups: int) -> None:
-        """The kernel drops so many look-ups of a number."""
+        """FORGET: subtract `lookups` from the inode's count, and remove the inode at zero."""
         if number == ROOT_ID or number not in self._path_of:
             return
         left = self._lookups.get(number, 0) - lookups

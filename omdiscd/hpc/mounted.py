@@ -1,7 +1,7 @@
-"""The hpc tree as a whole: assembled, mounted while the daemon runs, and gone when it ends.
+"""Assembles the hpc tree and keeps it mounted while the daemon runs.
 
-Owns the mount point. A mount left by a daemon that was killed is taken away before anything looks at the path;
-the path itself is never opened, for that would wait for ourselves.
+A mount left by a killed daemon is detached before the path is touched. The daemon never opens the mounted path, because
+it would deadlock on itself.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from omdiscd.hpc.tree import Fixed
 log = logging.getLogger(__name__)
 
 _STACKED_MOUNTS = 64
-"""Bound on the mounts of dead daemons that are taken away."""
+"""The most stale mounts that are detached from the mount point."""
 
 
 def hpc_root(service: AdminService, version: str) -> Fixed:
-    """The whole tree of openmosix.md section 4."""
+    """The root directory of the tree (see openmosix-hpc(7))."""
     return Fixed(
         {
             "admin": admin_directory(service, version),
@@ -73,7 +73,7 @@ def _mounted(mountpoint: Path) -> int | None:
 
 
 def _detach_all(mountpoint: Path) -> None:
-    # Not asking first whether the mount is dead: one held open by a process of ours would answer never.
+    # Do not test first whether the mount is stale: if one of our processes holds it open, the test would hang.
     try:
         for _ in range(_STACKED_MOUNTS):
             if not detach(mountpoint):

@@ -1,7 +1,7 @@
-"""The directories `nodes/N/` and `info/`: what every node says about itself.
+"""The directories `nodes/N/` and `info/` of the hpc tree: load, speed, memory and status of every node.
 
-Owns their files and texts (openmosix.md 4.3, 4.4). Other nodes are asked, with a deadline; a silent node reads
--101 and one that is not configured -6, as with openMosix.
+Other nodes are queried with a timeout. As with openMosix, a node that does not answer reads as -101, and one that is
+not configured as -6.
 """
 
 from __future__ import annotations

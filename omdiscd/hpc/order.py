@@ -1,7 +1,6 @@
-"""Reading what people write into files of the hpc tree.
+"""Parses the text written to files of the hpc tree.
 
-Owns the forms of an order: one number, one of two words, several numbers. Anything else is "improper-value",
-which the writer sees as "Invalid argument".
+Bad input raises `improper-value`, which the writer sees as "Invalid argument".
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The directories `pid/PID/`, `decay/` and `remote/PID/`: single processes as files.
+"""The directories `pid/PID/`, `decay/` and `remote/PID/` of the hpc tree: per-process files.
 
-Owns names, modes and texts of openmosix.md 4.2, 4.5 and 4.7. The kernel allows nothing of ours in /proc, so
-what was /proc/PID/where is pid/PID/where here. Orders to move return at once: a process may write them for
-itself, and must not be waiting in the daemon while it is frozen.
+Names, modes and formats are openMosix's. User space cannot add files to /proc, so /proc/PID/where is pid/PID/where
+here. A write that requests a move returns at once: a process may request its own move, and must not be blocked in the
+daemon when it is frozen.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _PLAIN_SETTINGS = ("sigmig", "disclosure", "selected", "migfilter", "migpolicy",
 
 
 def pid_directory(service: AdminService) -> Numbered:
-    """`pid/`: one directory per process of this node, and `self` for the visitor's own."""
+    """`pid/`: one directory per local process, and `self` for the calling process."""
     return Numbered(
         process_facts.all_pids,
         process_facts.exists,
@@ -76,7 +76,7 @@ def _process(service: AdminService, pid: int) -> Fixed:
 
 
 def decay_directory(service: AdminService) -> Fixed:
-    """`decay/`: how the statistics of the process that reads or writes decay."""
+    """`decay/`: the decay settings of the calling process."""
     processes = service.processes
 
     def kind(name: str) -> File:
@@ -156,7 +156,7 @@ def _go(service: AdminService, visitor: Visitor, pid: int, name: str, text: str)
 
 
 def _numbered(service: AdminService, name: str, text: str) -> str:
-    """The line with a decimal number for each node that is written in another way."""
+    """Replace host names, addresses and non-decimal numbers in the line by decimal node numbers."""
 
     def number(word: str) -> str:
         if not is_host(word):

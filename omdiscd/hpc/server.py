@@ -1,8 +1,7 @@
-"""Serves the hpc tree to the kernel: FUSE requests in, answers out, on the daemon's own loop.
+"""The FUSE server of the hpc tree, on the daemon's event loop.
 
-Owns open files and waiting requests. Quick answers are given at once; a
-file that must wait is a task that FUSE_INTERRUPT cancels, so nobody hangs on it and it hangs nobody. Must
-never touch a path below its own mount point.
+Quick requests are answered at once. One that has to wait becomes a task, which FUSE_INTERRUPT cancels, so it blocks
+neither the daemon nor an interrupted caller. The server must never access a path below its own mount point.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ log = logging.getLogger(__name__)
 MAX_WRITE_BYTES = 65536
 READ_BUFFER_BYTES = MAX_WRITE_BYTES + 8192
 MAX_WAITING = 256
-"""Requests that wait at the same time, twice as many for root; more are told to try again."""
+"""The most requests that may wait at once, twice as many for root. Further ones get EAGAIN."""
 _CHOICE = InitChoice(
     flags=InitFlag.ATOMIC_O_TRUNC | InitFlag.PARALLEL_DIROPS,
     max_write=MAX_WRITE_BYTES,
@@ -49,7 +48,7 @@ class Request:
 
 
 class HpcServer:
-    """Serves `root` on the FUSE descriptor `fd`, which stays the caller's."""
+    """Serves `root` on the FUSE descriptor `fd`, which the caller closes."""
 
     def __init__(self, fd: int, root: Directory) -> None:
         self._device = FuseDevice(fd, READ_BUFFER_BYTES, self._take)
@@ -59,7 +58,7 @@ class HpcServer:
 
     @property
     def waiting(self) -> int:
-        """Requests that wait for something at this moment."""
+        """The number of requests that are waiting."""
         return len(self._waiting)
 
     async def run(self) -> None:
@@ -99,7 +98,8 @@ class HpcServer:
         try:
             if request.head.opcode == Opcode.INTERRUPT:
                 unique = fs.INTERRUPT_IN.unpack(request.body).value
-                # Behind the first step of a task made in this turn: what never began cannot end cleanly.
+                # Defer, so that a task created in this iteration starts first: one cancelled before it starts sends no
+                # reply.
                 asyncio.get_running_loop().call_soon(self._interrupt, unique)
             elif request.head.opcode == Opcode.FORGET:
                 count = fs.FORGET_IN.unpack(request.body).value
@@ -119,7 +119,7 @@ class HpcServer:
         try:
             message = reply(unique, await answer)
         except asyncio.CancelledError:
-            # Interrupted by the visitor, or the daemon ends: either way the visitor must not wait on.
+            # The caller was interrupted or the daemon is stopping; either way the request needs a reply.
             message = error_reply(unique, errno.EINTR)
         except Exception as error:
             message = error_reply(unique, _errno(error))

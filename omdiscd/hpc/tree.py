@@ -1,7 +1,6 @@
-"""What the hpc tree is made of: files that are functions, and directories fixed or listed anew.
+"""The entries of the hpc tree: files backed by functions, and fixed or dynamic directories.
 
-Owns the two kinds of entries and looking them up by path. Nothing here knows FUSE; nothing is cached, because
-every look-up asks the daemon's present state.
+Independent of FUSE. Nothing is cached: every lookup reads the daemon's current state.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import NamedTuple
 
 
 class Visitor(NamedTuple):
-    """The process that uses the tree: effective uid and gid, and its PID (0 when it lives outside our PIDs)."""
+    """The process that accesses the tree: effective uid and gid, and PID (0 if outside our PID namespace)."""
 
     uid: int
     gid: int
@@ -22,7 +21,7 @@ class Visitor(NamedTuple):
 
     @property
     def is_admin(self) -> bool:
-        """Root steers everything; the mode bits keep others out before this is asked."""
+        """True for root. The mode bits are checked before this."""
         return self.uid == 0
 
 
@@ -55,15 +54,15 @@ class Directory(ABC):
     full_mode = stat.S_IFDIR | 0o555
     uid = 0
     has_only_directories = False
-    """Then a listing need not build every entry to know what it is."""
+    """If set, a listing need not build each entry to learn its type."""
 
     @abstractmethod
     def names(self, visitor: Visitor) -> Iterable[str]:
-        """Names in it now."""
+        """The current names of the entries."""
 
     @abstractmethod
     def entry(self, name: str, visitor: Visitor) -> Entry | None:
-        """What has this name now, or None."""
+        """The entry with this name, or None."""
 
 
 Entry = File | Directory
@@ -85,7 +84,7 @@ class Fixed(Directory):
 class Numbered(Directory):
     """A directory of numbers (nodes, PIDs); `make` builds the entry of a number that `numbers` lists.
 
-    `self_name` is one more name, not listed, that stands for the visitor's own PID.
+    `self_name` is an unlisted alias for the calling process's PID.
     """
 
     has_only_directories = True

@@ -1,7 +1,7 @@
-"""Becoming a daemon, with the parent waiting for the verdict.
+"""Daemonises the process, while the parent waits for the result of startup.
 
-The command returns only when the daemon serves, or with its error, so that a start script sees the truth.
-Must run before any thread or event loop exists.
+The command returns only when the daemon is serving or has failed, so an init script gets the right status. Must run
+before any thread or event loop exists.
 """
 
 from __future__ import annotations
@@ -12,13 +12,15 @@ from collections.abc import Callable
 
 
 def to_background() -> Callable[[str], None]:
-    """Fork twice, start a session, go to /. Returns in the daemon only, with the function that reports to the
-    waiting command: an empty text means success, anything else is printed and ends the command with status 1.
+    """Double-fork, start a session and change to /. Returns only in the daemon.
+
+    The returned function reports to the waiting parent: "" means success; any other text is printed and gives exit
+    status 1.
     """
     read_fd, write_fd = os.pipe2(os.O_CLOEXEC)
     if os.fork():
         os.close(write_fd)
-        _wait_for_verdict(read_fd)
+        _wait_for_startup(read_fd)
     os.setsid()
     if os.fork():
         os._exit(0)
@@ -41,7 +43,7 @@ def to_background() -> Callable[[str], None]:
     return report
 
 
-def _wait_for_verdict(read_fd: int) -> None:
+def _wait_for_startup(read_fd: int) -> None:
     verdict = b""
     while chunk := os.read(read_fd, 4096):
         verdict += chunk

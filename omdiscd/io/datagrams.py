@@ -1,10 +1,8 @@
-"""The UDP sockets of the daemon: two for the group, one for each interface's own address.
+"""The daemon's UDP sockets: two for the multicast group, and one per interface address.
 
-Owns opening, joining, sending and receiving, and follows interfaces as they come and go. Datagrams are
-handed over as they are. What everybody says to the group is listened to from time to time, all of it together:
-waking up for each word is what an idle daemon of a large cluster would mostly do. A flood is read in bounded
-batches with pauses between them, so that it cannot take a whole core; what does not fit the kernel's buffer
-meanwhile is lost, as on any busy network.
+Follows interfaces as they come and go, and passes datagrams on unparsed. The group sockets are polled in batches,
+because waking for each datagram would dominate an idle daemon's CPU time in a large cluster. A flood is read in bounded
+batches with pauses, so it cannot occupy a whole core; datagrams that overflow the kernel's buffer are lost.
 """
 
 from __future__ import annotations
@@ -62,9 +60,7 @@ class DatagramSockets:
         return list(self._own)
 
     def follow(self, wanted: Sequence[Interface]) -> bool:
-        """Use the interfaces in `wanted`, as far as they can be opened; True when others are used than
-        before.
-        """
+        """Use those interfaces in `wanted` that can be opened. Returns True if the interfaces in use changed."""
         before = list(self._own)
         for interface in before:
             if interface not in wanted:
@@ -78,7 +74,7 @@ class DatagramSockets:
         return list(self._own) != before
 
     def listen(self) -> None:
-        """Hand over what has been said to the group; to be called several times a second."""
+        """Read the pending multicast datagrams. Call it several times a second."""
         for receiver in self._group_sockets:
             if receiver not in self._pausing:
                 self._read(receiver)

@@ -1,8 +1,4 @@
-"""The network interfaces the daemon speaks on.
-
-Owns finding the interface of the default route and the present addresses of the chosen interfaces. Reads
-the kernel's tables anew on every call and keeps nothing.
-"""
+"""Finds the interface of the default route, and the current addresses of the daemon's interfaces. Caches nothing."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ _ROUTE_IS_UP = 0x1  # RTF_UP
 
 @dataclass(frozen=True)
 class Interface:
-    """One interface that is up and has an IPv4 address, both integers as in the protocol."""
+    """An interface that is up and has an IPv4 address. Address and netmask are integers."""
 
     name: str
     index: int

@@ -1,7 +1,7 @@
-"""Noticing that interfaces or addresses came, went or changed, by netlink.
+"""Watches netlink for changes of interfaces and addresses.
 
-Owns the netlink socket. Says only that something changed: whoever is told reads the kernel's tables anew,
-which is right also when messages were lost. Bursts are folded into one call.
+The callback learns only that something changed and rereads the kernel's tables, so lost messages do no harm. A burst of
+messages causes one call.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable
 SETTLE_S = 0.2
 """Quiet time waited for after a change, since one change of an interface is many messages."""
 RETRY_S = 1.0
-"""How soon to look again when not everything wanted could be had."""
+"""The delay before a retry when not all wanted interfaces were available."""
 BATCH = 4096
 """Messages read in one go."""
 
@@ -22,9 +22,7 @@ _RTMGRP_LINK, _RTMGRP_IPV4_IFADDR = 0x1, 0x10  # linux/rtnetlink.h
 
 
 class LinkWatch:
-    """Calls `on_change` once when the watch opens and after every change; False from it means: look again
-    soon.
-    """
+    """Calls `on_change` at the start and after every change. If it returns False, it is called again after RETRY_S."""
 
     def __init__(self, on_change: Callable[[], bool]) -> None:
         self._on_change = on_change

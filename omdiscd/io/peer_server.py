@@ -1,8 +1,8 @@
-"""The server between nodes: TLS on TCP 4660, one request and one answer per connection.
+"""The server for other nodes: TLS on TCP 4660, one request and one answer per connection.
 
-Owns accepting, the caps on connections and handshakes, and every deadline. Only nodes of this cluster get
-as far as a verb. Never trusts a node number from a request: the certificate names the peer.
-An exception ends its connection, never the server, and a handler runs to its end even if its peer hangs up.
+Connections are limited in number and have timeouts. Only nodes of this cluster pass the handshake, and the peer's node
+number comes from its certificate, never from the request. An exception ends its connection, never the server. A handler
+runs to its end even if its peer disconnects.
 """
 
 from __future__ import annotations
@@ -27,33 +27,33 @@ log = logging.getLogger(__name__)
 CONNECTIONS_IN_ALL = 1024
 """Open connections, handshakes included."""
 CONNECTIONS_PER_ADDRESS = 128
-"""Open connections of one address, so that one host cannot take every place."""
+"""Open connections per address, so that one host cannot use them all."""
 HANDSHAKE_S = scaled(5.0)
 REQUEST_S = scaled(10.0)
 ANSWER_S = scaled(10.0)
 NO_DESCRIPTOR_PAUSE_S = 0.2
 UNREAD_PROGRESS_BYTES = 16 << 10
-"""Progress that a peer may leave unread; what comes on top is dropped, so that no work waits for its spectator."""
+"""Progress reports are dropped once this much is unread, so that a slow peer never delays the work."""
 
 
-async def _nobody_listens(_body: dict[str, Any]) -> None:
+async def _no_progress(_body: dict[str, Any]) -> None:
     return None
 
 
 @dataclass(frozen=True)
 class PeerCaller:
-    """The node that asks, by its certificate, the address it connected from, and a way to report progress to it."""
+    """The calling node: its number from its certificate, its address, and a callback for progress reports."""
 
     node: int
     address: str
-    progress: Progress = field(default=_nobody_listens, repr=False, compare=False)
+    progress: Progress = field(default=_no_progress, repr=False, compare=False)
 
 
 PeerHandler = Callable[[PeerCaller, dict[str, Any]], Awaitable[dict[str, Any]]]
 
 
 class PeerRegistry:
-    """The verbs other nodes may say to this one."""
+    """The verbs that other nodes may call on this one."""
 
     def __init__(self) -> None:
         self._verbs: dict[str, PeerHandler] = {}
@@ -85,9 +85,7 @@ class PeerServer:
         self._open: Counter[str] = Counter()
 
     async def run(self, ready: asyncio.Event | None = None) -> None:
-        """Serve until cancelled; `port` is the real one once `ready` is set. Raises OSError when it cannot
-        bind.
-        """
+        """Serve until cancelled; `port` is the real one once `ready` is set. Raises OSError when it cannot bind."""
         await self.serve(_listen(self._address, self.port), ready)
 
     async def serve(self, listener: socket.socket, ready: asyncio.Event | None = None) -> None:

@@ -1,7 +1,7 @@
-"""The run directory and the lock that makes a daemon the only one on its machine.
+"""The run directory, and the locked PID file that allows one daemon per machine.
 
-Owns making the directories and the locked PID file. The lock belongs to the process and ends with it, also
-when it is killed; children do not inherit it. A directory that somebody else could write to is refused.
+The lock is released when the process exits or is killed; children do not inherit it. A directory that other users can
+write to is refused.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_REFUSED, MosixError
 
 
 def make_directory(path: Path, mode: int = 0o755) -> None:
-    """Make `path` unless it is there. Raises MosixError `bad-directory` when it is not ours alone to write."""
+    """Create `path` if needed. Raises MosixError `bad-directory` if other users could write to it."""
     try:
         path.mkdir(mode=mode, parents=True, exist_ok=True)
         status = path.stat(follow_symlinks=False)

@@ -1,4 +1,4 @@
-"""Telling systemd how the service is: one datagram to $NOTIFY_SOCKET. Does nothing without systemd.
+"""Reports the service's state to systemd through $NOTIFY_SOCKET. Does nothing without systemd.
 
 Source: sd_notify(3), sd_watchdog_enabled(3).
 """
@@ -29,7 +29,7 @@ def notify(state: str) -> None:
 
 
 def extend_timeout(seconds: float) -> None:
-    """Ask for so much time from now on for the start or stop that is under way. It never shortens the unit's own."""
+    """Extend the timeout of the current start or stop to `seconds` from now. It never shortens the unit's timeout."""
     notify(f"EXTEND_TIMEOUT_USEC={round(seconds * 1e6)}")
 
 

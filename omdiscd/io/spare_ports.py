@@ -1,4 +1,4 @@
-"""A TCP port for a short while, borrowed from the range for guests, which firewalls between nodes already pass."""
+"""Borrows a TCP port from the range for guests, which the firewalls between nodes already allow."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ LINGER_S = 60.0
 
 
 class Invitation:
-    """One token. `terms` gives those for a node at an address, or raises MosixError."""
+    """One join token. `terms` returns the `Terms` for a node at an address, or raises MosixError."""
 
     def __init__(self, key: bytes, valid_s: float, terms: Callable[[IPv4Address], Terms]) -> None:
         self.secret = os.urandom(SECRET_BYTES)
@@ -55,9 +55,9 @@ class Invitation:
         return not self._used_by and _now() < self._expires_at
 
     async def serve(self, listener: socket.socket) -> None:
-        """Answer on `listener` until LINGER_S after it was used or has expired, then close that."""
+        """Serve on `listener` until LINGER_S after the token is used or expires, then close it."""
         verbs = PeerRegistry()
-        verbs.add(TERMS_VERB, self._tell_terms)
+        verbs.add(TERMS_VERB, self._send_terms)
         verbs.add(KEY_VERB, self._give_key)
         address, port = listener.getsockname()
         server = PeerServer(address, port, server_context(Identity.create(self.secret, INVITER)), verbs)
@@ -70,7 +70,7 @@ class Invitation:
             await asyncio.sleep(LINGER_S)
             serving.cancel()
 
-    async def _tell_terms(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+    async def _send_terms(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         self._require_open()
         try:
             address = IPv4Address(str(args.get("address")))
@@ -94,7 +94,7 @@ class Invitation:
 
 
 class Inviting:
-    """A service (see `service.Service`). `ports` are those for guests."""
+    """The service behind `mosctl invite` (see `omdiscd.service.Service`). `ports` is the range for guests."""
 
     def __init__(self, node: Node, settings: Settings, ports: range) -> None:
         self._node = node
@@ -115,7 +115,7 @@ class Inviting:
                 tasks.create_task(invitation.serve(listener), name="invitation")
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it."""
+        """Do nothing."""
 
     async def _invite(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         require_root(caller)

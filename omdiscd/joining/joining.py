@@ -1,7 +1,7 @@
 """The new machine's side of a join: the verbs `cluster.join` and `cluster.seed`.
 
-Takes over the cluster's key, map and network settings, then lets the daemon start anew with them. Settings that the
-administrator has written are never overwritten: a conflict refuses the join. A join that fails changes no file.
+Adopts the cluster's key, map and network settings, then restarts the daemon. Settings that the administrator has
+written are never overwritten: a conflict refuses the join. A failed join changes no file.
 """
 
 from __future__ import annotations
@@ -50,14 +50,14 @@ _Answer = TypeVar("_Answer")
 
 @dataclass(frozen=True)
 class Restart:
-    """`reread` returns the settings on disk, or raises MosixError, and blocks. `now` starts the daemon anew."""
+    """`reread` returns the settings on disk or raises MosixError, and blocks. `now` restarts the daemon."""
 
     reread: Callable[[], Settings]
     now: Callable[[], None]
 
 
 class Joining:
-    """A service (see `service.Service`) that only answers. No process may arrive or leave while `is_under_way`."""
+    """The service behind `mosctl join` (see `omdiscd.service.Service`). No process may move while `is_under_way`."""
 
     def __init__(self, node: Node, settings: Settings, restart: Restart) -> None:
         self.is_under_way = False
@@ -71,10 +71,10 @@ class Joining:
         verbs.add("cluster.seed", self._seed, "owner")
 
     async def run(self) -> None:
-        """Return at once."""
+        """Do nothing: this service has no background work."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Ignore it."""
+        """Do nothing."""
 
     def refusal_of_guests(self) -> str | None:
         """Why this node takes no guests now, or None."""
@@ -97,7 +97,10 @@ class Joining:
         return answer
 
     async def _adopt(self, token: JoinToken, changes: FileChanges, keeps_interface: bool) -> dict[str, Any]:
-        """`keeps_interface`: the daemon was given its interface for this start only, and needs it at the next."""
+        """Fetch and install the cluster's settings, map and key.
+
+        With `keeps_interface` the interface is stored too, because the daemon was given it for this start only.
+        """
         paths = self._node.paths
         self._require_no_migrated_process()
         interface, address = route_to(token.address)
@@ -127,7 +130,7 @@ class Joining:
         }
 
     async def _seed(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        """Add an address as the only seed and start anew; nothing happens when seeds are set already."""
+        """Set an address as the only seed and restart. Does nothing if seeds are already set."""
         require_root(caller)
         try:
             address = str(IPv4Address(str(args.get("address"))))

@@ -25,7 +25,7 @@ TERMS_VERB, KEY_VERB = "terms", "key"
 SHARED_SETTINGS = ("label", "group", "discovery_port", "gossip_port", "peer_port", "mfs_port")
 """The keys of [network] in which all nodes must agree."""
 ADVISED_SETTINGS = ("multicast", "multicast_ttl")
-"""Those that a new node takes over unless it sets them itself."""
+"""The keys of [network] that a new node adopts unless it sets them itself."""
 
 
 class Terms(msgspec.Struct, frozen=True):

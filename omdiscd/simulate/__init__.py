@@ -1,1 +1,1 @@
-"""What `omsim` shows besides balancing: real membership cores of many nodes on a virtual clock."""
+"""The membership simulator of `omsim`: the real `Discovery` cores of many nodes on a virtual clock."""

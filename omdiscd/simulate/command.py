@@ -1,4 +1,4 @@
-"""The command `omsim`: the balancer's simulator, with the figures that only the daemon's core can give."""
+"""The command `omsim`: the balancer's simulator, plus the targets for failure detection."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NODES = 1000
 
 
 def deaths(effort: Effort, progress: Progress) -> Iterator[Check]:
-    """n = 1000: how soon 99 % of the nodes know of a death, and whether nodes that stood still are called dead."""
+    """With 1000 nodes: how soon 99 % know of a crash, and whether stalled nodes are wrongly declared dead."""
     seeds = range(effort.first_seed, effort.first_seed + effort.seeds)
     late = []
     for seed, found in zip(seeds, effort.each(partial(simulate_deaths, NODES, stopped_share=0.0), seeds), strict=True):

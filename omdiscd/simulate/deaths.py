@@ -1,6 +1,6 @@
-"""How soon all nodes know of a death, and whether anybody living is called dead.
+"""Measures how fast crashes are detected, and whether live nodes are wrongly declared dead.
 
-A settled cluster of real membership cores: some nodes stand still for a while, again and again, and some die.
+It simulates a converged cluster of real membership cores in which some nodes stall repeatedly and some crash.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from omdiscd.simulate.lan import Host, VirtualLan
 
 SETTLE_S = 2.0
 SPACING_S = 2.0
-"""Between two deaths."""
+"""The time between two crashes."""
 WATCHED_S = 12.0
-"""After the last death."""
+"""How long the simulation continues after the last crash."""
 SHORTEST_S, LONGEST_S = 1.0, 4.0
-"""How long a node stands still."""
+"""How long a node stalls."""
 REST_S = LONGEST_S
-"""How long it runs in between, at least."""
+"""The minimum time between two stalls of a node."""
 
 
 class Deaths(msgspec.Struct, frozen=True):
-    """What came of a run; seconds from a death until one other node knew it."""
+    """The results of a run. `known_after_s` has, for each crash and observer, the seconds until it was detected."""
 
     nodes: int
     known_after_s: tuple[float, ...]
     unknown: int
-    """Pairs of a dead node and one that did not know it at the end."""
+    """The (crashed node, observer) pairs for which the crash was still undetected at the end."""
     false_deaths: int
-    """How often one node called another dead that lived."""
+    """How often a node declared a live node dead."""
 
 
 def settled(nodes: int, seed: int, loss: float) -> VirtualLan:
@@ -72,7 +72,7 @@ def _as_member(host: Host, now: float) -> Member:
 
 
 def simulate_deaths(nodes: int, seed: int, *, deaths: int = 3, stopped_share: float = 0.1, loss: float = 0.0) -> Deaths:
-    """Let `deaths` nodes die while a share of the others stands still for 1 to 4 s at any time."""
+    """Crash `deaths` nodes while, at any time, a share of the others is stalled for 1 to 4 s."""
     lan = settled(nodes, seed, loss)
     draw = lan.rng
     stopped_until: dict[int, float] = {}

@@ -1,7 +1,7 @@
 """A LAN of membership cores with a virtual clock: deterministic, no sockets, no sleeping.
 
-Carries datagrams between `Discovery` objects with a fixed delay; loss, partitions and stopped nodes are
-switches. A stopped node keeps what its socket's buffer holds, and reads it when it goes on.
+Carries datagrams between `Discovery` objects with a fixed delay, and can simulate loss, partitions and stalled nodes. A
+stalled node reads its socket's buffered datagrams when it resumes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ BUFFERED_MAX = 256
 """Datagrams that a socket keeps for a process that does not read."""
 
 Datagram: TypeAlias = tuple[Header, bytes, Source]
-"""One datagram under way: header, what is sealed in it, where it came from."""
+"""A datagram in transit: header, plaintext and source."""
 
 
 def low_16(address: int) -> int:
@@ -53,7 +53,7 @@ class Host:
     reports: list[Report] = field(default_factory=list)
     changes: list[MemberChanged] = field(default_factory=list)
     deaths: list[tuple[float, int]] = field(default_factory=list)
-    """When it called which node dead."""
+    """(time, node) for each node that this host declared dead."""
 
     def state_of(self, node: int) -> MemberState | None:
         """How this host sees a node."""
@@ -102,12 +102,12 @@ class VirtualLan:
         return host
 
     def kill(self, host: Host) -> None:
-        """Let a daemon vanish without a word."""
+        """Crash a daemon, so that it sends no `Leave`."""
         host.is_gone = True
         self.hosts.remove(host)
 
     def leave(self, host: Host) -> None:
-        """Let a daemon leave as it should."""
+        """Shut a daemon down cleanly."""
         self._carry_out(host, host.core.leave(self.now))
         self.kill(host)
 
@@ -135,7 +135,7 @@ class VirtualLan:
         self.now = until
 
     def deliver(self, host: Host, header: Header, data: bytes, source: Source) -> None:
-        """Hand one datagram to a host, as the daemon would after opening it."""
+        """Deliver one decrypted datagram to a host."""
         message = decode_message(data)
         assert message is not None
         self._carry_out(host, host.core.receive(header, message, source, self.now))

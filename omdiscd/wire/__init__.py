@@ -1,1 +1,1 @@
-"""Bytes to structs and back: codec, seal and open. Pure."""
+"""The datagram format between daemons: header, messages and authenticated encryption. Pure."""

@@ -9,7 +9,7 @@
            26  8  counter, never repeated under one boot id
            34  …  sealed message, ending in a tag of 16 bytes
 
-Owns packing and the checks that cost nothing. Never trusts a field: the seal does that.
+This module makes only cheap format checks; `omdiscd.wire.seal` authenticates the fields.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _SHORTEST = HEADER_BYTES + TAG_BYTES + 1
 
 
 class Header(NamedTuple):
-    """Who says it, and which of their datagrams it is."""
+    """Identifies a datagram: its cluster, its sender and the sender's counter."""
 
     key_id: int
     node: int
@@ -45,9 +45,7 @@ def pack_header(header: Header) -> bytes:
 
 
 def unpack_header(datagram: bytes) -> Header | None:
-    """Return the header, None when the datagram is not one of ours by length, magic, version or node
-    number.
-    """
+    """Return the header, None when the datagram is not one of ours by length, magic, version or node number."""
     if not _SHORTEST <= len(datagram) <= DATAGRAM_LIMIT_BYTES:
         return None
     magic, version, zero, key_id, node, boot_id, counter = _FORM.unpack_from(datagram)

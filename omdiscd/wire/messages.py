@@ -1,7 +1,7 @@
-"""What daemons say to each other in datagrams, as msgpack arrays with a number in front.
+"""The membership messages between daemons, encoded as tagged msgpack arrays.
 
-Owns the form and the bounds of every message. Messages to one node carry its number in `to`, so that a
-recorded datagram cannot be played to a third node. Decoding never raises: what does not fit is None.
+Every field is bounded. A message for one node carries that node's number in `to`, so it cannot be replayed to a third
+node. Decoding never raises; invalid input gives None.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from msgspec import Meta
 ADDRESSES_MAX = 6
 """Addresses of one node, as many as openMosix's discovery takes interfaces."""
 DIGEST_MAX = 27
-"""Members named in one digest: so many fit a datagram at the longest."""
+"""The most members in one digest: as many as always fit in a datagram."""
 
 PAYLOAD_LIMIT_BYTES = 1300
-"""Room for load in a pulse or in gossip."""
+"""The most bytes of load data in a pulse or a gossip message."""
 PROFILE_LIMIT_BYTES = 1000
 
 NodeNumber = Annotated[int, Meta(ge=1, le=65535)]
@@ -33,7 +33,7 @@ Version = Annotated[str, Meta(max_length=24, pattern=r"^[A-Za-z0-9.+-]*$")]
 
 
 class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
-    """I am here. `active_ms`: how long the sender has held its node number; 0 while it asks for it.
+    """Announces a node. `active_ms` is how long it has held its node number; 0 while it is still claiming it.
 
     `profile`: what the sender's processes need of a host (`migrated.core.compatibility`); release 0.1.0 sends none.
     """
@@ -50,13 +50,13 @@ class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
 
 
 class Leave(msgspec.Struct, array_like=True, tag=2, frozen=True):
-    """I go, and will not come back under this boot id."""
+    """The sender is leaving and will not return with this boot id."""
 
     incarnation: Incarnation
 
 
 class Pulse(msgspec.Struct, array_like=True, tag=3, frozen=True):
-    """I live; my own load is in `payload`."""
+    """A heartbeat. `payload` carries the sender's load entry."""
 
     incarnation: Incarnation
     active_ms: Milliseconds
@@ -64,14 +64,14 @@ class Pulse(msgspec.Struct, array_like=True, tag=3, frozen=True):
 
 
 class Challenge(msgspec.Struct, array_like=True, tag=4, frozen=True):
-    """I do not know your boot id: show that you live by sending `nonce` back."""
+    """Asks a sender with an unknown boot id to echo `nonce`, which proves that its datagram was no replay."""
 
     to: NodeNumber
     nonce: Nonce
 
 
 class Answer(msgspec.Struct, array_like=True, tag=5, frozen=True):
-    """The answer to a challenge, with all that is to be known about the sender."""
+    """The answer to a `Challenge`, with the sender's announcement."""
 
     to: NodeNumber
     nonce: Nonce
@@ -79,7 +79,7 @@ class Answer(msgspec.Struct, array_like=True, tag=5, frozen=True):
 
 
 class Ping(msgspec.Struct, array_like=True, tag=6, frozen=True):
-    """Are you there? `asker` is the node that wants to know, which may be another than the sender."""
+    """A liveness probe. `asker` is the node that started it; in an indirect probe that is not the sender."""
 
     to: NodeNumber
     asker: NodeNumber
@@ -87,7 +87,7 @@ class Ping(msgspec.Struct, array_like=True, tag=6, frozen=True):
 
 
 class Ack(msgspec.Struct, array_like=True, tag=7, frozen=True):
-    """`node` is there, under `boot_id`: the answer to a ping, from itself or passed on for it."""
+    """The answer to a `Ping`: `node` is alive with `boot_id`. Sent by that node, or relayed by a helper."""
 
     to: NodeNumber
     asker: NodeNumber
@@ -97,7 +97,7 @@ class Ack(msgspec.Struct, array_like=True, tag=7, frozen=True):
 
 
 class PingRequest(msgspec.Struct, array_like=True, tag=8, frozen=True):
-    """Please ping `target` for me; perhaps you reach it."""
+    """Asks the recipient to ping `target` on the sender's behalf (SWIM's indirect probe)."""
 
     to: NodeNumber
     target: NodeNumber
@@ -105,7 +105,7 @@ class PingRequest(msgspec.Struct, array_like=True, tag=8, frozen=True):
 
 
 class Suspect(msgspec.Struct, array_like=True, tag=9, frozen=True):
-    """I no longer hear `node`. It may refute by speaking under a higher incarnation."""
+    """The sender suspects `node`, which can refute that by announcing a higher incarnation."""
 
     node: NodeNumber
     boot_id: BootId
@@ -113,7 +113,7 @@ class Suspect(msgspec.Struct, array_like=True, tag=9, frozen=True):
 
 
 class DigestEntry(msgspec.Struct, array_like=True, frozen=True):
-    """What the sender knows of one member; `age_ms` since it was last heard by anybody."""
+    """One member in a digest. `age_ms` is the time since any node last heard from it."""
 
     node: NodeNumber
     boot_id: BootId
@@ -124,7 +124,7 @@ class DigestEntry(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Gossip(msgspec.Struct, array_like=True, tag=10, frozen=True):
-    """Push-pull of load: the vector I know; send yours back when `wants_answer`."""
+    """The sender's load vector. With `wants_answer` the recipient replies with its own (push-pull)."""
 
     to: NodeNumber
     wants_answer: bool
@@ -134,7 +134,7 @@ class Gossip(msgspec.Struct, array_like=True, tag=10, frozen=True):
 
 
 class Conflict(msgspec.Struct, array_like=True, tag=11, frozen=True):
-    """You use my node number. `boot_id` says which of its users is meant."""
+    """Tells the daemon with `boot_id` that it uses the sender's node number."""
 
     to: NodeNumber
     boot_id: BootId
@@ -142,7 +142,7 @@ class Conflict(msgspec.Struct, array_like=True, tag=11, frozen=True):
 
 
 class Digest(msgspec.Struct, array_like=True, tag=12, frozen=True):
-    """Push-pull of membership: the members I know; send yours back when `wants_answer`."""
+    """The members the sender knows. With `wants_answer` the recipient replies with its own digest (push-pull)."""
 
     to: NodeNumber
     wants_answer: bool
@@ -163,7 +163,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(data: bytes) -> Message | None:
-    """Return the message, None when the bytes are none or break a bound."""
+    """Decode a message; None if the bytes are malformed or exceed a bound."""
     try:
         message: Message = _decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError, OverflowError):

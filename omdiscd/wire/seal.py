@@ -1,9 +1,9 @@
-"""Sealing and opening datagrams: authenticated encryption under keys of the cluster key.
+"""Authenticated encryption (AEAD) of datagrams, with keys derived from the cluster key.
 
-Each start of each daemon has its own key, HKDF(cluster key, label, node, boot id), and counts its
-datagrams; the count is the nonce, so no nonce is ever used twice. Opening never raises and never parses a
-message: what is not authentic is named and dropped. Deriving a key is the costly step an outsider could ask
-for, so it is limited per second and only keys that opened something are kept.
+Each start of a daemon has its own key, HKDF(cluster key, label, node, boot id), and uses its datagram counter as the
+nonce, so no nonce is reused. `Opener.open` never raises and never parses a message; it returns a `Drop` for what is not
+authentic. Key derivation is the costly step that an outsider can trigger, so it is rate-limited and a key is cached
+only after it has decrypted a datagram.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from omdiscd.wire.header import HEADER_BYTES, MESSAGE_LIMIT_BYTES, Header, pack_
 KEYS_KEPT = 8192
 """Derived keys of other daemons kept at a time; 4096 members, restarted once each."""
 DERIVATIONS_PER_S = 500
-"""Keys derived per second: under 10 ms of work, and a cluster of 1000 still meets in two seconds."""
+"""The most keys derived per second: under 10 ms of work, yet 1000 nodes know each other within two seconds."""
 
 _NONCE_PREFIX = b"\0\0\0\0"
 _COUNTER_LIMIT = 1 << 63
@@ -32,11 +32,11 @@ class Drop(Enum):
     """Why a datagram was dropped before anything in it was read."""
 
     FOREIGN = "foreign"
-    """Not our form: another program, or garbage."""
+    """Not our format: another program, or garbage."""
     OTHER_CLUSTER = "other_cluster"
-    """Our form, another cluster key or label."""
+    """Our format, but another cluster key or label."""
     FORGED = "forged"
-    """Our form and key id, but the seal does not hold."""
+    """Our format and key id, but authentication failed."""
     OVERLOAD = "overload"
     """Too many unknown senders in this second; dropped unexamined."""
 
@@ -54,7 +54,7 @@ def key_id(cluster_key: bytes, label: str) -> int:
 
 
 class Sealer:
-    """Seals the datagrams of one start of one daemon."""
+    """Encrypts and authenticates the datagrams of one start of a daemon."""
 
     def __init__(self, cluster_key: bytes, label: str, node: int, boot_id: bytes) -> None:
         self.node = node
@@ -73,7 +73,7 @@ class Sealer:
 
 
 class Opener:
-    """Opens the datagrams of every daemon of the cluster."""
+    """Authenticates and decrypts the datagrams of all daemons in the cluster."""
 
     def __init__(self, cluster_key: bytes, label: str) -> None:
         self._cluster_key = cluster_key
