@@ -1,7 +1,7 @@
-"""The process behind /mfs, started by the daemon and outliving it: specification as JSON on standard input.
+"""The FUSE process that serves /mfs.  The daemon starts it, and it outlives the daemon.
 
-Mounts, says its PID when the mount is there, and serves until it is unmounted or told to end by SIGTERM.  Which nodes
-are up is read from a file that the daemon renews (`ClientSpec.nodes_file`).
+It reads its specification as JSON from standard input, mounts /mfs, prints its PID, and serves until it is unmounted or
+receives SIGTERM.  It learns which nodes are up from a file that the daemon updates (`ClientSpec.nodes_file`).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 
 class ClientSpec(msgspec.Struct):
-    """What the daemon tells it."""
+    """The parameters that the daemon passes to this process."""
 
     node: int
     port: int
@@ -39,14 +39,14 @@ class ClientSpec(msgspec.Struct):
 
     @property
     def nodes_file(self) -> Path:
-        """JSON object: address of each node that is up, by number."""
+        """The file with a JSON object that maps the number of each live node to its address."""
         return Path(self.run_dir) / "mfs" / "nodes.json"
 
 
 def main() -> int:
-    """Run it to its end."""
+    """Mount /mfs and serve it until it is unmounted or SIGTERM arrives."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=ClientSpec)
-    os.setpriority(os.PRIO_PROCESS, 0, 0)  # users copy files with it: not before others' jobs
+    os.setpriority(os.PRIO_PROCESS, 0, 0)  # it copies users' files, so it must not outrank other jobs
     log_to_syslog("omdiscd-mfs")
     identity = Identity.create(load(Path(spec.etc_dir) / "cluster.key"), spec.node)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -61,24 +61,24 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
     mount_fuse(fd, spec.mount_point, fsname="mfs", subtype="mfs", flags=fs_syscalls.MS_NOSUID | fs_syscalls.MS_NODEV)
     router = Router(fd, spec.node, spec.port, client_context(identity), Path(spec.run_dir))
     serving = asyncio.create_task(router.run(), name="requests")
-    looking = asyncio.create_task(_look_for_nodes(router, spec.nodes_file), name="nodes")
+    watching = asyncio.create_task(_watch_nodes_file(router, spec.nodes_file), name="nodes")
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
     try:
         await asyncio.to_thread(show_inner_root, spec.mount_point)
         say_mounted(Path(spec.run_dir), spec.mount_point)
         sys.stdout.write(f"{os.getpid()}\n")
         sys.stdout.flush()
-        await asyncio.wait({serving, looking}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({serving, watching}, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        looking.cancel()
+        watching.cancel()
         detach_ours(spec.mount_point)
         os.close(fd)
-    for task in (serving, looking):
+    for task in (serving, watching):
         if task.done() and not task.cancelled() and (error := task.exception()) is not None:
             raise error
 
 
-async def _look_for_nodes(router: Router, path: Path) -> None:
+async def _watch_nodes_file(router: Router, path: Path) -> None:
     changed = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(LOOK_AGAIN, changed.set)
     while True:

@@ -1,8 +1,8 @@
-"""How one mount holds the files of many nodes: the numbers its kernel calls inodes by.
+"""The FUSE node IDs by which one mount holds the files of many nodes.  Pure.
 
-The upper bits of a FUSE node id name a branch, one connection to the file server of one node; that server counts its
-inodes from the branch's first id, so that requests find their way and answers need no change.  Branch 0 is /mfs
-itself.  A branch number is never used twice: what a lost connection knew is stale for ever.  Pure.
+The upper bits of an ID select a *branch*: one connection to the file server of one node.  That server numbers its
+inodes from the branch's first ID, so requests can be routed by ID and replies need no rewriting.  Branch 0 is /mfs
+itself.  Branch numbers are never reused, so the inodes of a lost connection stay stale.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from migrated.mfs.protocol.fuse_structs import Buffer, WireError
 BRANCH_SHIFT: Final = 40
 MAX_BRANCHES: Final = 1 << 64 - BRANCH_SHIFT
 GREETING: Final = struct.Struct("=8sQ")
-"""What a client says first: the word below, and the id its branch begins at."""
+"""A client's first message: the protocol's magic string (below) and the first ID of its branch."""
 GREETING_WORD: Final = b"mfs 4\n\0\0"
 MAX_WRITE_BYTES: Final = 256 << 10
 _SECOND_NODE: Final[dict[int, int]] = {Opcode.RENAME: 0, Opcode.RENAME2: 0, Opcode.LINK: 0, Opcode.COPY_FILE_RANGE: 16}
-"""Requests that name another inode, and where in their body."""
+"""For requests that name a second inode: the offset of its ID in the request body."""
 _ID: Final = struct.Struct("=Q")
 
 
 def first_id(branch: int) -> int:
-    """The id of the root of a branch."""
+    """Return the ID of a branch's root directory."""
     return branch << BRANCH_SHIFT | ROOT_ID
 
 
 def branch_of(node_id: int) -> int:
-    """The branch an inode belongs to."""
+    """Return the branch to which an inode belongs."""
     return node_id >> BRANCH_SHIFT
 
 
 def crosses(opcode: int, node_id: int, body: Buffer) -> bool:
-    """Whether a request joins inodes of two branches, which are file systems of their own.  Raises WireError."""
+    """Whether a request names inodes of two branches, which count as separate file systems.  Raises WireError."""
     offset = _SECOND_NODE.get(opcode)
     if offset is None:
         return False

@@ -1,6 +1,6 @@
-"""What openMosix's names below /mfs mean for the process that asks: `here`, `home` and the others.
+"""Resolves openMosix's magic links in /mfs (`here`, `home` and others), whose target depends on the calling process.
 
-Owns nothing; reads /proc, the guests of this node and, for `selected`, asks the daemon.  Blocks for a moment.
+Stateless.  Reads /proc and the guest records and, for `selected`, asks the daemon.  May block briefly.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ _ASK_S: Final = scaled(2.0)
 
 
 def node_meant(name: str, pid: int, own: int, run_dir: Path) -> int:
-    """The node that `name` (one of NAMES) means for process `pid` of this machine; `own` is this node's number."""
+    """Return the node to which link `name` (one of NAMES) points for local process `pid`.  `own` is this node."""
     if name in ("here", "magic"):
         return own
     guest = _guest_of(pid, run_dir)
     home = guest.home if guest is not None else own
     if name == "lastexec":
-        # A guest came with its program; what it started here was executed here.
+        # The root of a guest tree executed its program at home; other processes are taken to have done so here.
         return home if guest is not None and guest.host_pid == pid else own
     return _selected(pid, run_dir) or home if name == "selected" else home
 
 
 def _guest_of(pid: int, run_dir: Path) -> Guest | None:
-    """The guest to whose family the process belongs: each has a PID namespace of its own."""
+    """Return the guest whose process tree contains `pid`, or None.  Each guest has its own PID namespace."""
     try:
         namespace = os.stat(f"/proc/{pid}/ns/pid").st_ino
         if namespace == os.stat("/proc/self/ns/pid").st_ino:

@@ -1,7 +1,7 @@
-"""One connection of /mfs to the file server of a node: a Line on the event loop.
+"""One connection from /mfs to a node's file server: drives mfs/client/connection.py from the event loop.
 
-Owns the requests that wait for that node: each gets an answer, at the latest when the connection is lost, so that
-nobody hangs because a node is gone.
+Every pending request gets a reply, at the latest an error when the connection is lost, so no process hangs because a
+node is gone.
 """
 
 from __future__ import annotations
@@ -32,48 +32,52 @@ log = logging.getLogger(__name__)
 
 CONNECT_S: Final = scaled(5.0)
 STALL_S: Final = scaled(15.0)
-"""How long a node may owe an answer without a sign of life; its server gives one every few seconds."""
+"""How long a request may wait while the node is silent.  A live server sends a heartbeat every few seconds."""
 
 
 class Branch:
-    """The files of `node` as branch `number` of the mount on `device`, while `run` runs.  `slowly`: see Line."""
+    """Serves the files of `node` as branch `number` of the mount on `device`, for as long as `run` runs.
+
+    `slowly` receives the notifications whose delivery to the kernel may block.
+    """
 
     def __init__(self, number: int, node: int, device: FuseDevice, slowly: Callable[[memoryview], None]) -> None:
         self.number = number
         self.node = node
         self._device = device
-        self._slowly = slowly
+        self._notify_blocking = slowly
         self._loop = asyncio.get_running_loop()
-        self._waiting: deque[bytes] = deque()  # for room in the line; no more than the kernel has under way
+        self._waiting: deque[bytes] = deque()  # requests waiting for buffer space; the kernel limits their number
         self._line: Line | None = None
         self._stream_fd = -1
         self._is_writing = False
-        self._later: asyncio.TimerHandle | None = None
+        self._flush_timer: asyncio.TimerHandle | None = None
         self._ended: asyncio.Future[PumpReason] = self._loop.create_future()
 
     def ask(self, message: bytes) -> bool:
-        """Pass a whole request on; whether another one is likely."""
+        """Forward one complete request.  Returns whether another is likely to follow soon."""
         self._waiting.append(message)
         return self._step()
 
     def answers(self, message: bytes) -> bool:
-        """See Line."""
+        """Answer a GETXATTR request locally if possible.  Returns whether it was answered."""
         try:
             return self._line is not None and self._line.answers(message)
-        except Ended:  # unmounted: the device is about to say so
+        except Ended:  # unmounted; the device is about to report that
             return True
 
     async def run(self, address: str, port: int, context: ssl.SSLContext) -> None:
-        """Connect and carry messages until the node is gone or stalled.  Network errors are not raised."""
+        """Connect, and forward messages until the node is gone or stalls.  Network errors are logged, not raised."""
         error = errno.EHOSTDOWN
         try:
             with contextlib.ExitStack() as sockets:
                 async with asyncio.timeout(CONNECT_S):
                     stream = await self._connect(sockets, address, port, context)
-                why = (await self._carry(stream)).name.lower()
+                why = (await self._forward(stream)).name.lower()
         except OSError as failure:
             why = str(failure) or "no answer in time"
-            if isinstance(failure, ConnectionRefusedError):  # who serves no files (mosctl nomfs) does not listen
+            # A node that serves no files (mosctl nomfs) does not listen.
+            if isinstance(failure, ConnectionRefusedError):
                 error = errno.EACCES
         finally:
             for header in map(HEADER.unpack, self._waiting):
@@ -92,15 +96,15 @@ class Branch:
         sockets.enter_context(stream)
         while True:
             try:
-                stream.do_handshake()  # what it writes, and the greeting, fit into a fresh socket
+                stream.do_handshake()  # the handshake and the greeting fit into a new socket's send buffer
             except ssl.SSLWantReadError:
                 await until_readable(stream.fileno())
             else:
                 stream.send(GREETING.pack(GREETING_WORD, first_id(self.number)))
                 return stream
 
-    async def _carry(self, stream: ssl.SSLSocket) -> PumpReason:
-        self._line = line = Line(self._device.fd, stream, Counts(), self._slowly, for_everybody=True)
+    async def _forward(self, stream: ssl.SSLSocket) -> PumpReason:
+        self._line = line = Line(self._device.fd, stream, Counts(), self._notify_blocking, for_everybody=True)
         self._stream_fd = stream.fileno()
         self._loop.add_reader(self._stream_fd, self._step, True)
         try:
@@ -116,29 +120,32 @@ class Branch:
             self._loop.remove_writer(self._stream_fd)
             line.fail(errno.EHOSTDOWN)
 
-    def _step(self, is_heard: bool = False, is_due: bool = False) -> bool:
-        """Move what can be moved; as `ask`.  `is_heard`: the stream is ready.  `is_due`: nothing is held back."""
+    def _step(self, is_ready: bool = False, flush: bool = False) -> bool:
+        """Transfer what is possible without blocking.  Returns whether another request is likely to follow soon.
+
+        `is_ready`: the socket is ready.  `flush`: also send what was held back for batching.
+        """
         line, is_likely = self._line, False
         if line is None:
             return False
         try:
-            if is_heard and line.receive():
+            if is_ready and line.receive():
                 self._loop.call_soon(self._step, True)
             while self._waiting and line.has_room():
                 message = self._waiting.popleft()
                 line.room()[: len(message)] = message
                 is_likely = line.take(len(message))
-            if is_likely and not (is_due or is_heard) and line.is_urgent():
-                self._loop.call_soon(self._step)  # with what the kernel has ready besides
+            if is_likely and not (flush or is_ready) and line.is_urgent():
+                self._loop.call_soon(self._step)  # batch it with other requests that the kernel has ready
                 return True
-            if is_due or (line.is_urgent() and not line.more_soon):
+            if flush or (line.is_urgent() and not line.more_soon):
                 line.send()
         except Ended as end:
             self._line = None
             self._ended.set_result(end.reason)
             return False
-        if self._later is None and (line.more_soon or line.is_lazy()):
-            self._later = self._loop.call_later(LAZY_S, self._send_held)
+        if self._flush_timer is None and (line.more_soon or line.is_lazy()):
+            self._flush_timer = self._loop.call_later(LAZY_S, self._send_held)
         if self._is_writing != (bool(self._waiting) or (line.wants_to_write() and not line.more_soon)):
             self._is_writing = not self._is_writing
             if self._is_writing:
@@ -148,5 +155,5 @@ class Branch:
         return is_likely
 
     def _send_held(self) -> None:
-        self._later = None
-        self._step(is_due=True)
+        self._flush_timer = None
+        self._step(flush=True)

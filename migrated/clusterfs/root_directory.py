@@ -1,6 +1,7 @@
-"""The directory /mfs itself: the numbers of the nodes that are up, and openMosix's names as links to them.
+"""The directory /mfs itself: one subdirectory per live node, named by its number, and the magic links.  Pure.
 
-Pure.  Names are asked for anew each time; the kernel may remember attributes, which never change and every path needs.
+The kernel looks these names up again on every use.  It may cache the attributes, which never change and which every
+path lookup needs.
 """
 
 from __future__ import annotations
@@ -18,63 +19,66 @@ from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, d
 _INNER_ID: Final = ROOT_ID + 1
 _LINKS: Final = {name: _INNER_ID + 1 + index for index, name in enumerate(NAMES)}
 _TARGET_SHIFT: Final = 8
-"""The kernel remembers where an inode leads, so a link has an id for each node that it can mean."""
+"""The kernel caches a link's target per inode, so a magic link has a separate ID for each node that it can point to."""
 _DT_DIR, _DT_LNK = 4, 10
-_BELIEVED_S: Final = 3600
+_CACHE_S: Final = 3600
 _FIRST_NODE_INO: Final = 1 << 16
-_SILENT: Final = frozenset({Opcode.RELEASEDIR, Opcode.FSYNCDIR, Opcode.SYNCFS, Opcode.FLUSH})
+_NO_OPS: Final = frozenset({Opcode.RELEASEDIR, Opcode.FSYNCDIR, Opcode.SYNCFS, Opcode.FLUSH})
 _READING_XATTRS: Final = frozenset({Opcode.GETXATTR, Opcode.LISTXATTR})
 
 
 class RootDirectory:
-    """Answers requests for inodes of branch 0.  `nodes` tells the numbers to show."""
+    """Answers requests for the inodes of branch 0.  `nodes` returns the node numbers to list."""
 
     def __init__(self, nodes: Callable[[], Collection[int]]) -> None:
         self._nodes = nodes
 
     def answer(self, header: Header, body: memoryview) -> bytes:
-        """Everything but LOOKUP.  Raises OSError; never ENOSYS, which would count for all nodes."""
+        """Return the reply body for any request except LOOKUP.
+
+        Raises OSError, but never ENOSYS, which would make the kernel disable the operation for all nodes.
+        """
         match header.opcode:
             case Opcode.GETATTR:
-                return ATTR_HEAD.pack(_BELIEVED_S, 0) + _attributes(header.nodeid)
+                return ATTR_HEAD.pack(_CACHE_S, 0) + _attributes(header.nodeid)
             case Opcode.READLINK:
                 return _target(header.nodeid)
             case Opcode.OPENDIR:
                 return OPEN_OUT.pack(0, 0, 0)
             case Opcode.READDIR | Opcode.READDIRPLUS:
-                wish = READ_IN.unpack(body)
-                return self._entries(wish.offset, wish.size, plus=header.opcode == Opcode.READDIRPLUS)
+                read_in = READ_IN.unpack(body)
+                return self._entries(read_in.offset, read_in.size, plus=header.opcode == Opcode.READDIRPLUS)
             case Opcode.STATFS:
                 return STATFS_OUT.pack(0, 0, 0, 0, 0, 4096, 255, 4096)
-            case opcode if opcode in _SILENT:
+            case opcode if opcode in _NO_OPS:
                 return b""
             case opcode if opcode in _READING_XATTRS:
                 raise OSError(errno.ENODATA, "no extended attributes")
             case _:
                 raise OSError(errno.EROFS, "the nodes are what they are")
 
-    def _entries(self, offset: int, room: int, *, plus: bool) -> bytes:
+    def _entries(self, offset: int, space: int, *, plus: bool) -> bytes:
         listed = [(_INNER_ID, _DT_DIR, b"."), (_INNER_ID, _DT_DIR, b"..")]
         listed += [(_FIRST_NODE_INO + node, _DT_DIR, b"%d" % node) for node in sorted(self._nodes())]
         listed += [(number, _DT_LNK, name.encode()) for name, number in _LINKS.items()]
         parts = []
         for position, (ino, kind, name) in enumerate(listed[offset:], offset + 1):
-            room -= dirent_bytes(name) + (ENTRY_BYTES if plus else 0)
-            if room < 0:
+            space -= dirent_bytes(name) + (ENTRY_BYTES if plus else 0)
+            if space < 0:
                 break
             parts.append(dirent_plus(None, ino, position, kind, name) if plus else dirent(ino, position, kind, name))
         return b"".join(parts)
 
 
 def inner_root() -> bytes:
-    """Answer of LOOKUP for the directory that is shown in place of the mount's root (see inner_root)."""
-    return ENTRY_HEAD.pack(_INNER_ID, 0, _BELIEVED_S, _BELIEVED_S, 0, 0) + _attributes(_INNER_ID)
+    """Return the LOOKUP reply for the directory that is shown in place of the mount's root (core/fuse_root.py)."""
+    return ENTRY_HEAD.pack(_INNER_ID, 0, _CACHE_S, _CACHE_S, 0, 0) + _attributes(_INNER_ID)
 
 
 def link(name: str, node: int) -> bytes:
-    """Answer of LOOKUP for one of NAMES, which means `node` to who has asked."""
+    """Return the LOOKUP reply for the magic link `name`, which points to `node` for the calling process."""
     node_id = node << _TARGET_SHIFT | _LINKS[name]
-    return ENTRY_HEAD.pack(node_id, 0, 0, _BELIEVED_S, 0, 0) + _attributes(node_id)
+    return ENTRY_HEAD.pack(node_id, 0, 0, _CACHE_S, 0, 0) + _attributes(node_id)
 
 
 def _target(node_id: int) -> bytes:

@@ -1,6 +1,7 @@
-"""Which node answers which request of the kernel: the heart of the process behind /mfs.
+"""Routes each FUSE request on /mfs to the node that has the file.
 
-Owns the branches.  Answers for the directory /mfs itself; everything below a node's number travels to that node.
+The router owns the connections (branches).  It answers requests for /mfs itself and forwards those below /mfs/N to node
+N.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ _CHOICE: Final = InitChoice(FLAGS | InitFlag.POSIX_ACL, max_write=MAX_WRITE_BYTE
 
 
 class Router:
-    """Serves the mount on `fd` for node `own`.  `know` must be told the nodes that are up, by number."""
+    """Serves the mount on `fd` for node `own`.  Call `set_nodes` whenever the set of live nodes changes."""
 
     def __init__(self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path) -> None:
-        self._device = FuseDevice(fd, _LIMIT_BYTES, self._take)
-        self._news = SlowNews(fd)
+        self._device = FuseDevice(fd, _LIMIT_BYTES, self._route)
+        self._notifications = SlowNews(fd)
         self._init = b""
         self._own = own
         self._port = port
@@ -53,7 +54,7 @@ class Router:
         self._tasks: asyncio.TaskGroup | None = None
 
     async def run(self) -> None:
-        """Serve until the file system is unmounted, or cancelled."""
+        """Serve until the file system is unmounted or the task is cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
@@ -63,16 +64,16 @@ class Router:
                     for task in self._connections.values():
                         task.cancel()
         finally:
-            self._news.end()
+            self._notifications.end()
 
     def know(self, addresses: Mapping[int, str]) -> None:
-        """Take these as the nodes that are up; whoever waits for another gets an error."""
+        """Set the live nodes (number -> address).  Pending requests to any other node fail."""
         self._addresses = addresses
         for node, branch in list(self._of_node.items()):
             if node not in addresses:
                 self._connections[branch.number].cancel()
 
-    def _take(self, data: bytes) -> bool:
+    def _route(self, data: bytes) -> bool:
         header = HEADER.unpack(data)
         try:
             if (branch := self._branches.get(branch_of(header.nodeid))) is not None:
@@ -91,7 +92,7 @@ class Router:
         return True
 
     def _answer(self, header: Header, data: bytes) -> bytes | None:
-        """The whole answer, or None when it will come later."""
+        """Handle a request that has no live branch.  Returns the complete reply, or None if none is due now."""
         body = memoryview(data)[HEADER_BYTES:]
         opcode, node_id, unique = header.opcode, header.nodeid, header.unique
         if opcode == Opcode.INIT:
@@ -121,8 +122,8 @@ class Router:
         if node not in self._addresses:
             return error_reply(header.unique, errno.ENOENT)
         branch = self._branch_to(node)
-        # The same question, put to the node: what is your root?
-        asked = request(
+        # Forward the lookup to the node as one of "." in its root.
+        lookup = request(
             Opcode.LOOKUP,
             header.unique,
             first_id(branch.number),
@@ -131,15 +132,15 @@ class Router:
             gid=header.gid,
             pid=header.pid,
         )
-        branch.ask(asked)
+        branch.ask(lookup)
         return None
 
     def _branch_to(self, node: int) -> Branch:
         branch = self._of_node.get(node)
         if branch is None:
             assert self._tasks is not None
-            branch = Branch(next(self._serial), node, self._device, self._news.tell)
-            branch.ask(self._init)  # its server is to know what this kernel can do; nobody waits for the answer
+            branch = Branch(next(self._serial), node, self._device, self._notifications.tell)
+            branch.ask(self._init)  # tell the server this kernel's capabilities; no process waits for the reply
             self._branches[branch.number] = self._of_node[node] = branch
             self._connections[branch.number] = self._tasks.create_task(self._connect(branch), name=f"node {node}")
         return branch

@@ -1,7 +1,7 @@
-"""The file server of this node for /mfs of all nodes: one listener, and one process per node that asks.
+"""This node's file server for the /mfs mounts of all nodes: one listener, and one process per connection.
 
-Started by the daemon, as JSON specification on standard input; it is not there while `nomfs` is set.  Only nodes of
-the cluster get an answer, and what they ask is done with the rights their user has here, never more.
+The daemon starts it with a JSON specification on standard input, unless `nomfs` is set.  It serves only nodes of the
+cluster, and performs each request with no more than the rights that the requesting user has on this node.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ HANDSHAKE_S: Final = scaled(5.0)
 
 
 class ServerSpec(msgspec.Struct):
-    """What the daemon tells it."""
+    """The parameters that the daemon passes to this process."""
 
     node: int
     address: str
@@ -45,13 +45,13 @@ class ServerSpec(msgspec.Struct):
 
 
 def main() -> int:
-    """Serve until killed, with the whole session of this process."""
+    """Accept connections until killed.  The daemon kills this process together with its process group."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=ServerSpec)
-    os.setpriority(os.PRIO_PROCESS, 0, 0)  # users copy files with it: not before others' jobs
+    os.setpriority(os.PRIO_PROCESS, 0, 0)  # it copies users' files, so it must not outrank other jobs
     log_to_syslog("omdiscd-mfsd")
     identity = Identity.create(load(Path(spec.etc_dir) / "cluster.key"), spec.node)
     context = server_context(identity)
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody asks how a client ended
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the children's exit status is not needed
     listener = socket.create_server((spec.address, spec.port), backlog=64)
     sys.stdout.write(f"{os.getpid()}\n")
     sys.stdout.flush()
@@ -72,7 +72,7 @@ def _serve(plain: socket.socket, context: ssl.SSLContext, own: int) -> int:
         plain.settimeout(HANDSHAKE_S)
         tune(plain)
         stream = context.wrap_socket(plain, server_side=True)
-        asking = peer_node(stream)
+        peer = peer_node(stream)
         greeting = b""
         while len(greeting) < GREETING.size:
             part = stream.recv(GREETING.size - len(greeting))
@@ -82,11 +82,11 @@ def _serve(plain: socket.socket, context: ssl.SSLContext, own: int) -> int:
     except (OSError, ValueError) as error:
         log.warning("mfs.refused", extra={"why": str(error)})
         return 1
-    word, first_id = GREETING.unpack(greeting)
-    if word != GREETING_WORD:
-        log.warning("mfs.refused", extra={"node": asking, "why": "it speaks another version"})
+    magic, first_id = GREETING.unpack(greeting)
+    if magic != GREETING_WORD:
+        log.warning("mfs.refused", extra={"node": peer, "why": "it speaks another version"})
         return 1
     options = ServerOptions(max_write=MAX_WRITE_BYTES, first_id=first_id, node=own, ahead=True)
     end = serve(stream, View(for_everybody=True), options)
-    log.info("mfs.client_gone", extra={"node": asking, "why": end.value})
+    log.info("mfs.client_gone", extra={"node": peer, "why": end.value})
     return 0

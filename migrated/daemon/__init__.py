@@ -1,1 +1,1 @@
-"""What omdiscd calls: admit offers, start shims, find them again after a restart, and clean up."""
+"""The migration code that omdiscd calls: admits offers, starts shims, adopts them after a restart, and cleans up."""

@@ -1,6 +1,6 @@
-"""Whether this node may take the process of an offer: protocol, CRIU, processor, kernel and user accounts.
+"""Checks whether this node can run an offered process: protocol, CRIU, processor, kernel and user accounts.
 
-All of it is decided before a guest shim is started, and so before the process is frozen.
+The checks run before a guest shim is started, and therefore before the process is frozen.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _Uid = Annotated[int, msgspec.Meta(ge=0, lt=2**32)]
 
 
 class _Conditions(msgspec.Struct):
-    """The part of an offer that is judged here.  `users`: each user id of the process, with its name at home."""
+    """The fields of an offer that are checked here.  `users`: each uid of the process, with its name at home."""
 
     profile: Profile
     waived: tuple[str, ...]
@@ -31,12 +31,12 @@ class _Conditions(msgspec.Struct):
 
 
 async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> None:
-    """Return when `node`, which has the profile `own`, may take what `home` offers.  Raises MosixError otherwise."""
+    """Raise MosixError unless `node`, whose profile is `own`, can run the process that `home` offers."""
     protocol = offer.get("protocol", FIRST_PROTOCOL)
     if not isinstance(protocol, int):
         raise MosixError("bad-request", "The offer names no valid protocol.", 255)
     if protocol == FIRST_PROTOCOL and home == node:
-        return  # a process that left before the upgrade comes home
+        return  # a process that left before the upgrade is coming home
     if protocol != PROTOCOL:
         raise Incompatible(offer.get("pid"), node, protocol_obstacle(home, protocol, node, PROTOCOL))
     try:
@@ -53,14 +53,17 @@ async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> No
 
 
 def offered_uids(offer: Mapping[str, Any]) -> list[object]:
-    """The real, effective, saved and file system uids of all processes of an offer, which may be malformed."""
+    """Return the real, effective, saved and file system uids in an offer.  Tolerates a malformed offer."""
     users = offer.get("users")
     listed = [user[0] for user in users if isinstance(user, list) and user] if isinstance(users, list) else []
     return [offer.get("uid"), *listed]
 
 
 def _account_conflict(users: tuple[tuple[int, str], ...], home: int, node: int) -> str:
-    """A guest keeps its user ids, so the local owner of such an id could signal it and read its home's files."""
+    """Return the reason to refuse if a uid belongs to another account here than at home, otherwise "".
+
+    A guest keeps its uids, so the local owner of such a uid could signal it and read its files at home.
+    """
     for uid, name in users:
         local_name = account_name(uid)
         if local_name not in (name, ""):

@@ -1,7 +1,7 @@
-"""Removing what shims that were killed have left: directories, cgroups, fates.
+"""Removes what killed shims leave behind: directories, cgroups and old outcome files.
 
-A guest shim's death kills everything in its jail, but what was frozen in its cgroup dies only when it is thawed.
-Blocking; everything here may be done again.
+An outcome file (`ID.fate`) records whether a guest ever ran.  The death of a guest shim kills everything in its jail,
+but frozen processes die only when their cgroup is thawed.  All functions block and are idempotent.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 FATE_KEPT_S = 3600.0
-"""Home asks for a fate within a minute; kept longer for whoever looks what happened."""
+"""How long an outcome file is kept.  Home asks within a minute; the rest is for troubleshooting."""
 _CGROUP_TIMEOUT_S = scaled(10.0)
 
 
 def forget_guest(directory: Path) -> None:
-    """Remove all of a guest whose shim is gone, and keep its fate."""
+    """Remove the directory and cgroup of a guest whose shim is gone, and record whether it ever ran."""
     if directory.exists():
         with contextlib.suppress(OSError):
             directory.with_suffix(".fate").write_text(RAN if (directory / "ran").exists() else NEVER_RAN)
@@ -37,34 +37,34 @@ def forget_guest(directory: Path) -> None:
     with contextlib.suppress(OSError):
         if not guest_cgroup.end(directory.name, _CGROUP_TIMEOUT_S):
             _log.error("guest.cgroup_busy", extra={"migration": directory.name})
-    shutil.rmtree(directory, ignore_errors=True)  # the jail may have written there until it ended
-    _drop_old_fates(directory.parent)
+    shutil.rmtree(directory, ignore_errors=True)  # the jail may have written there until it was killed
+    _remove_old_outcomes(directory.parent)
 
 
 def guest_names(run_dir: Path) -> set[str]:
-    """The migrations that have a directory now."""
+    """Return the migration IDs that have a guest directory."""
     return {directory.name for directory in (run_dir / "guests").glob("*/")}
 
 
 def sweep_guests(run_dir: Path, names: Iterable[str], *, unborn: bool = False) -> None:
-    """Remove those guests of `names` whose shim is gone; one that has not yet said who it is only when `unborn`.
+    """Remove the guests in `names` whose shim is gone; with `unborn`, also those that never wrote a record.
 
-    Only a record that can be read shows that a shim is gone.  A guest with any other is reported, and runs on.
+    Only a readable record proves that a shim is gone.  A guest with an unreadable one is logged and left running.
     """
     for name in names:
         directory = run_dir / "guests" / name
         try:
-            if _is_left_behind(directory, unborn=unborn):
+            if _is_abandoned(directory, unborn=unborn):
                 forget_guest(directory)
         except UnreadableRecord as error:
             advice = "the guest is left running but is not listed here; `mosctl bring` on its home node takes it home"
             _log.error("guest.record_unreadable", extra={"why": str(error), "advice": advice})
 
 
-def _is_left_behind(directory: Path, *, unborn: bool) -> bool:
-    """Raises UnreadableRecord."""
+def _is_abandoned(directory: Path, *, unborn: bool) -> bool:
+    """Whether the guest's directory should be removed.  Raises UnreadableRecord."""
     record = directory / "guest.json"
-    has_run = (directory / "ran").exists()  # the record is written before that
+    has_run = (directory / "ran").exists()  # the record is written before this file
     if record.exists():
         return read_guest(directory) is None
     if has_run:
@@ -73,19 +73,19 @@ def _is_left_behind(directory: Path, *, unborn: bool) -> bool:
 
 
 def sweep_away(run_dir: Path, known: set[int]) -> None:
-    """Remove the directories of home shims that are gone and left no record."""
+    """Remove the directories of home shims that are gone, except for the PIDs in `known`, which have a record."""
     for directory in (run_dir / "away").glob("*/"):
         if directory.name.isdigit() and int(directory.name) not in known and is_free(directory):
             clear_work_dir(directory)
             with contextlib.suppress(OSError):
                 (directory / "claim").unlink(missing_ok=True)
                 directory.rmdir()
-    for room in run_dir.glob(f"{ROOM_PREFIX}*"):
-        if int(room.name.removeprefix(ROOM_PREFIX)) not in known:
-            shutil.rmtree(room, ignore_errors=True)
+    for core_dir in run_dir.glob(f"{ROOM_PREFIX}*"):
+        if int(core_dir.name.removeprefix(ROOM_PREFIX)) not in known:
+            shutil.rmtree(core_dir, ignore_errors=True)
 
 
-def _drop_old_fates(directory: Path) -> None:
+def _remove_old_outcomes(directory: Path) -> None:
     oldest = time.time() - FATE_KEPT_S
     for path in directory.glob("*.fate"):
         with contextlib.suppress(OSError):

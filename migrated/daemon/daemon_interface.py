@@ -1,4 +1,4 @@
-"""What the migration service needs to know of the daemon that it is part of."""
+"""The interface through which the migration service uses its daemon."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from omprotocol.paths import Paths
 
 
 class Node(Protocol):
-    """What the service needs of its daemon."""
+    """The daemon, as the migration service sees it."""
 
     @property
     def number(self) -> int:
-        """Own node number."""
+        """This node's number."""
 
     @property
     def address(self) -> str:
-        """Own address in the cluster."""
+        """This node's address in the cluster."""
 
     @property
     def peer_port(self) -> int:
-        """The port of every node's daemon."""
+        """The port on which every node's daemon listens."""
 
     @property
     def paths(self) -> Paths:
@@ -37,21 +37,21 @@ class Node(Protocol):
 
     @property
     def profile(self) -> Profile:
-        """What this node announces of itself."""
+        """The profile that this node announces."""
 
     @property
     def waived(self) -> tuple[str, ...]:
-        """Processor features in which the hosts of this node's processes may differ from it."""
+        """The processor features in which a host may differ from this node and still run its processes."""
 
     def obstacle_to(self, node: int) -> str:
-        """Why no process of this node may run on that one, by what it has announced; empty when they may."""
+        """Return why this node's processes cannot run on `node`, judged by its profile; empty if they can."""
 
     def address_of(self, node: int) -> str:
-        """The address of a live node.  Raises MosixError when it is unknown or down."""
+        """Return the address of a live node.  Raises MosixError if it is unknown or down."""
 
 
 def home_spec(node: Node, terms: Terms, facts: ProcessFacts) -> HomeSpec:
-    """What the home shim of a process of this node is told."""
+    """Build the parameters for the home shim of a process of this node."""
     return HomeSpec(
         pid=facts.pid,
         start_ticks=facts.start_ticks,

@@ -1,4 +1,4 @@
-"""The profile of this node: its CRIU, its processor, and what keeps it from migrating processes."""
+"""Determines this node's profile: its CRIU version, its processor, and any problem that prevents migration."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from omprotocol.errors import MosixError
 
 
 def examine() -> tuple[Profile, list[str]]:
-    """The profile, and every problem in full, one line each.  Blocks for one `criu --version`."""
+    """Return the profile and the full text of each problem, one line each.  Blocks while it runs `criu --version`."""
     if (machine := os.uname().machine) != "x86_64":
         problem = f"processes migrate on x86-64 only, and this machine is {machine}"
         return Profile(PROTOCOL, problem=problem), [problem]

@@ -1,7 +1,7 @@
-"""What every shim would do for the first time, done once before they are forked.
+"""One-time initialization in the zygote, so that the shims forked from it need not repeat it.
 
-That is loading (CRIU's library, what a handshake of OpenSSL needs), what msgspec learns of a type when it first sees
-it, and what the interpreter learns of code that runs often: a shim that only reads it also shares its memory.
+It loads libcriu and what OpenSSL needs for a handshake, fills msgspec's type caches, and runs hot code until the
+interpreter has specialized it.  Shims then only read these pages and keep sharing them with the zygote.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from migrated.wire.messages import Hello, LeaseAsked
 from omprotocol.certificates import Identity, client_context, node_name, server_context
 from omprotocol.errors import MosixError
 
-_TIMES = 20
-"""The interpreter looks closer at code that has run eight times."""
+_ROUNDS = 20
+"""The interpreter specializes code after it has run eight times."""
 
 
 def warm_up() -> None:
-    """Blocks for some 100 ms; touches nothing of the machine but CRIU's cache."""
-    with contextlib.suppress(MosixError, OSError):  # a node without CRIU: the shim that needs it says so
+    """Do the initialization.  Blocks for about 100 ms and changes nothing on the machine except CRIU's cache."""
+    with contextlib.suppress(MosixError, OSError):  # without CRIU, the shim that needs it reports the error
         place = find_criu()
         libcriu.load(place.library)
         ensure_kdat(place)
@@ -43,25 +43,25 @@ def warm_up() -> None:
         hooks.clock_offset()
     for kind in (HomeSpec, GuestSpec, Destination, Record, JailSpec, Hollow):
         msgspec.json.Decoder(kind)
-    for _ in range(_TIMES):
+    for _ in range(_ROUNDS):
         survey(os.getpid())
-    asyncio.run(_talk())
+    asyncio.run(_exercise_link())
 
 
-async def _talk() -> None:
-    """Have two ends of a link say something to each other."""
-    nobody = Identity.create(bytes(32), 1)
+async def _exercise_link() -> None:
+    """Exchange a few messages over a TLS link within this process."""
+    identity = Identity.create(bytes(32), 1)
     ours, theirs = socket.socketpair()
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
-    serving = loop.connect_accepted_socket(lambda: protocol, theirs, ssl=server_context(nobody))
-    calling = asyncio.open_connection(sock=ours, ssl=client_context(nobody), server_hostname=node_name(1))
-    (transport, _), (near, writer) = await asyncio.gather(serving, calling)
+    serving = loop.connect_accepted_socket(lambda: protocol, theirs, ssl=server_context(identity))
+    connecting = asyncio.open_connection(sock=ours, ssl=client_context(identity), server_hostname=node_name(1))
+    (transport, _), (near, writer) = await asyncio.gather(serving, connecting)
     hello = Hello("", "", PROTOCOL)
     home = Link(Connection(near, writer), hello)
     guest = Link(Connection(reader, asyncio.StreamWriter(transport, protocol, reader, loop)), hello)
-    for number in range(_TIMES):
+    for number in range(_ROUNDS):
         await home.send(LeaseAsked(number=number))
         await guest.send(await guest.receive())
         await home.receive()

@@ -1,8 +1,8 @@
-"""What home does with a process whose shim is gone: thaw it, or report its end, as the journal says.
+"""Recovers a process whose home shim is gone: thaws or terminates it, according to its journal record.
 
-Used by the daemon at its start for every record, and at once when a shim it watches ends with a record left.  Holds
-the claim on the process meanwhile, so that everything that is left of the shim is dead and no other one begins.
-Runs in a thread: it waits for a CRIU that may still be at work on the process.
+The daemon does this at startup, and whenever a shim exits and leaves a record.  Recovery holds the process lock, which
+guarantees that the old shim's helpers are dead and that no new shim starts.  It runs in a thread, because it may wait
+for a CRIU that is still attached to the process.
 """
 
 from __future__ import annotations
@@ -26,31 +26,32 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-_CLAIM_LIMIT_S = scaled(30.0)
-_CRIU_LIMIT_S = scaled(20.0)
+_LOCK_TIMEOUT_S = scaled(30.0)
+_CRIU_TIMEOUT_S = scaled(20.0)
 _POLL_S = 0.02
 _LOST = frozenset({Recovery.REPORT_DEATH, Recovery.REPORT_END})
 KILLED = Ending(exited=False, status=int(signal.SIGKILL))
 
 
 def recover(record: Record, journal: Journal, work_dir: Path) -> str:
-    """Put the process of `record` right and forget the record; returns what was done, in words.
+    """Recover the process of `record`, remove the record, and return a description of the result.
 
-    In state COMMITTED the copy must be known not to run any more.  Blocks; raises Claimed when a shim still lives.
+    In state COMMITTED the caller must know that the body no longer runs.  Blocks.  Raises MosixError("busy") if a shim
+    still holds the process lock.
     """
-    claim = Claim.take(work_dir, record.pid, _CLAIM_LIMIT_S)
+    lock = Claim.take(work_dir, record.pid, _LOCK_TIMEOUT_S)
     try:
-        done = _put_right(record, claim.had_effect)
+        done = _recover_locked(record, lock.had_effect)
         journal.remove(record.pid)
     finally:
         clear_work_dir(work_dir)
-        claim.release()
+        lock.release()
     _log.warning("process.recovered", extra={"pid": record.pid, "state": str(record.state), "done": done})
     return done
 
 
 def clear_work_dir(work_dir: Path) -> None:
-    """Remove what a dead shim left in its directory, but for the claim."""
+    """Remove what a dead shim left in its directory, except the lock file."""
     for path in [*work_dir.glob("images/*"), work_dir / "control"]:
         with contextlib.suppress(OSError):
             path.unlink()
@@ -58,42 +59,42 @@ def clear_work_dir(work_dir: Path) -> None:
         (work_dir / "images").rmdir()
 
 
-def _put_right(record: Record, had_effect: bool) -> str:
-    pidfd = _original(record.pid, record.start_ticks, record.boot_id)
-    due = recovery(record.state)
-    if due in _LOST or (due is Recovery.ASK_GUEST and had_effect):
-        _end_members(record)
+def _recover_locked(record: Record, had_effect: bool) -> str:
+    pidfd = _open_pidfd(record.pid, record.start_ticks, record.boot_id)
+    action = recovery(record.state)
+    if action in _LOST or (action is Recovery.ASK_GUEST and had_effect):
+        _kill_descendants(record)
     if pidfd is None:
         _release(record)
         return "it had ended"
     try:
-        match due:
+        match action:
             case Recovery.THAW:
                 return _thaw(record)
             case Recovery.ASK_GUEST:
-                return _end(record, pidfd, KILLED) if had_effect else _thaw(record)
+                return _terminate(record, pidfd, KILLED) if had_effect else _thaw(record)
             case Recovery.REPORT_DEATH:
-                return _end(record, pidfd, KILLED)
+                return _terminate(record, pidfd, KILLED)
             case Recovery.REPORT_END:
-                return _end(record, pidfd, record.ending or KILLED)
+                return _terminate(record, pidfd, record.ending or KILLED)
             case Recovery.FORGET:
                 return "runs at home"
     finally:
         os.close(pidfd)
 
 
-def _end_members(record: Record) -> None:
-    """The bodies of its descendants are lost as well."""
+def _kill_descendants(record: Record) -> None:
+    """Kill the deputies of the descendants, whose bodies are lost too."""
     for pid, start_ticks in record.members.items():
-        pidfd = _original(pid, start_ticks, record.boot_id)
+        pidfd = _open_pidfd(pid, start_ticks, record.boot_id)
         if pidfd is not None:
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(pidfd, signal.SIGKILL)
             os.close(pidfd)
 
 
-def _original(pid: int, start_ticks: int, boot: str) -> int | None:
-    """A pidfd of the very process of a record, or None when it is gone; a reused PID is not it."""
+def _open_pidfd(pid: int, start_ticks: int, boot: str) -> int | None:
+    """Return a pidfd of the recorded process, or None if it is gone or its PID has been reused."""
     if boot != boot_id():
         return None
     try:
@@ -109,7 +110,7 @@ def _original(pid: int, start_ticks: int, boot: str) -> int | None:
 
 
 def _thaw(record: Record) -> str:
-    deadline = time.monotonic() + _CRIU_LIMIT_S
+    deadline = time.monotonic() + _CRIU_TIMEOUT_S
     while time.monotonic() < deadline and _is_traced(record.pid):
         time.sleep(_POLL_S)
     if record.freezer is not None and (freezer := Freezer.from_json(record.freezer)).frozen:
@@ -130,8 +131,8 @@ def _is_traced(pid: int) -> bool:
         return False
 
 
-def _end(record: Record, pidfd: int, ending: Ending) -> str:
-    """End the original as its body ended, through the deputy; by SIGKILL where there is no deputy to ask."""
+def _terminate(record: Record, pidfd: int, ending: Ending) -> str:
+    """Make the deputy exit as its body did.  Falls back to SIGKILL if the deputy cannot be reached."""
     try:
         if record.hollow is None or ending == KILLED:
             raise ProcessVanished(record.pid)

@@ -1,7 +1,8 @@
-"""The error for a process that cannot leave home: what holds it, where it is, and what to do.
+"""Builds the error for a process that cannot leave home: the cause, where the process is, and what to do.
 
-The survey only says that there is a device or shared memory.  Which one is looked up here, in /proc, and only for a
-move that somebody has asked for.  Reads only; what has changed meanwhile is left unnamed.
+The survey reports only that there is a device or shared memory.  This module looks up which one in /proc, and only for
+a move that was explicitly requested.  It changes nothing.  If the cause has disappeared meanwhile, the general reason
+is given.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ _HARMLESS_DEVICES = ("/dev/shm/", "/dev/zero", "/dev/null")
 
 
 def refusal(pid: int, reasons: Sequence[str], exit_status: int) -> MosixError:
-    """The error `unmovable` for the survey's `reasons`, at least one.  May read the maps of all processes."""
-    named = [_named(pid, reason) for reason in reasons]
+    """Return the error "unmovable" for the survey's `reasons` (at least one).  May read the maps of all processes."""
+    named = [_detailed_reason(pid, reason) for reason in reasons]
     stays = "" if reasons[0] == "zombie" else STAYS
     sentences = (f"Process #{pid} is unmovable: {listed(named)}.", stays, advice(pid, reasons[0]))
     error = MosixError("unmovable", " ".join(filter(None, sentences)), exit_status)
@@ -30,7 +31,7 @@ def refusal(pid: int, reasons: Sequence[str], exit_status: int) -> MosixError:
     return error
 
 
-def _named(root: int, reason: str) -> str:
+def _detailed_reason(root: int, reason: str) -> str:
     child, word = split(reason)
     pid, found = child or root, None
     with contextlib.suppress(OSError, ProcessVanished):
@@ -55,13 +56,13 @@ def _shared_memory(pid: int, tree: set[int]) -> str | None:
         with contextlib.suppress(OSError, ProcessVanished):
             keys = ((line.device, line.inode) for line in maps_lines(other) if line.name)
             if name := next((own[key] for key in keys if key in own), None):
-                return f"it shares {_memory_called(name)} with process {other} ({read_facts(other).comm})"
+                return f"it shares {_describe_memory(name)} with process {other} ({read_facts(other).comm})"
     if any(name.startswith("/SYSV") and not name.startswith("/SYSV00000000") for name in own.values()):
         return "it has System V shared memory that other processes can attach by its key"
     return None
 
 
-def _memory_called(name: str) -> str:
+def _describe_memory(name: str) -> str:
     if name.startswith("/SYSV"):
         return "System V memory"
     return "anonymous memory" if name.startswith("/dev/zero") else f"the memory of {name.removesuffix(' (deleted)')}"

@@ -1,8 +1,8 @@
-"""The migration service of a node's daemon: starts shims, finds them again, and answers about processes.
+"""The daemon's migration service: starts shims, adopts them after a restart, and answers queries about processes.
 
-Owns no move itself: each is done by the process's home shim, which outlives the daemon.  What is known here
-(who is away, who is a guest) is found again at every start in the run directory and the journal.  Runs in the
-daemon's loop; what blocks (recovery) runs in a thread.
+The service performs no move itself; the process's home shim does, and outlives the daemon.  The lists of processes away
+and of guests are rebuilt at every start from the journal and the run directory.  Runs in the daemon's event loop;
+blocking work such as recovery runs in a thread.
 """
 
 from __future__ import annotations
@@ -45,20 +45,20 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 GUEST_PORTS = (4661, 5427)
-"""TCP ports of guests, three each: above openMosix's 4660, below its 5428."""
+"""The range of TCP ports for guests, three per guest.  It lies between openMosix's ports 4660 and 5428."""
 MAX_GUESTS = 250
-"""Guests on one node at once; an offer beyond that is refused."""
+"""The most guests that a node runs at once; further offers are refused."""
 MAX_AWAY = 4096
 STATUS_TIMEOUT_S = scaled(5.0)
-_LET_GO_TIMEOUT_S = scaled(5.0)
-_PUT_RIGHT_TIMEOUT_S = scaled(60.0)
+_UNLOCK_TIMEOUT_S = scaled(5.0)
+_RECOVERY_TIMEOUT_S = scaled(60.0)
 _STARTING_S = scaled(60.0)
 _RETRY_S = 0.5
 _POLL_S = 0.01
 
 
 class MigrationService:
-    """One per daemon."""
+    """Tracks this node's processes that are away and its guests, and passes move requests to shims.  One per daemon."""
 
     def __init__(
         self,
@@ -78,14 +78,14 @@ class MigrationService:
         self._adopted_protocols: dict[int, int] = {}
         self._unreadable_shims: set[int] = set()
         self._outcomes: dict[int, str] = {}
-        self._righting: set[int] = set()
+        self._recovering: set[int] = set()
         self._terms = terms or Terms()
         self._ports = ports
         self._background: asyncio.TaskGroup | None = None
         self._terminals = TerminalCare()
 
     async def run(self) -> None:
-        """Find what an earlier daemon left, then stand by until cancelled."""
+        """Adopt or clean up what an earlier daemon left, then run background tasks until cancelled."""
         self.shims.prepare()
         try:
             async with asyncio.TaskGroup() as group:
@@ -95,7 +95,7 @@ class MigrationService:
                 answered = await asyncio.gather(*(self._adopt(record.pid, record.start_ticks) for record in records))
                 for record, adopted in zip(records, answered, strict=True):
                     if not adopted:
-                        group.create_task(self._put_right(record), name=f"put right {record.pid}")
+                        group.create_task(self._run_recovery(record), name=f"put right {record.pid}")
                 await asyncio.gather(*(self._adopt_without_record(pid, why) for pid, why in unreadable.items()))
                 sweep_away(self._node.paths.run_dir, {record.pid for record in records} | unreadable.keys())
                 group.create_task(self._sweep_guests(), name="sweep guests")
@@ -106,15 +106,15 @@ class MigrationService:
             self.shims.close()
 
     def away(self) -> list[Away]:
-        """Processes of this node that run elsewhere, by PID."""
+        """Return the processes of this node that run elsewhere, sorted by PID."""
         return [entry for _, entry in sorted(self._away.items()) if entry.node not in (0, self._node.number)]
 
     def guests(self) -> list[Guest]:
-        """Processes of other nodes that run here."""
+        """Return the guests that run on this node."""
         return read_guests(self._node.paths.run_dir)
 
     def moves(self, pid: int) -> int:
-        """How often this process has moved since it started."""
+        """Return how often this process has moved since it started."""
         if not self._moves:
             return 0
         with contextlib.suppress(ProcessVanished):
@@ -122,18 +122,19 @@ class MigrationService:
         return 0
 
     def reasons(self, pid: int) -> list[str]:
-        """Why this process cannot move; empty when it can.  Raises ProcessVanished."""
-        return [] if self._head_of(pid) in self._away else survey(pid).reasons
+        """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
+        return [] if self._root_of(pid) in self._away else survey(pid).reasons
 
     async def move(self, pid: int, to: int, progress: Progress, hints: Any = None) -> dict[str, Any]:
-        """Move a process of this node to node `to` (its own number: home).  Returns the report.
+        """Move a process of this node and its descendants to node `to`, and return the shim's report.
 
-        Its descendants move with it; once away, each of them stands for the whole family.
-        `hints` (`Hints` as a dict) are for the balancer there.  Raises MosixError that says where the process is now.
+        This node's own number means home.  While a tree is away, the PID of any of its processes selects the whole
+        tree.  `hints` (`Hints` as a dict) go to the destination's balancer.  Raises a MosixError that says where the
+        process is now.
         """
         try:
             return await self._move(pid, to, progress, hints)
-        except ShimOver:  # it had just come to its end, with the process at home
+        except ShimOver:  # the shim was just exiting, with the process at home: try again
             return await self._move(pid, to, progress, hints)
         except MosixError as error:
             if await has_ended_for(error, pid):
@@ -141,7 +142,7 @@ class MigrationService:
             raise
 
     async def _move(self, pid: int, to: int, progress: Progress, hints: Any) -> dict[str, Any]:
-        pid = self._head_of(pid)
+        pid = self._root_of(pid)
         facts = read_facts(pid)
         going_home = to == self._node.number
         if going_home and pid not in self._away:
@@ -156,30 +157,32 @@ class MigrationService:
         request = {"op": op, "destination": msgspec.to_builtins(destination), "hints": hints}
         if pid in self._away:
             return await self._ask_shim(pid, facts, request, progress, to)
-        await self._gather(pid, progress)
+        await self._bring_descendants_home(pid, progress)
         spec = home_spec(self._node, self._terms, facts)
-        async with contextlib.nullcontext() if children(pid) else booked_ahead(spec, facts, hints, destination) as told:
+        async with (
+            contextlib.nullcontext() if children(pid) else booked_ahead(spec, facts, hints, destination) as reservation
+        ):
             await self._start_home_shim(spec, facts)
-            return await self._ask_shim(pid, facts, request, progress, to, told)
+            return await self._ask_shim(pid, facts, request, progress, to, reservation)
 
     def _shim_obstacle(self, pid: int) -> str:
         if pid not in self._away or self._adopted_protocols.get(pid, PROTOCOL) == PROTOCOL:
             return ""
         return f"it left under another release of openMosix and can only come home (`migrate {pid} home`)"
 
-    async def _gather(self, head: int, progress: Progress) -> None:
-        """Bring home those descendants that are away by themselves: the family moves as one.  Raises MosixError."""
-        for pid in descendants(head):
+    async def _bring_descendants_home(self, root: int, progress: Progress) -> None:
+        """Bring home the descendants that migrated separately, since a tree moves as a unit.  Raises MosixError."""
+        for pid in descendants(root):
             try:
                 if pid in self._away:
                     await self._ask_shim(pid, read_facts(pid), {"op": "rejoin"}, progress, self._node.number)
             except MosixError as error:
                 if not await has_ended_for(error, pid) and pid in self._away:
-                    text = f"Process #{head} is unmovable: a child of it is away. {error.message}"
+                    text = f"Process #{root} is unmovable: a child of it is away. {error.message}"
                     raise MosixError("unmovable", text, 255) from error
 
     async def status(self, pid: int) -> dict[str, Any]:
-        """What the shim of a process away says of it.  Raises MosixError."""
+        """Return the status that the home shim of `pid` reports.  Raises MosixError."""
         async with asyncio.timeout(STATUS_TIMEOUT_S):
             answer = await ask_shim(self._work_dir(pid), {"op": "status"}, None)
         if answer is None:
@@ -187,8 +190,8 @@ class MigrationService:
         return answer.value()
 
     async def accept_guest(self, home: int, offer: dict[str, Any], home_address: str = "") -> dict[str, Any]:
-        """Start a guest shim for the process that node `home` offers; returns its ports.  Raises MosixError."""
-        refusal = None if home == self._node.number else self._veto(offer)  # its own process may always come home
+        """Start a guest shim for the process that node `home` offers, and return its ports.  Raises MosixError."""
+        refusal = None if home == self._node.number else self._veto(offer)  # a process may always come home
         if refusal is not None:
             raise MosixError("blocked", refusal, 255)
         if len(self.guests()) >= MAX_GUESTS:
@@ -223,7 +226,7 @@ class MigrationService:
         return ports | {"protocol": spec.protocol}
 
     def fate(self, migration_id: str) -> str:
-        """What became of a migration to this node (see `Fate`): running and pending are not its end."""
+        """Return the outcome of a migration to this node.  "running" and "pending" are not final."""
         if not migration_id.isalnum():
             return RAN
         directory = self._node.paths.run_dir / "guests" / migration_id
@@ -234,14 +237,14 @@ class MigrationService:
         return Fate.PENDING if directory.exists() else NEVER_RAN
 
     async def wants(self, pid: int, migration_id: str) -> bool:
-        """Whether a guest that has lost its connection should go on waiting for it.  In doubt it should."""
+        """Whether a guest that has lost its link should keep waiting for its home shim.  True when in doubt."""
         try:
             return migration_id in (await self.status(pid)).get("migrations", ())
         except (MosixError, TimeoutError, OSError, ValueError):
             return not is_free(self._work_dir(pid))
 
-    def _head_of(self, pid: int) -> int:
-        """The process with which `pid` has moved; `pid` itself when it is nobody's companion."""
+    def _root_of(self, pid: int) -> int:
+        """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
         return next((entry.pid for entry in self._away.values() if pid in entry.members and pid in entry.living()), pid)
 
     async def _start_home_shim(self, spec: HomeSpec, facts: ProcessFacts) -> None:
@@ -255,7 +258,7 @@ class MigrationService:
             await self.shims.start("home", msgspec.json.encode(spec), lambda: self._shim_ended(pid, shim))
             self._away[pid] = Away(pid=pid, start_ticks=facts.start_ticks, node=0, uid=facts.uid, moves=0)
         except MosixError:
-            read_facts(pid)  # most often it has simply ended
+            read_facts(pid)  # raises a clearer error in the usual case, that the process has exited
             raise
         finally:
             self._starting.discard(pid)
@@ -293,30 +296,30 @@ class MigrationService:
         answer = await ask_shim(self._work_dir(pid), request, progress, sequel)
         if answer is not None:
             if answer.over:
-                await self._wait_for_claim(pid)
+                await self._wait_for_unlock(pid)
             if not answer.is_late:
                 return answer.value()
-        await self._wait_for_record(pid)
+        await self._wait_for_recovery(pid)
         if pid not in self._outcomes and self._journal.read(pid) is None:
-            await self._wait_for_claim(pid)
+            await self._wait_for_unlock(pid)
             raise ShimOver(pid)
         outcome = self._outcomes.pop(pid, "it is where it was")
         raise MosixError("shim-lost", f"The move of process {pid} was cut off, its shim was killed: {outcome}.", 255)
 
-    async def _wait_for_claim(self, pid: int) -> None:
-        """The shim said that it is over: the next move can begin when it has let go of the process."""
+    async def _wait_for_unlock(self, pid: int) -> None:
+        """Wait until an exiting shim has released the process lock, so that the next move can begin."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_LET_GO_TIMEOUT_S):
+            async with asyncio.timeout(_UNLOCK_TIMEOUT_S):
                 while not is_free(self._work_dir(pid)):
                     await asyncio.sleep(_POLL_S)
         if self._journal.read(pid) is None:
             self._away.pop(pid, None)
             self._shim_of.pop(pid, None)
 
-    async def _wait_for_record(self, pid: int) -> None:
+    async def _wait_for_recovery(self, pid: int) -> None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_PUT_RIGHT_TIMEOUT_S):
-                while self._journal.read(pid) is not None or pid in self._righting:
+            async with asyncio.timeout(_RECOVERY_TIMEOUT_S):
+                while self._journal.read(pid) is not None or pid in self._recovering:
                     await asyncio.sleep(_POLL_S)
 
     def _work_dir(self, pid: int) -> Path:
@@ -324,12 +327,12 @@ class MigrationService:
 
     def _shim_ended(self, pid: int, shim: object) -> None:
         if self._shim_of.get(pid) is not shim:
-            return  # it was over before, and the process may have another by now
+            return  # this shim was already written off, and the process may have a new one
         del self._shim_of[pid]
         self._away.pop(pid, None)
         record = self._journal.read(pid)
         if record is not None and self._background is not None:
-            self._background.create_task(self._put_right(record), name=f"put right {pid}")
+            self._background.create_task(self._run_recovery(record), name=f"put right {pid}")
 
     def _guest_ended(self, directory: Path) -> None:
         if self._background is not None:
@@ -337,10 +340,10 @@ class MigrationService:
             self._background.create_task(ending, name=f"end of guest {directory.name}")
 
     async def _adopt(self, pid: int, start_ticks: int) -> bool:
-        """Take over a process that an earlier daemon left away; False when its shim gives no usable answer."""
+        """Take over a shim that an earlier daemon started.  Returns False if it gives no usable status."""
         if (status := await self._shim_status(pid)) is None:
             return False
-        self._know(pid, start_ticks, status)
+        self._store_status(pid, start_ticks, status)
         shim = self._shim_of[pid] = object()
         if status.state != State.AWAY and self._background is not None:
             self._background.create_task(self._follow(pid, start_ticks, shim), name=f"follow {pid}")
@@ -349,7 +352,10 @@ class MigrationService:
         return True
 
     async def _adopt_without_record(self, pid: int, why: str) -> None:
-        """A living shim knows all that its record says.  Without either, nothing is done to the process."""
+        """Log an unreadable journal record, and adopt the shim if it is alive: it knows all that the record held.
+
+        Without a shim, the process is left untouched.
+        """
         advice = "the process has ended; remove the file"
         with contextlib.suppress(ProcessVanished):
             if await self._adopt(pid, read_facts(pid).start_ticks):
@@ -370,28 +376,28 @@ class MigrationService:
             _log.debug("shim.no_status", extra={"pid": pid, "why": str(error)})
         return None
 
-    def _know(self, pid: int, start_ticks: int, status: ShimStatus) -> None:
+    def _store_status(self, pid: int, start_ticks: int, status: ShimStatus) -> None:
         self._away[pid] = Away(pid, start_ticks, status.node, status.uid, status.moves, status.members)
         self._moves[(pid, start_ticks)] = status.moves
         self._adopted_protocols[pid] = status.protocol
 
     async def _follow(self, pid: int, start_ticks: int, shim: object) -> None:
-        """A move that an earlier daemon began: find out where it ends."""
+        """Poll a shim until the move that an earlier daemon began has finished, to learn where the process is."""
         while self._shim_of.get(pid) is shim:
             if (status := await self._shim_status(pid)) is not None:
                 if self._shim_of.get(pid) is shim:
-                    self._know(pid, start_ticks, status)
+                    self._store_status(pid, start_ticks, status)
                 if status.state == State.AWAY:
                     return
             await asyncio.sleep(_RETRY_S)
 
-    async def _put_right(self, record: Record) -> None:
-        """Recover a process whose shim is gone; one that is only slow to answer is adopted after all."""
-        self._righting.add(record.pid)
+    async def _run_recovery(self, record: Record) -> None:
+        """Recover a process whose shim is gone.  If the shim turns out to be only slow, adopt it instead."""
+        self._recovering.add(record.pid)
         try:
             await self._recover(record)
         finally:
-            self._righting.discard(record.pid)
+            self._recovering.discard(record.pid)
 
     async def _recover(self, record: Record) -> None:
         while not is_free(self._work_dir(record.pid)):
@@ -400,7 +406,7 @@ class MigrationService:
             await asyncio.sleep(_RETRY_S)
         current = self._journal.read(record.pid)
         if current is None:
-            return  # the shim came to its end by itself
+            return  # the shim exited normally
         if current.boot_id == boot_id() and recovery(current.state) is Recovery.ASK_GUEST:
             node, port = self._node, self._node.peer_port
             within_s = certain_after_s(self._terms.lease_s)
@@ -417,7 +423,7 @@ class MigrationService:
             del self._outcomes[next(iter(self._outcomes))]
 
     async def _sweep_guests(self) -> None:
-        """Watch the guests that are here, and remove what guest shims left that are gone."""
+        """Watch the running guest shims, and remove what dead ones left behind."""
         run_dir = self._node.paths.run_dir
         present = guest_names(run_dir)
         for guest in known_guests(run_dir):

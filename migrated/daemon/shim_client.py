@@ -1,4 +1,4 @@
-"""The daemon's talk with a home shim: one JSON line asked, progress lines and one answer back."""
+"""The client for a home shim's control socket: one JSON request, then progress lines and one answer."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Sequel = Awaitable[dict[str, Any]]
 
 
 class Answer(msgspec.Struct):
-    """What the shim said: a result or an error, and whether that was its last word."""
+    """A shim's answer: a result or an error.  `over` means that the shim exits after it."""
 
     result: dict[str, Any] | None = None
     error: Any = None
@@ -27,18 +27,21 @@ class Answer(msgspec.Struct):
 
     @property
     def is_late(self) -> bool:
-        """The process had come home before the request was heard."""
+        """Whether the process had already come home when the shim received the request."""
         return self.result is None and MosixError.from_wire(self.error).code == "at-home"
 
     def value(self) -> dict[str, Any]:
-        """The result.  Raises the error as MosixError."""
+        """Return the result, or raise the error as MosixError."""
         if self.result is None:
             raise MosixError.from_wire(self.error)
         return self.result
 
 
 class ShimStatus(msgspec.Struct):
-    """What a daemon needs to adopt a shim.  Shims outlive upgrades and downgrades, so these fields never change."""
+    """The status that a daemon needs to adopt a shim.
+
+    Shims outlive upgrades and downgrades, so these fields must never change.
+    """
 
     state: str
     node: int
@@ -50,7 +53,7 @@ class ShimStatus(msgspec.Struct):
 
 
 class ShimOver(MosixError):
-    """The shim of a process ended by itself and did not hear the request: ask for it anew."""
+    """The shim exited normally before it received the request.  The caller should retry."""
 
     def __init__(self, pid: int) -> None:
         super().__init__("busy", f"Process {pid} is being moved already.", 255)
@@ -59,9 +62,10 @@ class ShimOver(MosixError):
 async def ask_shim(
     work_dir: Path, request: dict[str, Any], progress: Progress | None, sequel: Sequel | None = None
 ) -> Answer | None:
-    """Ask the shim that works in `work_dir`; None when there is none, or it went away without an answer.
+    """Send `request` to the shim in `work_dir`.  Returns None if there is no shim or it exits without an answer.
 
-    `sequel` is said as soon as it is known, while the shim works.  Waits as long as that lives.
+    `sequel` is a second part of the request; it is sent when it becomes available, while the shim is already working.
+    There is no timeout: the call waits as long as the shim lives.
     """
     try:
         reader, writer = await asyncio.open_unix_connection(work_dir / "control", limit=_LINE_BYTES)

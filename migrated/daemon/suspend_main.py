@@ -1,7 +1,7 @@
-"""Suspending a process for a while because memory is short: `hold` among the shims.
+"""The `hold` shim, which suspends a process temporarily when memory is short.
 
-A process of its own, so that the suspended one goes on in time whatever becomes of the daemon.  It is told when by
-its specification, or sooner by SIGTERM.  The record it keeps lets the daemon do the same when this one was killed.
+It is a separate process so that the suspension ends on time even if the daemon dies.  It resumes the process after the
+specified time, or earlier on SIGTERM.  If it is killed, the daemon resumes the process from the shim's record.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from migrated.ptrace.short_transfers import go_on
 
 
 class HoldSpec(msgspec.Struct, frozen=True):
-    """Which process, for how long at most, and where the record is kept."""
+    """The process to suspend, the maximum duration, and the path of the record file."""
 
     pid: int
     start_ticks: int
@@ -30,7 +30,7 @@ class HoldSpec(msgspec.Struct, frozen=True):
 
 
 def main() -> int:
-    """Suspend, say the own PID, wait, let go."""
+    """Freeze the process, print this shim's PID, wait, and resume the process."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=HoldSpec)
     set_title("hold", f"for PID {spec.pid}")
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
@@ -40,7 +40,7 @@ def main() -> int:
     freezer = Freezer.create(spec.pid, f"hold{spec.pid}")
     record.parent.mkdir(parents=True, exist_ok=True)
     record.write_text(json.dumps(freezer.to_json()))
-    try:  # from here on the record stands for a process that may stand still
+    try:  # from here on the process may be frozen, and the record allows resuming it
         freezer.freeze()
         sys.stdout.write(f"{os.getpid()}\n")
         sys.stdout.flush()
@@ -51,7 +51,7 @@ def main() -> int:
 
 
 def let_go(record: Path) -> None:
-    """Let the process of a record go on, and forget the record.  Harmless when that has been done; may block."""
+    """Resume the process named in `record` and delete the record.  Idempotent; may block."""
     try:
         freezer = Freezer.from_json(json.loads(record.read_text()))
     except FileNotFoundError:

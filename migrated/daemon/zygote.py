@@ -1,9 +1,12 @@
-"""A process that has everything loaded and becomes shims by fork: a shim starts in a millisecond, not in a third of
-a second of CPU on a node that is busy.
+"""The zygote: a process with all modules loaded, from which shims are forked.
 
-Started by the daemon with a SEQPACKET socket as standard input.  One request is the name of a shim with its two
-descriptors (specification, answer); the reply is the PID.  Ends when the daemon's end is closed; the shims go on.
-Shims run at a higher priority than the jobs of users, since a move that starves freezes its process the longer.
+A fork takes a millisecond, where a new interpreter takes a third of a second of CPU time on a node that is already
+busy.
+
+The daemon starts it with a SEQPACKET socket as standard input.  A request is the name of a shim with two descriptors,
+for its specification and its answer; the reply is the shim's PID.  The zygote exits when the daemon closes the socket,
+and the shims keep running.  Shims have a higher priority than users' jobs, because a move that is starved of CPU keeps
+its process frozen longer.
 """
 
 from __future__ import annotations
@@ -44,19 +47,19 @@ _REQUEST_BYTES = 8192
 
 
 def main() -> int:
-    """Serve until the daemon is gone."""
+    """Fork shims on request until the daemon closes the socket."""
     set_title("zygote")
     try:
         os.setpriority(os.PRIO_PROCESS, 0, PRIORITY)
     except PermissionError:
-        pass  # a container without CAP_SYS_NICE: shims then compete like anybody
+        pass  # a container without CAP_SYS_NICE: shims run at normal priority
     try:
         leave_service()
         remove_unmanaged()
     except OSError as error:  # the unit's KillMode still spares the shims, but this node cannot limit its guests
         logging.getLogger(__name__).error("shims.no_scope: %s", error)
     warm_up()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the daemon watches shims by pidfd; nobody asks for their status
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the daemon watches shims by pidfd and needs no exit status
     gc.collect()
     gc.freeze()
     requests = socket.socket(fileno=os.dup(0))
@@ -78,7 +81,7 @@ def main() -> int:
 
 
 def _become(name: str, requests: socket.socket, descriptors: list[int]) -> None:
-    """Never returns."""
+    """Run the shim `name` in the forked child.  Never returns."""
     status = 1
     try:
         requests.close()

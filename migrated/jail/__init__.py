@@ -1,1 +1,1 @@
-"""The namespaces, root file system and subreaper of a guest."""
+"""The jail of a guest: its namespaces, its root file system, and the subreaper, which is its parent there."""

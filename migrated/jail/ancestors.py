@@ -1,12 +1,14 @@
-"""The processes of a jail before the guest is in it, so that PID, PPID, PGID and SID can be as at home.
+"""Placeholder ancestors: the jail's processes that give a guest the same PID, PPID, PGID and SID as at home.
 
-    supervisor (host's PID namespace) -> 1: own init -> session leader, PID = SID -> shepherd, PID = PPID -> the guest
+    supervisor (guest shim, outside the jail) -> init (PID 1) -> session leader (PID = SID)
+        -> subreaper (PID = PPID) -> guest
 
-Leader and shepherd are one where SID = PPID; without a leader the guest makes its own session; where the
-parent at home was init, PID 1 is the shepherd itself and the guest is handed over to it (`launcher`). Init
-reaps everything and ends, and the whole namespace with it, when the shepherd does; it ends with the supervisor,
-too. When the parent at home dies, the shepherd does, too, and leaves its work to init, which the guest gets for a
-parent.
+If SID = PPID, one process is both session leader and subreaper.  A guest that leads its own session needs no leader.
+If the parent at home was init, PID 1 is the subreaper, and the guest may have to be reparented to it (see launch.py).
+
+Init reaps orphans.  It exits, which destroys the namespace, when the subreaper or the supervisor does.  The exception
+is the death of the parent at home: the subreaper then hands its state to init and exits, and init becomes the guest's
+parent and the new subreaper.
 """
 
 from __future__ import annotations
@@ -31,24 +33,26 @@ from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
 
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
-_QUIET = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGHUP)
+_IGNORED_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGHUP)
 
 
 class Chain:
-    """What the shepherd must know of its surroundings."""
+    """The state that each placeholder ancestor inherits and passes down to the subreaper."""
 
     def __init__(self, spec: JailSpec, sock: socket.socket, tty_fd: int | None, memory_group: int | None) -> None:
         self.spec = spec
         self.sock = sock
         self.tty_fd = tty_fd
         self.memory_group = memory_group  # see GuestLimits.open_memory_group
-        self.tty_master: int | None = None  # of a terminal of the jail's own; the shepherd hands it out
+        # Of a terminal created in the jail; the subreaper sends it to the supervisor.
+        self.tty_master: int | None = None
         self.is_init = False
-        self.heir: socket.socket | None = None  # init's ear, for the shepherd's last words
-        self.legacy: tuple[dict[str, Any], list[int]] | None = None  # what it said, once init is the shepherd
+        self.heir: socket.socket | None = None  # the socket on which the subreaper hands its state to init
+        # That state and its descriptors, once init has taken over.
+        self.legacy: tuple[dict[str, Any], list[int]] | None = None
 
     def leave(self) -> None:
-        """The caller is not the shepherd: give up what only that may hold."""
+        """Close the descriptors that only the subreaper may hold.  Called in the other ancestors."""
         self.sock.close()
         if self.heir is not None:
             self.heir.close()
@@ -58,16 +62,19 @@ class Chain:
 
     @property
     def needs_launcher(self) -> bool:
-        """Whether the guest belongs to a session that PID 1, its parent, is not in."""
+        """Whether the guest's parent is PID 1 but its session is another one, so that a launcher must start CRIU."""
         return self.is_init and self.spec.sid not in (0, 1, self.spec.pid)
 
 
 def fork_init() -> int:
-    """Fork PID 1 of a new namespace, which ends with the calling thread.  Returns 0 in it.  Raises OSError."""
+    """Fork PID 1 of a new PID namespace; it is killed when the calling thread exits.
+
+    Returns its PID in the parent and 0 in the child.  Raises OSError.
+    """
     with contextlib.ExitStack() as opened:
         own = os.open("/proc/self/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
         opened.callback(os.close, own)
-        supervisor = os.pidfd_open(os.getpid())  # its PID cannot be seen from in there
+        supervisor = os.pidfd_open(os.getpid())  # its PID is not visible in the new namespace
         opened.callback(os.close, supervisor)
         syscalls.unshare(syscalls.CLONE_NEWPID)
         init = -1
@@ -75,7 +82,8 @@ def fork_init() -> int:
             init = os.fork()
         finally:
             if init:
-                syscalls.set_namespace(own, syscalls.CLONE_NEWPID)  # for the caller's other children, and its threads
+                # Restore the namespace for the caller's later children and threads.
+                syscalls.set_namespace(own, syscalls.CLONE_NEWPID)
         if init == 0:
             set_title("jail")
             syscalls.set_parent_death_signal(signal.SIGKILL)
@@ -85,7 +93,10 @@ def fork_init() -> int:
 
 
 def run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[Chain], None]) -> None:
-    """The life of PID 1; never returns. Errors before the guest is there are sent as "failed"."""
+    """Run PID 1: build the jail, fork the ancestors and call `shepherd`, the subreaper's main function.
+
+    Never returns.  Errors during setup are sent to the supervisor as the event "failed".
+    """
     try:
         _run_init(chain, fuse_fd, runtime_dir, shepherd)
     except BaseException as error:
@@ -94,7 +105,7 @@ def run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepher
         os._exit(1)
 
 
-def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[Chain], None]) -> None:
+def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, subreaper: Callable[[Chain], None]) -> None:
     spec = chain.spec
     os.chdir("/")
     os.umask(0o022)
@@ -103,13 +114,13 @@ def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shephe
         syscalls.unshare(syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
     if spec.sid != 0:
         os.setsid()
-    for signo in _QUIET:
+    for signo in _IGNORED_SIGNALS:
         signal.signal(signo, signal.SIG_IGN)
     rootfs.build(spec, fuse_fd, runtime_dir, lambda: seqpacket.send(chain.sock, {"ev": "mounted"}))
     if spec.tty_index is not None:
         chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
     if spec.root != "local":
-        _forget_host_python()
+        _disable_imports()
         if spec.hostname:
             socket.sethostname(spec.hostname)
         if spec.domainname:
@@ -120,21 +131,21 @@ def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shephe
         chain.is_init = True
         if spec.sid == 1:
             _take_terminal(chain)
-        shepherd(chain)
+        subreaper(chain)
         return
-    ear, chain.heir = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    child = _fork_leader_or_shepherd(chain, shepherd)
+    handover_socket, chain.heir = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    child = _fork_leader_or_subreaper(chain, subreaper)
     chain.leave()
-    legacy = _reap_until_left(child, ear)
+    legacy = _reap_until_handover(child, handover_socket)
     if legacy is not None:
         chain.sock = socket.socket(fileno=legacy[1].pop(0))
         chain.tty_fd = legacy[1].pop(0) if legacy[0]["tty"] else None
         chain.legacy = legacy
-        shepherd(chain)
+        subreaper(chain)
     os._exit(0)
 
 
-def _fork_leader_or_shepherd(chain: Chain, shepherd: Callable[[Chain], None]) -> int:
+def _fork_leader_or_subreaper(chain: Chain, subreaper: Callable[[Chain], None]) -> int:
     spec = chain.spec
     leads = spec.sid not in (0, 1, spec.pid)
     first = spec.sid if leads else spec.ppid
@@ -146,14 +157,14 @@ def _fork_leader_or_shepherd(chain: Chain, shepherd: Callable[[Chain], None]) ->
             os.setsid()
             _take_terminal(chain)
         if first == spec.ppid:
-            _run_shepherd(chain, shepherd)
+            _run_subreaper(chain, subreaper)
         else:
             own = fork_as(spec.ppid)
             if own == 0:
-                _run_shepherd(chain, shepherd)
+                _run_subreaper(chain, subreaper)
             chain.leave()
             reap_until(own)
-            while True:  # the session lives on when the guest's parent alone has died
+            while True:  # keep the session alive if only the guest's parent has died
                 signal.pause()
     except BaseException as error:
         _report(chain.sock, error)
@@ -161,12 +172,12 @@ def _fork_leader_or_shepherd(chain: Chain, shepherd: Callable[[Chain], None]) ->
         os._exit(1)
 
 
-def _run_shepherd(chain: Chain, shepherd: Callable[[Chain], None]) -> None:
+def _run_subreaper(chain: Chain, subreaper: Callable[[Chain], None]) -> None:
     spec = chain.spec
     try:
         if spec.sid == spec.pid or (spec.pgid == spec.ppid != spec.sid):
             os.setpgid(0, 0)
-        shepherd(chain)
+        subreaper(chain)
     except BaseException as error:
         _report(chain.sock, error)
     finally:
@@ -174,13 +185,13 @@ def _run_shepherd(chain: Chain, shepherd: Callable[[Chain], None]) -> None:
 
 
 def start_session(chain: Chain) -> None:
-    """Make the caller, whose PID is the SID, what the session leader was: used by the launcher of PID 1."""
+    """Make the caller, whose PID is the guest's SID, the session leader.  Used when the guest needs a launcher."""
     os.setsid()
     _take_terminal(chain)
 
 
 def hold_group(pgid: int) -> int:
-    """Fork a process that leads group `pgid` in the caller's session, until it is killed. Returns its PID."""
+    """Fork a process that leads group `pgid` in the caller's session until it is killed.  Returns its PID."""
     holder = fork_as(pgid)
     if holder == 0:
         try:
@@ -196,7 +207,7 @@ def hold_group(pgid: int) -> int:
 
 
 def reap_until(child: int) -> None:
-    """Reap whatever ends, until `child` has."""
+    """Reap children until `child` has exited."""
     while True:
         try:
             pid, _ = os.wait()
@@ -206,14 +217,14 @@ def reap_until(child: int) -> None:
             return
 
 
-def _reap_until_left(child: int, ear: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
-    """Reap whatever ends, until `child` has; what the shepherd has left before that, if it has."""
+def _reap_until_handover(child: int, handover_socket: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
+    """Reap children until `child` exits or the subreaper hands over its state.  Returns that state, or None."""
     reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.set_wakeup_fd(writer)
     while True:
-        if ear.fileno() in readable([reader, ear.fileno()]):
-            message, fds = seqpacket.receive(ear)
+        if handover_socket.fileno() in readable([reader, handover_socket.fileno()]):
+            message, fds = seqpacket.receive(handover_socket)
             return None if message is None else (message, fds)
         os.read(reader, 4096)
         while (ended := os.waitpid(-1, os.WNOHANG)[0]) != 0:
@@ -226,8 +237,8 @@ def _take_terminal(chain: Chain) -> None:
         fcntl.ioctl(chain.tty_fd, termios.TIOCSCTTY, 1)
 
 
-def _forget_host_python() -> None:
-    """From here on a file of the root is home's: nothing may be imported from it."""
+def _disable_imports() -> None:
+    """Disable imports: the root file system is now home's, and no code may be loaded from it."""
     sys.path.clear()
     sys.meta_path.clear()
     sys.path_hooks.clear()

@@ -1,8 +1,8 @@
-"""CRIU as the jail sees it: the binary, every library it needs, their loader and the kernel-feature cache.
+"""A copy of CRIU for use inside jails: the binary, its libraries, the dynamic loader and the kernel feature cache.
 
-The root of a jail belongs to the home node, which must not supply a single instruction to CRIU (it runs as
-root). So the pieces are gathered once in a directory of this node and bound into the jail's own /dev.
-Gathered again when the binary changes. Needs root; blocks for some file copies the first time.
+A jail's root file system comes from the home node.  CRIU runs as root, so none of its code may be loaded from there.
+The files are therefore copied to a directory of this node, which is bind-mounted below the jail's /dev.  They are
+copied again when the binary changes.  Needs root; the first call blocks while it copies.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ from omprotocol.timeouts import scaled
 
 JAIL_DIR = "/dev/.om"
 _IN_JAIL = f"{JAIL_DIR}/criu"
-_LOADER = "/lib64/ld-linux-x86-64.so.2"  # x86-64, as the whole deputy is
+_LOADER = "/lib64/ld-linux-x86-64.so.2"  # x86-64 only, like the deputy
 
 
 def gather(place: CriuPlace, run_dir: str) -> str:
-    """The directory with bin/, lib/ and criu.kdat below `run_dir`. MosixError("no-criu") when a library is
-    missing.
+    """Return a directory below `run_dir` with CRIU's bin/, lib/ and criu.kdat, creating it if necessary.
+
+    Raises MosixError("no-criu") if a library is missing.
     """
     ensure_kdat(place)
     status = os.stat(place.binary)
@@ -38,19 +39,19 @@ def gather(place: CriuPlace, run_dir: str) -> str:
         (building / "bin").mkdir(mode=0o755)
         shutil.copy(place.binary, building / "bin" / "criu")
         shutil.copy(_LOADER, building / "lib" / Path(_LOADER).name)
-        for library in _needed(place.binary):
+        for library in _libraries_of(place.binary):
             shutil.copy(library, building / "lib" / Path(library).name)
         (building / "plugins").mkdir()
         try:
             os.rename(building, target)
         except OSError:
-            shutil.rmtree(building, ignore_errors=True)  # another guest's jail was faster
+            shutil.rmtree(building, ignore_errors=True)  # another jail created it first
     _refresh_kdat(target)
     return str(target)
 
 
 def inside(place: CriuPlace) -> CriuPlace:
-    """The same CRIU as the processes of the jail run it. Its libcriu must already be loaded."""
+    """Return the paths by which processes in the jail run this CRIU.  Its libcriu must already be loaded."""
     loader = (f"{_IN_JAIL}/lib/{Path(_LOADER).name}", "--library-path", f"{_IN_JAIL}/lib")
     return CriuPlace(f"{_IN_JAIL}/bin/criu", place.library, place.version, loader, f"{_IN_JAIL}/plugins")
 
@@ -65,7 +66,8 @@ def _refresh_kdat(target: Path) -> None:
     temporary.write_bytes(content)
     temporary.chmod(0o600)
     try:
-        os.link(temporary, copy)  # of several jails that are built at once none may replace what another one holds
+        # Not a rename: a jail that is being built at the same time may have the existing file open.
+        os.link(temporary, copy)
     except FileExistsError:
         if copy.read_bytes() != content:
             temporary.rename(copy)
@@ -73,7 +75,7 @@ def _refresh_kdat(target: Path) -> None:
     temporary.unlink()
 
 
-def _needed(binary: str) -> list[str]:
+def _libraries_of(binary: str) -> list[str]:
     run = subprocess.run([_LOADER, "--list", binary], capture_output=True, text=True, timeout=scaled(30), check=False)
     missing = re.findall(r"^\s*(\S+) => not found", run.stdout, re.MULTILINE)
     found = re.findall(r"=> (/\S+) \(", run.stdout)

@@ -1,7 +1,7 @@
-"""The relay terminal a guest gets inside its jail.
+"""Pseudo-terminals in the jail's own devpts instance.
 
-Made in the jail's own devpts with the number that the terminal has at home, so that its name (`tty`,
-ttyname, opening /dev/pts/N) is home's as well. The master side goes to the supervisor, which relays it.
+A guest's terminal gets the number that it has at home, so `tty`, ttyname(3) and /dev/pts/N work as they do there.  The
+master side goes to the guest shim, which relays it.
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ import os
 import struct
 from collections.abc import Collection
 
-INDEX_LIMIT = 512  # each lower number costs an open descriptor while it is being reached
+INDEX_LIMIT = 512  # to get number N, all lower numbers must be held open at once
 _TIOCGPTN, _TIOCSPTLCK = 0x80045430, 0x40045431
 _TTY_GROUP = 5
 
 
 def make_terminal(index: int, uid: int) -> tuple[int, int]:
-    """(master, slave) of /dev/pts/<index>, or of the lowest free number above INDEX_LIMIT. OSError without
-    devpts.
+    """Create /dev/pts/<index>, owned by `uid`, and return (master, slave).
+
+    If `index` exceeds INDEX_LIMIT, the lowest free number is used instead.  Raises OSError without devpts.
     """
     opened: list[int] = []
     try:
@@ -37,15 +38,16 @@ def make_terminal(index: int, uid: int) -> tuple[int, int]:
 
 
 def open_masters(wanted: Collection[int]) -> dict[int, tuple[int, int]]:
-    """A new pseudo terminal for each of these numbers: the number that it has, and its master, which the caller owns.
+    """Create one pseudo-terminal per wanted number.  Returns wanted number -> (actual number, master).
 
-    That is the wanted one unless it is taken or above INDEX_LIMIT, and the lowest that is left then.  Raises OSError.
+    A number that is taken or exceeds INDEX_LIMIT is replaced by the lowest one left.  The caller owns the masters.
+    Raises OSError.
     """
     highest = max((number for number in wanted if number <= INDEX_LIMIT), default=-1)
     opened: dict[int, int] = {}
     try:
         number = -1
-        while number < highest or len(opened) < len(wanted):  # the kernel gives the lowest that is free
+        while number < highest or len(opened) < len(wanted):  # the kernel allocates the lowest free number
             number, master = _open_master()
             opened[number] = master
         spare = iter(sorted(opened.keys() - wanted))
@@ -57,13 +59,13 @@ def open_masters(wanted: Collection[int]) -> dict[int, tuple[int, int]]:
 
 
 def _open_master() -> tuple[int, int]:
-    """The number of a new pseudo terminal, and its master."""
+    """Create a pseudo-terminal and return its number and its master."""
     master = os.open("/dev/pts/ptmx", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
     (number,) = struct.unpack("=i", fcntl.ioctl(master, _TIOCGPTN, bytes(4)))
     return number, master
 
 
 def external_key(slave: int) -> str:
-    """CRIU's name for this terminal as an external one."""
+    """Return the key by which CRIU refers to this terminal as an external resource."""
     status = os.fstat(slave)
     return f"tty[{status.st_rdev:x}:{status.st_dev:x}]"

@@ -1,4 +1,4 @@
-"""What the jail of a guest says, sorted by who waits for it."""
+"""Reads a jail's events in the event loop and queues those about dumps apart from the rest."""
 
 from __future__ import annotations
 
@@ -10,11 +10,15 @@ from typing import Any
 from migrated.jail.jail import Jail
 from omprotocol.errors import MosixError
 
-_ABOUT_DUMPS = ("dumped", "dump-failed")
+_DUMP_EVENTS = ("dumped", "dump-failed")
 
 
 class JailEvents:
-    """Reads `jail` from now on until `close`.  `on_mounted` may be called again; `on_listener` gets the descriptor."""
+    """Reads the events of `jail` until `close`.
+
+    `on_mounted` is called once the FUSE root is mounted, possibly more than once.  `on_listener` receives the seccomp
+    notification descriptor.
+    """
 
     def __init__(
         self, jail: Jail, on_mounted: Callable[[Jail], None], on_listener: Callable[[int, Jail], None]
@@ -24,15 +28,15 @@ class JailEvents:
         self._on_listener = on_listener
         self._others: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.dumps: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-        """What becomes of dumps; the end of the jail, too."""
+        """Events about dumps, and the final "gone"."""
         asyncio.get_running_loop().add_reader(jail.fileno(), self._read)
 
     async def next(self) -> dict[str, Any]:
-        """The next event that is not about a dump; "gone" is the last."""
+        """Return the next event that is not about a dump.  The last one is "gone"."""
         return await self._others.get()
 
     async def expect(self, wanted: str, timeout_s: float) -> dict[str, Any]:
-        """The next event, which must be this one.  Raises MosixError, TimeoutError."""
+        """Return the next event, which must be of type `wanted`.  Raises MosixError, TimeoutError."""
         async with asyncio.timeout(timeout_s):
             event = await self.next()
         if event["ev"] != wanted:
@@ -40,7 +44,7 @@ class JailEvents:
         return event
 
     def close(self) -> None:
-        """Read no more.  Idempotent."""
+        """Stop reading.  Idempotent."""
         asyncio.get_running_loop().remove_reader(self._jail.fileno())
 
     def _read(self) -> None:
@@ -58,7 +62,7 @@ class JailEvents:
                 continue
             for fd in fds:
                 os.close(fd)
-            is_dump = event["ev"] in _ABOUT_DUMPS or event.get("op") == "dump"
+            is_dump = event["ev"] in _DUMP_EVENTS or event.get("op") == "dump"
             (self.dumps if is_dump else self._others).put_nowait(event)
         if self._jail.mounted:
             self._on_mounted(self._jail)

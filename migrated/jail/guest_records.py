@@ -1,4 +1,7 @@
-"""Processes away and guests as the daemon and its clients see them; guests are read from the run directory."""
+"""The daemon's records of migrated processes: those of this node that are away, and its guests.
+
+Each guest's record is a file in the run directory, written by its shim.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,10 @@ GUEST_FILE_VERSION = 1
 
 
 class Away(msgspec.Struct, frozen=True):
-    """A process whose home is here; `node` is where its body runs, 0 while that is not decided.
+    """A migrated process whose home is this node.
 
-    `members`: the descendants that moved with it, PID -> start time in ticks; some may have ended.
+    `node` is where its body runs, or 0 while that is undecided.  `members` maps the PID of each descendant that moved
+    with it to its start time in ticks; some of them may have exited.
     """
 
     pid: int
@@ -33,12 +37,12 @@ class Away(msgspec.Struct, frozen=True):
     members: dict[int, int] = {}
 
     def living(self) -> tuple[int, ...]:
-        """The members that have not ended."""
-        return tuple(pid for pid, born in self.members.items() if _is_alive(pid, born))
+        """Return the PIDs in `members` that are still alive."""
+        return tuple(pid for pid, start_ticks in self.members.items() if _is_alive(pid, start_ticks))
 
 
 class Guest(msgspec.Struct, frozen=True):
-    """A process whose home is another node; `pid` is its PID at home, `host_pid` that on this machine (0 unknown)."""
+    """A process from another node that runs here.  `pid` is its PID at home, `host_pid` its PID here (0: unknown)."""
 
     migration_id: str
     pid: int
@@ -65,8 +69,8 @@ class _GuestFile(msgspec.Struct):
 
 
 def members_told(told: dict[str, Any]) -> dict[int, int]:
-    """The members as a shim tells them; JSON has made their PIDs words."""
-    return {int(pid): int(born) for pid, born in told["members"].items()}
+    """Return the descendants in a shim's report as PID -> start time.  JSON has turned the PIDs into strings."""
+    return {int(pid): int(start_ticks) for pid, start_ticks in told["members"].items()}
 
 
 def _is_alive(pid: int, start_ticks: int) -> bool:
@@ -77,26 +81,29 @@ def _is_alive(pid: int, start_ticks: int) -> bool:
 
 
 def read_guests(run_dir: Path) -> list[Guest]:
-    """Every guest whose shim is alive, by home and PID.  Unreadable entries are not guests."""
+    """Return the guests that have started to run and whose shim is alive, sorted by home and PID.
+
+    Unreadable records are skipped.
+    """
     return [guest for guest in known_guests(run_dir) if (run_dir / "guests" / guest.migration_id / "ran").exists()]
 
 
 def known_guests(run_dir: Path) -> list[Guest]:
-    """The same with those that are still arriving."""
+    """Like `read_guests`, but include guests that are still arriving."""
     found = []
     try:
         names = os.listdir(run_dir / "guests")
     except FileNotFoundError:
         return []
     for name in names:
-        with contextlib.suppress(UnreadableRecord):  # `leftovers` reports it
+        with contextlib.suppress(UnreadableRecord):  # daemon/cleanup.py reports it
             if (guest := read_guest(run_dir / "guests" / name)) is not None:
                 found.append(guest)
     return sorted(found, key=lambda guest: (guest.home, guest.pid))
 
 
 def read_guest(directory: Path) -> Guest | None:
-    """The guest of that directory; None when it has no record, or its shim has ended.  Raises UnreadableRecord."""
+    """Read the guest record in `directory`; None if there is none or its shim has exited.  Raises UnreadableRecord."""
     entry = read_record(directory / "guest.json", _GuestFile, GUEST_FILE_VERSION)
     if entry is None or not _is_alive(entry.shim_pid, entry.shim_start_ticks):
         return None
@@ -114,7 +121,7 @@ def read_guest(directory: Path) -> Guest | None:
 
 
 def write_guest(directory: Path, spec: GuestSpec, shim_pid: int, host_pid: int) -> None:
-    """Make a guest known (atomically)."""
+    """Write a guest's record atomically."""
     entry = _GuestFile(
         pid=spec.pid,
         home=spec.home,
@@ -132,7 +139,7 @@ def write_guest(directory: Path, spec: GuestSpec, shim_pid: int, host_pid: int) 
 
 
 class GuestSpec(msgspec.Struct):
-    """What the daemon of the guest's node tells a new guest shim."""
+    """The parameters that the host's daemon passes to a new guest shim."""
 
     migration_id: str
     token: str
@@ -150,10 +157,10 @@ class GuestSpec(msgspec.Struct):
     identity: Identity
     home_address: str = ""
     home_port: int = 0
-    """Where the daemon of its home is asked."""
+    """The port of the home node's daemon."""
     protocol: int = FIRST_PROTOCOL
     hints: Hints = Hints()
     silence_s: float = LEASE_S + GRACE_S
-    """How long home may owe the guest an answer about its files without a sign of life: lease and grace time."""
+    """How long a file request may wait while home shows no sign of life: the lease plus the grace time."""
     streamed: bool = False
-    """Whether its memory comes by `memory_stream`, not as images."""
+    """Whether the memory arrives by the page stream (memory/stream.py) instead of as images."""

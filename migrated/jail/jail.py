@@ -1,9 +1,9 @@
-"""A guest's jail, from the supervisor's side.
+"""The handle by which the supervisor (the guest shim) starts and controls a jail.
 
-`Jail.start` forks the jail and returns at once: the FUSE file system of its root is only answered once the
-caller runs its pump. All further talk is messages on `jail.sock` (SEQPACKET, JSON, descriptors beside it).
-Synchronous; a caller with a loop watches `jail.sock` and calls `receive` when it is readable. Killing the
-supervisor kills the jail.
+`Jail.start` forks the jail and returns at once, because the jail's FUSE root works only after the caller has started
+the FUSE proxy.  Requests and events then travel as JSON, with descriptors attached, on the SEQPACKET socket
+`jail.sock`.  The interface is synchronous: a caller with an event loop watches `jail.sock` and calls `receive` when it
+is readable.  Killing the supervisor kills the jail.
 """
 
 from __future__ import annotations
@@ -41,40 +41,51 @@ _LOG_FILE = "jail.log"
 
 
 class Jail:
-    """A running jail. Made by `start`; always `kill` it in the end.
+    """A running jail.  Create it with `start`, and always `kill` it in the end.
 
-    Requests, by `send`:
-      restore(keys, tty_keys, track, attributes, heard, stats) + one descriptor per entry of keys. tty_keys get the
-          jail's terminal; track {key: a descriptor number of the guest, or [pid, number]} for the offsets; heard:
-          there will be a listener, which must be served, with stats also for those calls
-      go() · refuse()                          the answer at the gate
-      signal(signo, pid, group, turn) · queue(siginfo, pid, turn)   siginfo: base64 of the 128 bytes; pid: the guest's
-          unless given; group: to all of its process group, answered by told(); turn: the number of a SIGCONT
-      foreground(value)                        whether its group is the terminal's foreground group
-      dump(name, external, leave_running, timeout_s) [+ page stream]   into work_dir/name; freeze first
-      leave()                                  the guest's parent has died: it gets PID 1 for one
-      mark()                                   nothing: when it has been read, all before it is done
-      offsets() · kill() SIGKILL to the guest · quit() end of the jail
-    Events, by `receive`:
-      ready(pid, tty_key) · failed(message)   the building of the jail
-      listener() + the descriptor by which the signals that the guest sends are heard (see heard_calls)
-      made() its memory may be written to · gate(pid) complete, not one instruction run · restored(pid) it runs ·
-      refused() · restore-failed(message, log)
-      exit(status) · signaled(signo, core) · stopped(signo, turn) · continued()      of the guest itself
-      dumped(name, duration_s) · dump-failed(name, message, log) · offsets() · told() · refused-op(op, message)
-    exit and signaled carry user_s, system_s and others (PIDs of living descendants); these two, stopped,
-    continued, dumped and offsets carry offsets {key: file position}. After refused, restore-failed or
-    failed the jail is of no more use. tty_key is the terminal's external name for a dump.
+    Requests (`send`):
+      restore(keys, tty_keys, track, attributes, heard, stats), with one descriptor per entry of keys
+          tty_keys: CRIU's keys that get the jail's terminal.  track: key -> descriptor number of the guest, or
+          [pid, number], whose file offset is to be reported.  heard: intercept system calls; the caller must serve
+          the listener.  stats: intercept the stat calls too.
+      go(), refuse()        at the post-restore barrier: let the guest run, or abort the restore
+      signal(signo, pid, group, turn), queue(siginfo, pid, turn)
+          Send a signal.  siginfo: 128 bytes in base64.  pid: the guest by default.  group: send it to the whole
+          process group and confirm with "told".  turn: the sequence number of a SIGCONT.
+      foreground(value)     make the guest's group the terminal's foreground group, or take that away
+      dump(name, external, leave_running, timeout_s), optionally with a page server socket
+          Dump into work_dir/name.  Call `freeze` first.
+      leave()               the parent at home has died: reparent the guest to PID 1
+      mark()                no-op; once the jail has read it, all earlier requests are done
+      offsets()             report the tracked file offsets
+      kill(), quit()        send SIGKILL to the guest; shut the jail down
+
+    Events (`receive`):
+      ready(pid, tty_key), failed(message)
+          The jail is built, or could not be.  tty_key: the terminal's external key for a dump.
+      listener()            carries the seccomp notification descriptor (see linux/seccomp_notify.py)
+      made()                the guest's memory may be written
+      gate(pid)             the post-restore barrier: the guest is complete but has not run an instruction
+      restored(pid), refused(), restore-failed(message, log)
+          The result of the restore; after "restored" the guest runs.
+      exit(status), signaled(signo, core), stopped(signo, turn), continued()
+          State changes of the root of the process tree.
+      dumped(name, duration_s), dump-failed(name, message, log), offsets(), told(), refused-op(op, message)
+          Replies to requests.
+
+    "exit" and "signaled" also carry user_s, system_s and others (the PIDs of living descendants).  These two,
+    "stopped", "continued", "dumped" and "offsets" carry offsets (key -> file offset).  After "refused",
+    "restore-failed" or "failed" the jail is unusable.
     """
 
     def __init__(self, spec: JailSpec, sock: socket.socket, init_pid: int) -> None:
         self.spec = spec
         self.sock = sock
-        self.init_pid = init_pid  # on this host
+        self.init_pid = init_pid  # in the host's PID namespace
         self._why_ended = ""
-        self.mounted = False  # the FUSE root is mounted; before that its descriptor is no connection
-        self.tty_master_fd: int | None = None  # closed by kill, unless the caller has taken it and put None here
-        self._init_pidfd = os.pidfd_open(init_pid)  # -1 when the jail is gone
+        self.mounted = False  # whether the FUSE root is mounted; until then its descriptor cannot be read
+        self.tty_master_fd: int | None = None  # closed by `kill`; to take ownership, set this to None
+        self._init_pidfd = os.pidfd_open(init_pid)  # -1 after `kill` has succeeded
         self._cgroup: GuestCgroup | None = None
         self._limits = GuestLimits()
         self._waiting: deque[tuple[dict[str, Any], list[int]]] = deque()
@@ -88,9 +99,10 @@ class Jail:
         keep_fds: Sequence[int] = (),
         place: CriuPlace | None = None,
     ) -> Jail:
-        """Fork the jail. All descriptors stay the caller's; the FUSE one is open nowhere in the jail once
-        it is mounted. ValueError for a bad spec, MosixError without CRIU or when the job's limits cannot hold here.
-        What fails later comes as the event "failed".
+        """Fork the jail.  Later failures arrive as the event "failed".
+
+        The caller keeps ownership of all descriptors; the jail closes its copy of `fuse_fd` after mounting.  Raises
+        ValueError for a bad spec, and MosixError if CRIU is missing or the job's limits cannot be enforced here.
         """
         spec.check()
         place = place or find_criu()
@@ -114,10 +126,10 @@ class Jail:
                 signal.set_wakeup_fd(-1)
                 keep = {theirs.fileno(), *keep_fds}
                 keep.update(fd for fd in (fuse_fd, tty_slave_fd) if fd is not None)
-                _own_stdio(spec.work_dir, keep)
+                _redirect_stdio(spec.work_dir, keep)
                 limits.join()
                 chain = Chain(spec, theirs, tty_slave_fd, limits.open_memory_group())
-                run_init(chain, fuse_fd, runtime_dir, _shepherd(place))
+                run_init(chain, fuse_fd, runtime_dir, _subreaper_main(place))
             finally:
                 os._exit(1)
         theirs.close()
@@ -126,27 +138,29 @@ class Jail:
         return jail
 
     def fileno(self) -> int:
-        """The descriptor of `sock`."""
+        """Return the descriptor of `sock`."""
         return self.sock.fileno()
 
     def send(self, op: str, fds: Sequence[int] = (), **arguments: Any) -> None:
-        """Send one request. MosixError("guest-gone") when the jail has ended."""
+        """Send one request.  Raises MosixError("guest-gone") if the jail has exited."""
         try:
             seqpacket.send(self.sock, {"op": op, **arguments}, list(fds))
         except OSError as error:
             raise MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.", EXIT_FAILED) from error
 
     def receive(self, timeout_s: float | None = None) -> tuple[dict[str, Any], list[int]]:
-        """The next event and its descriptors; waits for it. MosixError "guest-gone" when the jail has
-        ended, "timeout" when nothing came.
+        """Wait for the next event and return it with its descriptors.
+
+        Raises MosixError: "guest-gone" if the jail has exited, "timeout" if no event came.
         """
         if self._waiting:
             return self._waiting.popleft()
         return self._receive(timeout_s)
 
     def wait_for(self, *events: str, timeout_s: float) -> dict[str, Any]:
-        """The next event that is one of these; others are kept for `receive`, in order. "failed" raises
-        MosixError.
+        """Return the next event of one of these types.  Other events stay queued for `receive`, in order.
+
+        Raises MosixError as `receive` does, and on an unexpected "failed".
         """
         for index, (message, _) in enumerate(self._waiting):
             if message.get("ev") in events:
@@ -158,26 +172,26 @@ class Jail:
             if message.get("ev") in events:
                 return message
             if message.get("ev") == "failed":
-                raise self._no_jail(message)
+                raise self._setup_error(message)
             self._waiting.append((message, fds))
 
     def wait_mounted(self, timeout_s: float) -> None:
-        """Wait until the FUSE root is mounted and wants to be answered. MosixError as in `wait_for`."""
+        """Wait until the FUSE root is mounted and needs to be served.  Raises MosixError as `wait_for` does."""
         end_s = time.monotonic() + timeout_s
         while not self.mounted:
-            message, fds = self._take(end_s - time.monotonic())
+            message, fds = self._read_event(end_s - time.monotonic())
             if message.get("ev") == "failed":
-                raise self._no_jail(message)
+                raise self._setup_error(message)
             if message.get("ev") != "mounted":
                 self._waiting.append((message, fds))
 
     def _receive(self, timeout_s: float | None) -> tuple[dict[str, Any], list[int]]:
         while True:
-            message, fds = self._take(timeout_s)
+            message, fds = self._read_event(timeout_s)
             if message.get("ev") != "mounted":
                 return message, fds
 
-    def _take(self, timeout_s: float | None) -> tuple[dict[str, Any], list[int]]:
+    def _read_event(self, timeout_s: float | None) -> tuple[dict[str, Any], list[int]]:
         if timeout_s is not None and not readable([self.sock], max(0.0, timeout_s)):
             text = f"The jail of process {self.spec.pid} did not answer in time."
             raise MosixError("timeout", text, EXIT_TIMEOUT)
@@ -199,20 +213,16 @@ class Jail:
                     message = {"ev": "restore-failed", "message": str(error), "log": []}
         return message, fds
 
-    def _no_jail(self, message: dict[str, Any]) -> MosixError:
+    def _setup_error(self, message: dict[str, Any]) -> MosixError:
         text = f"No jail for process {self.spec.pid}: {message.get('message')}."
         return MosixError("no-jail", text, EXIT_FAILED)
 
     def host_pid(self, pid: int) -> int | None:
-        """The PID on this host of the process (or thread) with this PID in the jail; None when there is
-        none.
-        """
+        """Translate the ID of a process in the jail to its PID on the host; None if there is no such process."""
         return self.host_pids().get(pid)
 
     def host_pids(self) -> dict[int, int]:
-        """PID in the jail -> PID on this host, of everything in the jail (its own helpers too). Reads all
-        of /proc.
-        """
+        """Map PID in the jail -> PID on the host for all processes of the jail, helpers included.  Scans /proc."""
         if self._init_pidfd < 0:
             return {}
         found = {}
@@ -232,36 +242,39 @@ class Jail:
         return found
 
     def host_pids_with_guest(self) -> dict[int, int]:
-        """As `host_pids`; MosixError "guest-gone" when the guest is not among them."""
+        """Like `host_pids`, but raise MosixError("guest-gone") if the guest is not among them."""
         present = self.host_pids()
         if self.spec.pid not in present:
             raise MosixError("guest-gone", f"The body of process {self.spec.pid} is gone.")
         return present
 
     def freeze(self, timeout_s: float = scaled(10.0)) -> None:
-        """Stop the guest and all its descendants without a signal, from the gate on. MosixError "timeout"
-        when they do not stop (they go on then), "no-freezer" where the node has none. A dump needs it and
-        leaves it frozen.
+        """Freeze the guest's process tree with the cgroup freezer.  Works from the post-restore barrier on.
+
+        A dump needs the tree frozen and leaves it so.  Raises MosixError: "timeout" if the tree does not freeze in time
+        (it then keeps running), "no-freezer" if this node has no freezer.
         """
         self._freezer().freeze(timeout_s)
 
     def hold(self) -> None:
-        """Have them stop as `freeze` does, without waiting: one that waits for home's files stops when it would
-        return from that. MosixError "no-freezer", OSError.
+        """Start to freeze the process tree, without waiting for it.
+
+        A process that is blocked on a file of its home freezes when that call returns.  Raises
+        MosixError("no-freezer"), OSError.
         """
         self._freezer().hold()
 
     @property
     def is_frozen(self) -> bool:
-        """Whether they all stand still."""
+        """Whether the whole process tree is frozen."""
         return self._freezer().is_frozen
 
     def refreeze(self) -> None:
-        """As `hold`: for whoever thaws it for a moment."""
+        """Freeze again after a brief thaw.  The same as `hold`, under the name that the code in ptrace/ calls."""
         self.hold()
 
     def thaw(self) -> None:
-        """Let them go on. Idempotent."""
+        """Let the process tree run again.  Idempotent."""
         self._freezer().thaw()
 
     def _freezer(self) -> GuestCgroup:
@@ -271,19 +284,20 @@ class Jail:
         return self._cgroup
 
     def family(self) -> list[int]:
-        """PIDs on this host of the guest and its descendants, from the gate on."""
+        """Return the host PIDs of the guest and its descendants.  Valid from the post-restore barrier on."""
         return self._freezer().members() if self._cgroup is not None else []
 
     def kill(self, timeout_s: float = scaled(20.0)) -> bool:
-        """End everything in the jail, reap it, remove its directories. Close the FUSE descriptor first if
-        the home node may be gone: a guest that waits for it cannot die before. Idempotent. False when it
-        would not die in time.
+        """Kill and reap everything in the jail and remove its directories.  Returns False on timeout.  Idempotent.
+
+        If the home node may be gone, close the FUSE descriptor first: a guest that is blocked on a FUSE request cannot
+        die until then.
         """
         if self._init_pidfd < 0:
             return True
         if self._cgroup is not None:
-            self._cgroup.kill()  # before init, whose end would let the others run for a moment more
-        gone = self._end_init(timeout_s)
+            self._cgroup.kill()  # first, because killing init would let the others run a moment longer
+        gone = self._kill_init(timeout_s)
         if self._cgroup is not None:
             gone = self._cgroup.remove(timeout_s) and gone
         gone = self._limits.remove(timeout_s) and gone
@@ -301,13 +315,13 @@ class Jail:
             shutil.rmtree(self.spec.work_dir, ignore_errors=True)
         return gone
 
-    def _end_init(self, timeout_s: float) -> bool:
-        """The namespace is gone when init is."""
+    def _kill_init(self, timeout_s: float) -> bool:
+        """Kill init, which destroys the PID namespace, and reap it.  Returns False on timeout."""
         with contextlib.suppress(ProcessLookupError):
             signal.pidfd_send_signal(self._init_pidfd, signal.SIGKILL)
         if not readable([self._init_pidfd], timeout_s):
             return False
-        with contextlib.suppress(ChildProcessError):  # at an earlier try
+        with contextlib.suppress(ChildProcessError):  # an earlier attempt has reaped it
             os.waitid(os.P_PIDFD, self._init_pidfd, os.WEXITED)
         return True
 
@@ -321,7 +335,7 @@ def _cgroup_of(spec: JailSpec, parent: str | None) -> GuestCgroup | None:
         return None
 
 
-def _shepherd(place: CriuPlace) -> Any:
+def _subreaper_main(place: CriuPlace) -> Any:
     def run(chain: Chain) -> None:
         spec = chain.spec
         if spec.root == "local":
@@ -332,7 +346,7 @@ def _shepherd(place: CriuPlace) -> Any:
     return run
 
 
-def _own_stdio(work_dir: str, keep: set[int]) -> None:
+def _redirect_stdio(work_dir: str, keep: set[int]) -> None:
     null = os.open("/dev/null", os.O_RDWR)
     log = os.open(os.path.join(work_dir, _LOG_FILE), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     for fd, source in ((0, null), (1, log), (2, log)):

@@ -1,8 +1,9 @@
-"""Starting a restore so that the guest gets the right parent, session and group.
+"""Starts CRIU's restore so that the guest gets the right parent, session and process group.
 
-CRIU makes the guest a child of CRIU's own parent, in CRIU's session and group. Normally that parent is the
-shepherd. Where the guest's parent was init but its session is another one, a launcher inside that session
-starts CRIU and dies at the gate, so that PID 1, which is the shepherd then, inherits the guest.
+CRIU restores the guest as its own sibling, in its own session and group.  Normally the subreaper starts CRIU and so
+becomes the guest's parent.  If the parent at home was init but the session was another one, a *launcher* process in
+that session starts CRIU instead.  The launcher exits at the post-restore barrier, and the guest is reparented to PID 1,
+which is the subreaper in that case.
 """
 
 from __future__ import annotations
@@ -34,23 +35,23 @@ _ADOPTION_LIMIT_S = scaled(20.0)
 
 
 class Launch:
-    """A restore under way, as the shepherd sees it."""
+    """The subreaper's handle on a restore in progress."""
 
     def __init__(self, control: socket.socket, worker_pid: int, images_fd: int, holder_pid: int) -> None:
         self.control = control
-        self.leash: int | None = None  # the launcher ends when this is closed
+        self.leash: int | None = None  # closing this makes the launcher exit
         self._worker_pid = worker_pid
         self._images_fd = images_fd
         self._holder_pid = holder_pid
 
     def receive(self) -> dict[str, Any]:
-        """The driver's next message; {} when it is gone without one."""
+        """Return the next message of the process that drives CRIU (criu/restore.py), or {} if it has exited."""
         raw = self.control.recv(4096)
         message = json.loads(raw) if raw else {}
         return message if isinstance(message, dict) else {}
 
     def hand_over(self, guest_pid: int) -> None:
-        """At the gate: let the launcher, if there is one, leave the guest to PID 1."""
+        """Make the launcher, if any, exit, and wait until the guest is a child of PID 1.  Called at the barrier."""
         if self.leash is None:
             return
         os.close(self.leash)
@@ -62,7 +63,7 @@ class Launch:
             os.sched_yield()
 
     def wait_for_worker(self) -> None:
-        """Wait until CRIU has cleaned up after a restore that came to nothing."""
+        """Wait until CRIU has cleaned up after a failed or refused restore."""
         if self._worker_pid:
             try:
                 os.waitpid(self._worker_pid, 0)
@@ -70,7 +71,7 @@ class Launch:
                 pass
 
     def close(self) -> None:
-        """The restore is over: give back what it needed."""
+        """Release the descriptors and helper processes of a finished restore."""
         self.control.close()
         if self.leash is not None:
             os.close(self.leash)
@@ -92,9 +93,11 @@ def launch(
     heard: bool,
     stats: bool,
 ) -> Launch:
-    """Start CRIU for the guest of `chain`. `fds` are handed in under `keys`; none of `taken` is used as a
-    PID; `freeze_dir` is the guest's cgroup; `heard`: the supervisor answers for every signal that the guest sends, and
-    (`stats`) when it asks what a file is.
+    """Start CRIU to restore the guest of `chain`.
+
+    The guest inherits `fds` under CRIU's `keys`.  Helper processes avoid the PIDs in `taken`.  `freeze_dir` is the
+    guest's cgroup.  With `heard`, the supervisor intercepts system calls of the guest, such as those that send signals;
+    with `stats`, the stat calls too.
     """
     spec = chain.spec
     joins = spec.pgid not in (0, spec.pid)
@@ -110,16 +113,18 @@ def launch(
         clocks_ahead_ns=spec.clocks_ahead_ns,
         freeze_dir=freeze_dir if spec.starts_frozen else None,
     )
-    # CRIU could not restore the filters of a guest that has some of its own.
+    # CRIU cannot restore a guest's own seccomp filters on top of ours.
     heard = heard and not os.path.exists(os.path.join(images_dir, GUESTS_FILTERS))
     started_by = partial(_start, chain)
     if heard:
         calling = call_instead(images_dir)
         members = [task.pid for task in tasks(images_dir) if task.pid not in calling]
-        unborn = range(spec.children_from, spec.children_until)
-        unborn = range(max((pid + 1 for pid in calling if pid in unborn), default=unborn.start), unborn.stop)
-        program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + filter_program(members, unborn, stats=stats)
-        started_by = partial(_start_heard, chain, program)
+        future_pids = range(spec.children_from, spec.children_until)
+        future_pids = range(
+            max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
+        )
+        program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + filter_program(members, future_pids, stats=stats)
+        started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if chain.needs_launcher:
         started = Launch(ours, 0, -1, 0)
@@ -144,7 +149,7 @@ def _start_launcher(
     joins: bool,
     started_by: Callable[[Callable[[], int]], int],
 ) -> int:
-    """Returns the leash."""
+    """Fork the session leader and, below it, the launcher.  Returns the pipe whose closing ends the launcher."""
     spec = chain.spec
     reader, leash = os.pipe()
     leader = fork_as(spec.sid)
@@ -160,7 +165,7 @@ def _start_launcher(
         if fork_clear_of(taken, spec.children_from)() == 0:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             start_restore(request, place, control, partial(keep_clear_of, taken, spec.children_from), started_by)
-            _wait_for_end(reader)
+            _wait_for_eof(reader)
             if holder:
                 os.kill(holder, signal.SIGKILL)
             os._exit(0)
@@ -172,10 +177,13 @@ def _start_launcher(
 
 
 def _start(chain: Chain, start: Callable[[], int]) -> int:
-    """Start CRIU with what the guest is to inherit from it.  It does nothing before the driver, forked later, asks."""
+    """Start CRIU and set what the guest is to inherit from it.
+
+    There is no race: CRIU is idle until the process that drives it, which is forked later, sends a request.
+    """
     worker = start()
-    # CRIU restores oom_score_adj only when it is not 0, so the guest would keep the daemon's.  A container may forbid
-    # going below its own.
+    # CRIU restores oom_score_adj only if it is not 0, so the guest would keep the daemon's value.  A container may
+    # forbid going below its own value.
     with contextlib.suppress(PermissionError), open(f"/proc/{worker}/oom_score_adj", "wb", buffering=0) as file:
         file.write(b"0")
     if chain.memory_group is not None:
@@ -183,16 +191,16 @@ def _start(chain: Chain, start: Callable[[], int]) -> int:
     return worker
 
 
-def _start_heard(chain: Chain, program: bytes, start: Callable[[], int]) -> int:
-    """Have the supervisor hear of the calls of what is started, and of its descendants (see `heard_calls`)."""
+def _start_intercepted(chain: Chain, program: bytes, start: Callable[[], int]) -> int:
+    """Like `_start`, under a seccomp filter that passes system calls of CRIU's descendants to the supervisor."""
 
-    def hear(listener: int) -> None:
+    def send_listener(listener: int) -> None:
         seqpacket.send(chain.sock, {"ev": "listener"}, [listener])
 
-    return start_heard(partial(_start, chain, start), program, hear)
+    return start_heard(partial(_start, chain, start), program, send_listener)
 
 
-def _wait_for_end(fd: int) -> None:
+def _wait_for_eof(fd: int) -> None:
     """Block until the other end of the pipe is closed."""
     while os.read(fd, 1):
         pass

@@ -1,6 +1,7 @@
-"""The guest finds name and command line of its parent in /proc, as programs do that want to know their shell.
+"""Shows a guest the name and command line of its parent at home; programs read them to identify their shell.
 
-The shepherd has the parent's PID.  Its two files are covered in the jail only: for the host it stays what it is.
+In the jail, the subreaper has the parent's PID.  Its /proc/PID/comm and cmdline are covered by bind mounts, so the host
+still sees the real ones.
 """
 
 from __future__ import annotations
@@ -14,22 +15,22 @@ from typing import Final
 from migrated.linux import syscalls
 
 _FILES: Final = ("comm", "cmdline")
-_MOST_BYTES: Final = 4096
+_MAX_BYTES: Final = 4096
 
 
 def read_names(pid: int, uid: int) -> dict[str, bytes]:
-    """At home: these files of the parent; nothing when it is gone, init, or not a process of the guest's user."""
+    """Read comm and cmdline of the parent `pid`, at home.  Empty if it is gone, is init, or is not owned by `uid`."""
     with contextlib.suppress(OSError):
         if pid > 1 and os.stat(f"/proc/{pid}").st_uid == uid:
-            return {name: Path(f"/proc/{pid}/{name}").read_bytes()[:_MOST_BYTES] for name in _FILES}
+            return {name: Path(f"/proc/{pid}/{name}").read_bytes()[:_MAX_BYTES] for name in _FILES}
     return {}
 
 
 def show_names(names: Mapping[str, bytes], work_dir: str) -> None:
-    """In the jail: have /proc show them for the calling process.  Raises OSError."""
+    """Make the jail's /proc show `names` for the calling process.  Raises OSError."""
     if not names:
         return
-    # A sandbox of the guest's may mount a /proc of its own only while there is one of which nothing is covered.
+    # The kernel lets a sandbox in the guest mount its own /proc only if a /proc with nothing covered exists.
     whole = os.path.join(work_dir, "proc")
     os.mkdir(whole)
     syscalls.mount("proc", whole, "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)

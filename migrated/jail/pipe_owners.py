@@ -1,4 +1,8 @@
-"""Pipes that CRIU made anew belong to root; a program opens them again by name, as `diff <(a) <(b)` does."""
+"""Corrects the owner of restored pipes.
+
+Pipes that CRIU recreates belong to root, so a user's program could not reopen them through /dev/fd, as `diff <(a) <(b)`
+does.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +12,9 @@ from collections.abc import Iterable
 
 
 def give_pipes(pids: Iterable[int], uid: int, gid: int) -> None:
-    """Give every pipe of root's that these processes hold to their user.  The caller is root."""
+    """Change the owner of every root-owned pipe of these processes to `uid` and `gid`.  Needs root."""
     for pid in pids:
-        with contextlib.suppress(OSError):  # it has ended
+        with contextlib.suppress(OSError):  # the process has exited
             for name in os.listdir(f"/proc/{pid}/fd"):
                 path = f"/proc/{pid}/fd/{name}"
                 if os.readlink(path).startswith("pipe:") and os.stat(path).st_uid == 0:

@@ -1,9 +1,8 @@
-"""The file system a guest sees, built inside its fresh mount namespace.
+"""Builds the file system that a guest sees, in its new mount namespace.
 
-Root is the home node's (FUSE), so no path below it is trusted: everything of this node that is bound in is
-opened before the change of root and named by descriptor afterwards, and nothing of the old root stays
-mounted. What belongs to the jail itself lives on its own /dev, in JAIL_DIR, with the images where only root
-may look.
+The root is the home node's, mounted through FUSE, so no path below it is trusted.  Everything that is bind-mounted from
+this node is opened before pivot_root and referred to by descriptor afterwards, and the old root is unmounted.  The
+jail's own files are in JAIL_DIR on its private /dev; only root can read the images there.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from migrated.jail.criu_runtime import JAIL_DIR
 from migrated.jail.spec import JailSpec
 from migrated.linux import syscalls
 
-_PRIVATE_DIR = f"{JAIL_DIR}/private"  # not even the guest's user looks in here
+_PRIVATE_DIR = f"{JAIL_DIR}/private"  # closed even to the guest's user
 IMAGES_DIR = f"{_PRIVATE_DIR}/images"
 WORK_DIR = f"{_PRIVATE_DIR}/work"
 FREEZER_DIR = f"{JAIL_DIR}/freezer"
-_GUARD = syscalls.MS_NOSUID | syscalls.MS_NODEV
+_SAFE_FLAGS = syscalls.MS_NOSUID | syscalls.MS_NODEV
 _DEVICES = {"null": (1, 3), "zero": (1, 5), "full": (1, 7), "random": (1, 8), "urandom": (1, 9), "tty": (5, 0)}
 _LINKS = {
     "fd": "/proc/self/fd",
@@ -36,15 +35,16 @@ _TTY_GROUP = 5  # Debian's gid of tty, which owns terminals
 
 
 def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mounted: Callable[[], None]) -> None:
-    """Make the root of the calling process, which is alone in new mount and PID namespaces. Closes `fuse_fd`. OSError
-    when it cannot.
+    """Set up the root file system of the calling process, which must be alone in new mount and PID namespaces.
+
+    Closes `fuse_fd`.  Raises OSError.
     """
     if spec.root == "local":
         syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
-        syscalls.mount("proc", "/proc", "proc", _GUARD | syscalls.MS_NOEXEC)
-        _bind(_hold(spec.images_dir), spec.images_dir, _GUARD)
-        if spec.tty_index is not None:  # its number is taken here, by the true one
-            _own_terminals()
+        syscalls.mount("proc", "/proc", "proc", _SAFE_FLAGS | syscalls.MS_NOEXEC)
+        _bind(_open_path(spec.images_dir), spec.images_dir, _SAFE_FLAGS)
+        if spec.tty_index is not None:  # the real terminal already has that number in this node's devpts
+            _mount_devpts()
         return
     if runtime_dir is None:
         raise ValueError("a jail with another root needs the gathered CRIU")
@@ -57,48 +57,48 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
             f"fd={fuse_fd},rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions,"
             f"max_read={spec.max_read_bytes}"
         )
-        syscalls.mount("openmosix", new_root, "fuse.mosix", _GUARD, options)
+        syscalls.mount("openmosix", new_root, "fuse.mosix", _SAFE_FLAGS, options)
         assert fuse_fd is not None
-        os.close(fuse_fd)  # as long as it is open here, whoever waits for a home that is gone waits for ever
-        on_mounted()  # before anything asks the file system: from here on somebody must answer
+        os.close(fuse_fd)  # while it is open here, requests to a home that is gone would block forever
+        on_mounted()  # before the first access, which blocks until the FUSE proxy runs
         syscalls.mount(os.path.join(new_root, INNER_ROOT), new_root, None, syscalls.MS_BIND)
-    sources = {path: _hold(path) for path in spec.dfsa}
-    mfs = _hold(spec.mfs) if spec.mfs is not None else None
+    sources = {path: _open_path(path) for path in spec.dfsa}
+    mfs = _open_path(spec.mfs) if spec.mfs is not None else None
     own = {
-        f"{JAIL_DIR}/criu": _hold(runtime_dir),
-        IMAGES_DIR: _hold(spec.images_dir),
-        WORK_DIR: _hold(spec.work_dir),
+        f"{JAIL_DIR}/criu": _open_path(runtime_dir),
+        IMAGES_DIR: _open_path(spec.images_dir),
+        WORK_DIR: _open_path(spec.work_dir),
     }
     if spec.freezer_dir:
-        own[FREEZER_DIR] = _hold(spec.freezer_dir)
-    cache = _hold(os.path.join(runtime_dir, "criu.kdat"))
+        own[FREEZER_DIR] = _open_path(spec.freezer_dir)
+    cache = _open_path(os.path.join(runtime_dir, "criu.kdat"))
     old_root = os.open("/", os.O_RDONLY | os.O_DIRECTORY)
     os.chdir(new_root)
     syscalls.pivot_root(".", ".")
     os.chdir("/")
-    syscalls.mount("proc", "/proc", "proc", _GUARD | syscalls.MS_NOEXEC)
+    syscalls.mount("proc", "/proc", "proc", _SAFE_FLAGS | syscalls.MS_NOEXEC)
     if os.path.isdir("/sys"):
-        syscalls.mount("sysfs", "/sys", "sysfs", _GUARD | syscalls.MS_NOEXEC | syscalls.MS_RDONLY)
-    shared = _hold("/dev/shm") if spec.root == "mfs" and os.path.isdir("/dev/shm") else None
+        syscalls.mount("sysfs", "/sys", "sysfs", _SAFE_FLAGS | syscalls.MS_NOEXEC | syscalls.MS_RDONLY)
+    shared = _open_path("/dev/shm") if spec.root == "mfs" and os.path.isdir("/dev/shm") else None
     _make_dev()
     if shared is not None:
-        _bind(shared, "/dev/shm", _GUARD)  # home's, so that what a family shares by name comes and goes with it
+        _bind(shared, "/dev/shm", _SAFE_FLAGS)  # home's /dev/shm, so that named shared memory follows the process tree
     for path, fd in sources.items():
-        _bind(fd, path, _GUARD)
+        _bind(fd, path, _SAFE_FLAGS)
     if mfs is not None and spec.mfs is not None:
         if os.path.isdir(spec.mfs):
-            _bind(mfs, spec.mfs, _GUARD)
+            _bind(mfs, spec.mfs, _SAFE_FLAGS)
         else:
             os.close(mfs)
-    # Passable: CRIU asks for the freezer with access(2), by the real uid, which may be the guest's.
+    # Searchable by all: CRIU checks the freezer with access(2), which uses the real uid, possibly the guest's.
     os.mkdir(JAIL_DIR, 0o711)
     os.mkdir(_PRIVATE_DIR, 0o700)
     for path, fd in own.items():
         os.mkdir(path, 0o711)
-        # Also takes away the noexec that /run usually has: CRIU and deleted libraries are executed from there.
-        guard = _GUARD | syscalls.MS_RDONLY if path == f"{JAIL_DIR}/criu" else _GUARD
-        # Below WORK_DIR is the FUSE mount that the root was bound from: CRIU would name watched files by that.
-        _bind(fd, path, guard, with_mounts=path != WORK_DIR)
+        # The remount also clears the noexec that /run usually has: CRIU and deleted libraries are executed from there.
+        flags = _SAFE_FLAGS | syscalls.MS_RDONLY if path == f"{JAIL_DIR}/criu" else _SAFE_FLAGS
+        # Leave out the FUSE mount below WORK_DIR, or CRIU would record the paths of watched files through it.
+        _bind(fd, path, flags, with_mounts=path != WORK_DIR)
     _bind_cache(cache)
     os.fchdir(old_root)
     syscalls.unmount(".", syscalls.MNT_DETACH)
@@ -106,20 +106,22 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
     os.close(old_root)
 
 
-def _hold(path: str) -> int:
+def _open_path(path: str) -> int:
     return os.open(path, os.O_PATH | os.O_CLOEXEC)
 
 
-def _bind(fd: int, target: str, guard: int, *, with_mounts: bool = True) -> None:
+def _bind(fd: int, target: str, flags: int, *, with_mounts: bool = True) -> None:
     syscalls.mount(f"/proc/self/fd/{fd}", target, None, syscalls.MS_BIND | (syscalls.MS_REC if with_mounts else 0))
-    if guard:
-        syscalls.mount("none", target, None, syscalls.MS_REMOUNT | syscalls.MS_BIND | guard)
+    if flags:
+        syscalls.mount("none", target, None, syscalls.MS_REMOUNT | syscalls.MS_BIND | flags)
     os.close(fd)
 
 
 def _bind_cache(fd: int) -> None:
-    """CRIU reads its cache at a fixed path of the root. Home's own file there describes home's kernel, so
-    ours must cover it; where there is none and none can be made, CRIU just probes the kernel again.
+    """Bind-mount this node's kernel feature cache over /run/criu.kdat, where CRIU looks for it.
+
+    Home's file at that path describes home's kernel.  If there is no such file and none can be created, CRIU probes the
+    kernel again.
     """
     target = "/run/criu.kdat"
     for left in reversed(range(_TRIES)):
@@ -139,7 +141,7 @@ def _bind_cache(fd: int) -> None:
         except FileNotFoundError:
             if not left:
                 raise
-            time.sleep(_PAUSE_S)  # home is just making its own anew
+            time.sleep(_PAUSE_S)  # home is replacing its file right now
     os.close(fd)
 
 
@@ -155,12 +157,12 @@ def _make_dev() -> None:
         os.mkdir("/dev/shm", 0o1777)
     finally:
         os.umask(previous)
-    _own_terminals()
-    syscalls.mount("tmpfs", "/dev/shm", "tmpfs", _GUARD, "mode=1777")
+    _mount_devpts()
+    syscalls.mount("tmpfs", "/dev/shm", "tmpfs", _SAFE_FLAGS, "mode=1777")
 
 
-def _own_terminals() -> None:
-    guard = syscalls.MS_NOSUID | syscalls.MS_NOEXEC
-    syscalls.mount("devpts", "/dev/pts", "devpts", guard, f"newinstance,ptmxmode=0666,mode=620,gid={_TTY_GROUP}")
-    if os.path.ismount("/dev/ptmx"):  # as in some containers: it would lead to the old ones
+def _mount_devpts() -> None:
+    flags = syscalls.MS_NOSUID | syscalls.MS_NOEXEC
+    syscalls.mount("devpts", "/dev/pts", "devpts", flags, f"newinstance,ptmxmode=0666,mode=620,gid={_TTY_GROUP}")
+    if os.path.ismount("/dev/ptmx"):  # as in some containers, where it would open a terminal in the host's devpts
         syscalls.mount("/dev/pts/ptmx", "/dev/ptmx", None, syscalls.MS_BIND)

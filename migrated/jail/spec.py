@@ -1,7 +1,7 @@
-"""What a jail is to be like: the facts of the process at home, and where its files come from.
+"""The specification of a jail: the identity of the process at home, and the source of its files.
 
-Plain data that travels as JSON from the home node. The numbers are home's; policy (what may be mounted,
-where) is never taken from here but from the node that builds the jail.
+Plain data that the home node sends as JSON.  The IDs are home's.  Policy (what may be mounted, and where) always comes
+from the node that builds the jail, never from home.
 """
 
 from __future__ import annotations
@@ -17,42 +17,43 @@ MID_PATTERN = re.compile(r"[0-9a-f]{8,64}")
 
 
 class JailSpec(msgspec.Struct, kw_only=True):
-    """A jail for one process and its descendants. All ids are decimal and as at home.
+    """Describes a jail for one process tree.  All IDs are those at home.
 
-    root: "mfs" the home node's files through a FUSE connection; "local" this node's own root as it is (a
-    family that came home behind its deputy: only a PID, a mount and a network namespace); "bind" this node's root, but
-    with all the separation of "mfs" (tests).
+    `root` selects the root file system:
+      "mfs"    the home node's files, through FUSE
+      "local"  this node's root, for a local guest; only the PID, mount and network namespaces are new
+      "bind"   this node's root, with the same isolation as "mfs" (for tests)
     """
 
-    mid: str  # the migration's id, lower-case hex
+    mid: str  # the migration ID, in lower-case hex
     pid: int
     ppid: int
     pgid: int
     sid: int
-    work_dir: str  # guest-local directory of this guest, on a tmpfs; made if missing
-    images_dir: str  # where the images are, on a tmpfs
+    work_dir: str  # this guest's directory on the host, on a tmpfs; created if missing
+    images_dir: str  # CRIU's images, on a tmpfs
     uid: int = 0
     gid: int = 0
     groups: list[int] = []
-    parents_names: dict[str, bytes] = {}  # see parents_names.py
+    parents_names: dict[str, bytes] = {}  # see parent_cmdline.py
     hostname: str = ""
     domainname: str = ""
     root: Literal["mfs", "local", "bind"] = "mfs"
-    dfsa: list[str] = []  # directories bound from this host, absolute
-    mfs: str | None = None  # where this host shows the files of all nodes, if it does
-    ctty: bool = False  # the terminal handed in becomes the controlling one of the session
-    tty_index: int | None = None  # instead of a terminal handed in: the jail makes its own /dev/pts/<tty_index>
-    foreground: bool = False  # the process's group is that terminal's foreground group
+    dfsa: list[str] = []  # absolute paths of directories that are bind-mounted from the host
+    mfs: str | None = None  # the host's mount point of /mfs, if it has one
+    ctty: bool = False  # whether the terminal becomes the session's controlling terminal
+    tty_index: int | None = None  # if set, the jail creates /dev/pts/<tty_index> instead of being passed a terminal
+    foreground: bool = False  # whether the process's group is the terminal's foreground group
     personality: int = 0
-    foreground_pgid: int = 0  # the group in the foreground of the terminal whose session the process leads
-    children_from: int = 0  # where the numbers begin that nobody has at home, for processes born here; 0: anywhere
-    children_until: int = 0  # the first one after those
-    freezer_dir: str | None = None  # a cgroup of this node for the family; None: one is made
+    foreground_pgid: int = 0  # the terminal's foreground group, if the process leads the session
+    children_from: int = 0  # start of a range of PIDs unused at home, for children forked here; 0: any PID
+    children_until: int = 0  # end of that range, exclusive
+    freezer_dir: str | None = None  # the cgroup for the process tree; None: create one
     max_read_bytes: int = 1 << 20
-    clocks_ahead_ns: tuple[int, int] = (0, 0)  # how far home's monotonic clock, and that since its boot, are ahead
-    lacks_state: bool = False  # it must be given what no restore gives it: see shim/guest_frozen.py
+    clocks_ahead_ns: tuple[int, int] = (0, 0)  # how far home's CLOCK_MONOTONIC and CLOCK_BOOTTIME are ahead
+    lacks_state: bool = False  # whether the guest shim must add state that CRIU does not restore
     limits: JobLimits = JobLimits()
-    has_ipv6: bool = True  # home's kernel
+    has_ipv6: bool = True  # whether home's kernel has IPv6
 
     @property
     def leads_terminal(self) -> bool:
@@ -61,11 +62,11 @@ class JailSpec(msgspec.Struct, kw_only=True):
 
     @property
     def starts_frozen(self) -> bool:
-        """Whether the guest is restored frozen, because it must be given something before it runs."""
+        """Whether the guest is restored frozen, because the guest shim must complete its state before it runs."""
         return self.leads_terminal or self.lacks_state
 
     def check(self) -> None:
-        """ValueError when a number or a name is out of range."""
+        """Raise ValueError if an ID or a path is invalid."""
         if not MID_PATTERN.fullmatch(self.mid):
             raise ValueError("the id of the migration is not hexadecimal")
         if self.pid < 2 or min(self.ppid, self.pgid, self.sid, self.uid, self.gid) < 0:

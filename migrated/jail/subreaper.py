@@ -1,9 +1,9 @@
-"""The guest's parent inside the jail: restores it, passes signals on, reports what becomes of it.
+"""The subreaper: the guest's parent in the jail.  It restores and dumps the guest, signals it and reports on it.
 
-One loop over the supervisor's socket, SIGCHLD and the CRIU children. The guest's death, stops and
-continuations are read by waitid only while it runs on its own, so nothing is lost and nothing that CRIU
-does to it is reported. When the supervisor's socket ends the shepherd ends, and the jail with it. The
-messages are listed in migrated.jail.jail.
+One loop watches the socket to the supervisor (the guest shim), SIGCHLD and the CRIU helpers.  The guest's exit, stops
+and continuations are collected with waitid only after the restore has finished, so none is lost and none that CRIU
+causes is reported.  When the supervisor closes the socket, the subreaper exits, and the jail with it.  `Jail` in
+jail.py lists the messages.
 """
 
 from __future__ import annotations
@@ -39,12 +39,19 @@ from migrated.probe.sched_attributes import Attributes, write_attributes
 from migrated.probe.sysv_ipc import has_objects
 from omprotocol.errors import MosixError
 
-_OUTSIDE, _RESTORING, _GATE, _RELEASED, _RUNNING, _DEAD = "outside", "restoring", "gate", "released", "running", "dead"
+_OUTSIDE, _RESTORING, _BARRIER, _RELEASED, _RUNNING, _DEAD = (
+    "outside",
+    "restoring",
+    "gate",
+    "released",
+    "running",
+    "dead",
+)
 _FAULTS = {signal.SIGKILL, signal.SIGSTOP, signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP}
 
 
 class Shepherd:
-    """See the module. Runs in its own process, whose PID is the guest's PPID."""
+    """The subreaper's state and main loop.  Runs in the process whose PID is the guest's PPID."""
 
     def __init__(self, chain: Chain, place: CriuPlace, images_dir: str, work_dir: str) -> None:
         self.chain = chain
@@ -64,24 +71,29 @@ class Shepherd:
         self._refused = False
         self._turn = 0
         if chain.legacy is not None:
-            left, fds = chain.legacy
+            handed_over, fds = chain.legacy
             self.state = _RUNNING
-            self._tracked = dict(zip(left["tracked"], fds, strict=True))
-            self._helpers, self._taken, self._turn = set(left["helpers"]), set(left["taken"]), left["turn"]
+            self._tracked = dict(zip(handed_over["tracked"], fds, strict=True))
+            self._helpers, self._taken, self._turn = (
+                set(handed_over["helpers"]),
+                set(handed_over["taken"]),
+                handed_over["turn"],
+            )
 
     def run(self) -> None:
-        """Serve until the supervisor is gone or says quit."""
+        """Serve requests until the supervisor sends "quit" or closes the socket."""
         reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         for signo in signal.valid_signals() - _FAULTS:
-            # A guest of root's may send its parent anything. A handler, not "ignore", which CRIU would inherit.
+            # A guest that runs as root may send its parent any signal.  Use a handler, since CRIU would inherit
+            # SIG_IGN.
             if signo == signal.SIGCHLD or signal.getsignal(signo) == signal.SIG_DFL:
                 signal.signal(signo, lambda *_: None)
         signal.set_wakeup_fd(writer)
         if self.chain.legacy is None:
             show_names(self.spec.parents_names, self.work_dir)
-            self._tell_ready()
+            self._send_ready()
         else:
-            self._reap()  # a stopped guest is hung up as soon as it is an orphan: that SIGCHLD was not heard here
+            self._reap()  # a stopped guest gets SIGHUP as soon as it is orphaned; that SIGCHLD came before the handler
         sock = self.chain.sock
         while True:
             watched = [reader, sock.fileno()]
@@ -104,26 +116,26 @@ class Shepherd:
                 try:
                     self._on_request(message, fds)
                 except (OSError, ValueError, KeyError, MosixError) as error:
-                    self._tell("refused-op", op=str(message.get("op")), message=f"{error}")
+                    self._send_event("refused-op", op=str(message.get("op")), message=f"{error}")
                 finally:
                     for fd in fds:
                         os.close(fd)
                 self._reap()
 
-    def _tell_ready(self) -> None:
+    def _send_ready(self) -> None:
         chain = self.chain
         key = external_key(chain.tty_fd) if chain.tty_fd is not None else None
         masters = [] if chain.tty_master is None else [chain.tty_master]
         seqpacket.send(chain.sock, {"ev": "ready", "pid": os.getpid(), "tty_key": key}, masters)
         for fd in masters:
-            os.close(fd)  # the supervisor's is the only one: its end is the terminal's hang-up
+            os.close(fd)  # leave the supervisor the only copy, so that closing it hangs up the terminal
         chain.tty_master = None
 
     def _on_request(self, message: dict[str, Any], fds: list[int]) -> None:
         match message["op"]:
             case "restore":
                 self._restore(message, fds)
-            case "go" if self._launch is not None and self.state == _GATE:
+            case "go" if self._launch is not None and self.state == _BARRIER:
                 self.state = _RELEASED
                 self._launch.control.send(GO)
             case "refuse" if self._launch is not None:
@@ -137,37 +149,37 @@ class Shepherd:
                 elif self.state != _DEAD:
                     self._held_signals.append(message)
                 if message.get("group"):
-                    self._tell("told")
+                    self._send_event("told")
             case "mark":
                 pass
             case "dump":
                 self._start_dump(message, fds)
             case "offsets":
-                self._tell("offsets", offsets=self._offsets())
+                self._send_event("offsets", offsets=self._offsets())
             case "foreground" if self.spec.leads_terminal:
-                pass  # its own business
+                pass  # a session leader manages the foreground group itself
             case "foreground" if self.chain.tty_fd is not None:
                 group = self.spec.pgid if message["value"] else self.spec.sid
                 os.tcsetpgrp(self.chain.tty_fd, group)
             case "leave" if self.chain.heir is not None and self.state == _RUNNING and self._dump is None:
-                self._leave(self.chain.heir)
+                self._hand_over_to_init(self.chain.heir)
             case "kill":
                 os.kill(self.spec.pid, signal.SIGKILL)
             case other:
                 raise ValueError(f"{other} is not possible while the guest is {self.state}")
 
-    def _leave(self, heir: socket.socket) -> None:
-        """The guest's parent has died at home, so this one does; what is known goes to init, the new parent."""
+    def _hand_over_to_init(self, heir: socket.socket) -> None:
+        """Hand this process's state to init and exit, because the guest's parent at home has died."""
         tracked = dict(list(self._tracked.items())[: seqpacket.DESCRIPTOR_LIMIT - 2])
         terminal = [] if self.chain.tty_fd is None else [self.chain.tty_fd]
-        left = {
+        handed_over = {
             "tty": bool(terminal),
             "tracked": list(tracked),
             "helpers": sorted(self._helpers),
             "taken": sorted(self._taken),
             "turn": self._turn,
         }
-        seqpacket.send(heir, left, [self.chain.sock.fileno(), *terminal, *tracked.values()])
+        seqpacket.send(heir, handed_over, [self.chain.sock.fileno(), *terminal, *tracked.values()])
         os._exit(0)
 
     def _restore(self, message: dict[str, Any], fds: list[int]) -> None:
@@ -179,7 +191,7 @@ class Shepherd:
             raise ValueError("a descriptor of the guest is missing")
         made = make_semaphores(self.images_dir) | make_masters(self.images_dir, open_masters)
         keys += made
-        fds += made.values()  # they are closed with the others
+        fds += made.values()  # `run` closes them with the others
         fds = fds + [self.chain.tty_fd or 0] * len(tty_keys)
         self._track = dict(message.get("track", {}))
         self._attributes = {int(tid): Attributes(**one) for tid, one in message.get("attributes", {}).items()}
@@ -208,19 +220,19 @@ class Shepherd:
         if message.get("at") == "gate" and self.state == _RESTORING:
             self._helpers.update(message["helpers"])
             running.hand_over(self.spec.pid)
-            self._tell("made")  # the kernel takes some 10 ms for the next step
+            self._send_event("made")  # sent early: the next step takes the kernel about 10 ms
             self._move_into_freezer()
-            give_pipes([self.spec.pid, *self._others()], self.spec.uid, self.spec.gid)
-            self._follow_offsets()
-            self.state = _GATE
-            self._tell("gate", pid=self.spec.pid)
+            give_pipes([self.spec.pid, *self._descendants()], self.spec.uid, self.spec.gid)
+            self._track_offsets()
+            self.state = _BARRIER
+            self._send_event("gate", pid=self.spec.pid)
             return
         self._launch = None
         running.close()
         if message.get("at") == "done" and self.state == _RELEASED:
             self.state = _RUNNING
             write_attributes(self._attributes)
-            self._tell("restored", pid=self.spec.pid)
+            self._send_event("restored", pid=self.spec.pid)
             for held in self._held_signals:
                 self._signal(held)
             self._held_signals.clear()
@@ -228,10 +240,10 @@ class Shepherd:
         self.state = _DEAD
         running.wait_for_worker()
         if self._refused:
-            self._tell("refused")
+            self._send_event("refused")
         else:
             log = log_tail(os.path.join(self.images_dir, LOG_FILE))
-            self._tell("restore-failed", log=log, message=plain_reason(log) or str(message.get("function", "")))
+            self._send_event("restore-failed", log=log, message=plain_reason(log) or str(message.get("function", "")))
 
     def _reap(self) -> None:
         while True:
@@ -242,7 +254,7 @@ class Shepherd:
             if ended is None:
                 break
             if ended.si_pid == self.spec.pid and self.state not in (_RUNNING, _DEAD):
-                return  # CRIU's business until the restore is over
+                return  # leave it to CRIU until the restore is over
             _, _, usage = os.wait4(ended.si_pid, 0)
             if ended.si_pid == self.spec.pid and self.state == _RUNNING:
                 self.state = _DEAD
@@ -250,12 +262,12 @@ class Shepherd:
                     "offsets": self._offsets(),
                     "user_s": usage.ru_utime,
                     "system_s": usage.ru_stime,
-                    "others": self._others(),
+                    "others": self._descendants(),
                 }
                 if ended.si_code == os.CLD_EXITED:
-                    self._tell("exit", status=ended.si_status, **facts)
+                    self._send_event("exit", status=ended.si_status, **facts)
                 else:
-                    self._tell("signaled", signo=ended.si_status, core=ended.si_code == os.CLD_DUMPED, **facts)
+                    self._send_event("signaled", signo=ended.si_status, core=ended.si_code == os.CLD_DUMPED, **facts)
         if self.state == _RUNNING:
             self._report_stops()
 
@@ -268,9 +280,9 @@ class Shepherd:
             if change is None:
                 return
             if change.si_code == os.CLD_CONTINUED:
-                self._tell("continued", offsets=self._offsets())
+                self._send_event("continued", offsets=self._offsets())
             elif change.si_code == os.CLD_STOPPED:
-                self._tell("stopped", signo=change.si_status, turn=self._turn, offsets=self._offsets())
+                self._send_event("stopped", signo=change.si_status, turn=self._turn, offsets=self._offsets())
 
     def _signal(self, message: dict[str, Any]) -> None:
         pid = int(message.get("pid", self.spec.pid))
@@ -287,10 +299,10 @@ class Shepherd:
             try:
                 syscalls.queue_signal(pid, signo, siginfo)
             except PermissionError:
-                # A kernel's or a plain kill's siginfo cannot be forged, but its sender's user can be right.
+                # A siginfo from the kernel or from kill(2) cannot be forged, but the sender's uid can be kept.
                 _kill_as(codec.sender_uid(siginfo), pid, signo)
         except ProcessLookupError:
-            pass  # its end is reported, or about to be
+            pass  # its exit has been or will be reported
 
     def _start_dump(self, message: dict[str, Any], fds: list[int]) -> None:
         name = str(message["name"])
@@ -317,12 +329,12 @@ class Shepherd:
         try:
             outcome = running.collect()
         except CriuError as error:
-            self._tell("dump-failed", name=name, message=error.message, log=error.log_tail)
-        except Exception as error:  # whatever it was, the guest goes on here: it must not die with us
+            self._send_event("dump-failed", name=name, message=error.message, log=error.log_tail)
+        except Exception as error:  # no error may end the subreaper, which would kill the guest
             traceback.print_exc()
-            self._tell("dump-failed", name=name, message=f"{type(error).__name__}: {error}", log=[])
+            self._send_event("dump-failed", name=name, message=f"{type(error).__name__}: {error}", log=[])
         else:
-            self._tell("dumped", name=name, offsets=self._offsets(), duration_s=outcome.duration_s)
+            self._send_event("dumped", name=name, offsets=self._offsets(), duration_s=outcome.duration_s)
 
     def _freezer_dir(self) -> str | None:
         if self.spec.freezer_dir is None or self.spec.root == "local":
@@ -337,25 +349,26 @@ class Shepherd:
             with open(os.path.join(directory, "cgroup.procs"), "w", encoding="ascii") as file:
                 file.write(str(task.pid))
 
-    def _follow_offsets(self) -> None:
+    def _track_offsets(self) -> None:
         for key, where in self._track.items():
             copy = self._copy_of(where)
             try:
                 os.lseek(copy, 0, os.SEEK_CUR)
                 self._tracked[key] = copy
             except OSError:
-                os.close(copy)  # under the number of a file it has a pipe or a socket now, whose end others must see
+                # The descriptor is now a pipe or socket, and a copy would hide its closing from the peer.
+                os.close(copy)
 
     def _copy_of(self, where: Any) -> int:
-        """`where`: a descriptor number of the guest, or [PID, number] of one of its descendants."""
+        """Duplicate a descriptor: `where` is its number in the guest, or [PID, number] for a descendant."""
         pid, number = where if isinstance(where, list) else (self.spec.pid, where)
         return syscalls.copy_descriptor(int(pid), int(number))
 
     def _offsets(self) -> dict[str, int]:
         return {key: os.lseek(fd, 0, os.SEEK_CUR) for key, fd in self._tracked.items()}
 
-    def _others(self) -> list[int]:
-        """The living processes of the jail that are neither the guest nor ours."""
+    def _descendants(self) -> list[int]:
+        """Return the PIDs of all processes in the jail except the guest itself, its ancestors and the helpers."""
         ours = {1, os.getpid(), self.spec.ppid, self.spec.pid} | self._helpers
         if self.spec.sid != self.spec.pid:
             ours.add(self.spec.sid)
@@ -363,7 +376,7 @@ class Shepherd:
             ours.add(self.spec.pgid)
         return sorted(set(_all_pids()) - ours)
 
-    def _tell(self, event: str, **facts: Any) -> None:
+    def _send_event(self, event: str, **facts: Any) -> None:
         try:
             seqpacket.send(self.chain.sock, {"ev": event, **facts})
         except OSError:
@@ -375,7 +388,7 @@ def _all_pids() -> list[int]:
 
 
 def _kill_as(uid: int, pid: int, signo: int) -> None:
-    """kill(2) whose receiver is told that `uid` sent it."""
+    """Send a signal with kill(2) so that the receiver sees `uid` as the sender."""
     os.setresuid(uid, -1, -1)
     try:
         os.kill(pid, signo)

@@ -1,1 +1,1 @@
-"""The page stream, and which mappings can be migrated."""
+"""The page stream, and the check of which memory mappings can migrate."""

@@ -1,4 +1,4 @@
-"""Why a process must stay for what it has mapped: devices, and memory that others outside its family have, too."""
+"""Finds the mappings that prevent a move: devices, and memory shared with processes outside the tree."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from migrated.probe.status import ProcessVanished
 
 
 def mapping_reasons(pid: int, family: set[int]) -> list[str]:
-    """In the words of `cantmove`; empty when there is none.  Raises ProcessVanished."""
+    """Return the refusal reasons, as `cantmove` names them, for the mappings of `pid`.  Raises ProcessVanished.
+
+    `family` holds the PIDs of its process tree.
+    """
     try:
         lines = maps_lines(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
@@ -22,7 +25,7 @@ def mapping_reasons(pid: int, family: set[int]) -> list[str]:
     own_memory: set[tuple[str, str]] = set()
     for line in lines:
         name, shared = line.name, line.is_shared
-        if shared and _is_common(name, is_written=line.is_writable):
+        if shared and _moves_if_internal(name, is_written=line.is_writable):
             own_memory.add((line.device, line.inode))
         elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
             if name not in ("/dev/zero", "/dev/null"):
@@ -34,8 +37,8 @@ def mapping_reasons(pid: int, family: set[int]) -> list[str]:
     return reasons
 
 
-def _is_common(name: str, *, is_written: bool) -> bool:
-    """Whether a shared mapping is memory that a family can have in common, but not two nodes."""
+def _moves_if_internal(name: str, *, is_written: bool) -> bool:
+    """Whether a shared mapping can migrate provided that no process outside the tree maps it too."""
     if name.startswith(("/memfd:", "/dev/zero")):
         return name.endswith(DELETED)
     is_file = name.startswith("/") and not name.startswith(("/dev/", "/SYSV"))
@@ -43,10 +46,10 @@ def _is_common(name: str, *, is_written: bool) -> bool:
 
 
 def _mapped_elsewhere(family: set[int], wanted: set[tuple[str, str]]) -> bool:
-    """Whether a process outside the family maps one of these, named by device and inode as in /proc/PID/maps."""
+    """Whether a process outside the tree maps one of `wanted`, given as (device, inode) as in /proc/PID/maps."""
     for name in os.listdir("/proc"):
         if name.isdigit() and int(name) not in family:
-            with contextlib.suppress(OSError):  # gone meanwhile
+            with contextlib.suppress(OSError):  # the process has exited
                 if maps_any_of(int(name), wanted):
                     return True
     return False

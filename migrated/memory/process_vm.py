@@ -1,7 +1,7 @@
-"""Many runs of another process's memory, read or written in one call and with one copy.
+"""Reads and writes many address ranges ("runs") of another process with one system call and one copy.
 
-process_vm_readv(2) and its twin keep to the protection of pages.  What they leave undone goes through /proc/PID/mem,
-which does not, and which copies every page twice.
+process_vm_readv(2) and process_vm_writev(2) respect page protections.  What they cannot transfer goes through
+/proc/PID/mem, which ignores protections but copies every page twice.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from migrated.images.pagemap import Run
 from migrated.linux.libc import libc
 
 RUNS_LIMIT = 1024
-"""IOV_MAX."""
+"""The most runs per call: IOV_MAX."""
 
 
 class ProcessMemory:
-    """That of a process which stands still; a context manager.  Everything blocks, and raises OSError."""
+    """The memory of a stopped process, as a context manager.  All methods block and raise OSError."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
@@ -33,29 +33,29 @@ class ProcessMemory:
     def __exit__(self, *_: object) -> None:
         os.close(self._fd)
 
-    def read(self, runs: Sequence[Run], room: memoryview) -> None:
-        """Put the runs into `room`, one behind the other."""
-        self._copy(runs, room, libc.process_vm_readv, os.preadv)
+    def read(self, runs: Sequence[Run], into: memoryview) -> None:
+        """Read the runs into `into`, back to back."""
+        self._copy(runs, into, libc.process_vm_readv, os.preadv)
 
     def write(self, runs: Sequence[Run], data: memoryview) -> None:
-        """The other way; `data` is a writable buffer."""
+        """Write `data` to the runs.  It must be a writable buffer, because ctypes takes its address."""
         self._copy(runs, data, libc.process_vm_writev, os.pwritev)
 
     def _copy(
-        self, runs: Sequence[Run], ours: memoryview, at_once: Callable[..., int], forced: Callable[..., int]
+        self, runs: Sequence[Run], local_buffer: memoryview, vectored: Callable[..., int], fallback: Callable[..., int]
     ) -> None:
-        if not ours:
+        if not local_buffer:
             return
-        # The descriptor is bound to the process, its number is not: nobody who has got that since may be written to.
+        # The descriptor stays bound to the process, but its PID can be reused.  Never write to a new owner of the PID.
         if not os.pread(self._fd, 1, runs[0][0]):
             raise ProcessLookupError("the process is gone")
-        here = array.array("Q", (ctypes.addressof(ctypes.c_char.from_buffer(ours)), len(ours)))
-        there = array.array("Q", itertools.chain.from_iterable(runs))
-        done = max(0, at_once(self._pid, here.tobytes(), 1, there.tobytes(), len(runs), 0))
+        local_iov = array.array("Q", (ctypes.addressof(ctypes.c_char.from_buffer(local_buffer)), len(local_buffer)))
+        remote_iov = array.array("Q", itertools.chain.from_iterable(runs))
+        done = max(0, vectored(self._pid, local_iov.tobytes(), 1, remote_iov.tobytes(), len(runs), 0))
         end = 0
         for address, length in runs:
             end += length
             while done < end:
-                if not (count := forced(self._fd, [ours[done:end]], address + length - (end - done))):
+                if not (count := fallback(self._fd, [local_buffer[done:end]], address + length - (end - done))):
                     raise ProcessLookupError("the process is gone")
                 done += count

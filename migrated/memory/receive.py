@@ -1,7 +1,8 @@
-"""How the memory of a guest reaches it: as images that its restore reads, or straight into the copy at the gate.
+"""The two ways in which a host receives a guest's memory: as CRIU images, or by the page stream.
 
-The first way serves what a dump cannot leave in the process: shared and locked memory, families, bodies that come from
-another host.  Used in the guest shim's loop; what blocks is in a process or a thread of its own.
+The page stream writes directly into the body at the post-restore barrier.  Images are used where the dump cannot leave
+the pages in the process: for shared and locked memory, trees of several processes, and bodies that come from another
+host.  Runs in the guest shim's event loop; blocking work is done in a separate process or thread.
 """
 
 from __future__ import annotations
@@ -16,45 +17,48 @@ from omprotocol.errors import MosixError
 
 
 class Memory(Protocol):
-    """Memory on its way to a guest."""
+    """The receiving side of a guest's memory transfer."""
 
     def begin(self, timeout_s: float) -> None:
-        """Home may send from now on, and does within `timeout_s`.  What forks must have forked."""
+        """Start to receive; home must begin to send within `timeout_s`.
+
+        This may start threads, so the caller must have done all its forks.
+        """
 
     async def before_restore(self, timeout_s: float) -> None:
-        """Wait for what the restore needs.  Raises MosixError, TimeoutError."""
+        """Wait for the pages that the restore needs.  Raises MosixError, TimeoutError."""
 
     async def at_gate(self, pid: int) -> None:
-        """Complete the copy, whose PID on this host is `pid`.  Raises OSError, also when home's streams end."""
+        """Write the remaining memory into the body with host PID `pid`.  Raises OSError, also if a stream is cut."""
 
     def end(self) -> None:
-        """Nobody waits for it any more.  Idempotent."""
+        """Stop receiving.  Idempotent."""
 
 
 class ImagedMemory:
-    """CRIU's page server, in a process of its own, writes the images."""
+    """Receives the memory as images, which CRIU's page server writes in a separate process."""
 
     def __init__(self, receiver: Child) -> None:
         self._receiver = receiver
 
     def begin(self, timeout_s: float) -> None:
-        """See Memory."""
+        """Do nothing: the page server is already listening."""
 
     async def before_restore(self, timeout_s: float) -> None:
-        """See Memory."""
+        """Wait until the page server has written all images."""
         if await self._receiver.wait(timeout_s) != 0:
             raise MosixError("pages-lost", "its memory did not arrive")
 
     async def at_gate(self, pid: int) -> None:
-        """See Memory."""
+        """Do nothing: CRIU has restored the memory from the images."""
 
     def end(self) -> None:
-        """See Memory."""
+        """Kill the page server."""
         self._receiver.kill()
 
 
 class StreamedMemory:
-    """`memory_stream` into the copy."""
+    """Receives the memory by the page stream (stream.py), directly into the body."""
 
     def __init__(self, listener: socket.socket, keys: list[bytes]) -> None:
         self._listener = listener
@@ -62,19 +66,19 @@ class StreamedMemory:
         self._receiver: MemoryReceiver | None = None
 
     def begin(self, timeout_s: float) -> None:
-        """See Memory."""
+        """Start the receiving threads."""
         self._receiver = MemoryReceiver(self._listener, self._keys, timeout_s)
 
     async def before_restore(self, timeout_s: float) -> None:
-        """See Memory."""
+        """Do nothing: the restore does not need the streamed pages."""
 
     async def at_gate(self, pid: int) -> None:
-        """See Memory."""
+        """Have the threads write into process `pid`, and wait until they are done."""
         assert self._receiver is not None
         self._receiver.write_into(pid)
         await asyncio.gather(*map(asyncio.wrap_future, self._receiver.written))
 
     def end(self) -> None:
-        """See Memory."""
+        """Stop the receiving threads."""
         if self._receiver is not None:
             self._receiver.end()

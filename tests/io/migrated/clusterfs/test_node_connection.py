@@ -1,4 +1,4 @@
-"""The connection behind /mfs/N ends by itself when that node is up and says nothing."""
+"""The connection for /mfs/N times out when that node accepts it but never answers."""
 
 import asyncio
 import errno
@@ -15,11 +15,11 @@ from omprotocol.certificates import Identity, client_context, server_context
 
 KEY = bytes(range(32))
 WRITES = range(1, 41)
-"""Of 1 MiB each: more than line and sockets hold."""
+"""The IDs of 40 write requests of 1 MiB each: more than the connection's buffer and the sockets hold."""
 
 
 @pytest.mark.parametrize("limit", ["CONNECT_S", "STALL_S"])
-async def test_who_waits_for_a_silent_node_gets_an_error(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+async def test_requests_to_a_silent_node_fail(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
     for name in ("CONNECT_S", "STALL_S"):
         monkeypatch.setattr(node_connection, name, 0.01 if name == limit else 600.0)
 

@@ -1,4 +1,4 @@
-"""What killed guest shims have left is removed, and nothing else."""
+"""Cleanup removes what killed guest shims left behind, and nothing else."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def test_a_guest_that_arrives_meanwhile_is_not_swept_away(tmp_path: Path) -> Non
     present = guest_names(tmp_path)
     (tmp_path / "guests" / "0c" / "images").mkdir(parents=True)
     sweep_guests(tmp_path, present)
-    assert guest_names(tmp_path) == {"0a", "0c"}  # the first may still say who it is
+    assert guest_names(tmp_path) == {"0a", "0c"}  # 0a may still write its record
     sweep_guests(tmp_path, present, unborn=True)
     assert guest_names(tmp_path) == {"0c"}
 

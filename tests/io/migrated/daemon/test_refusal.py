@@ -1,4 +1,4 @@
-"""A refusal names the device or the shared memory that holds a real process."""
+"""A refusal names the device or shared memory that keeps a real process from moving."""
 
 import mmap
 import os

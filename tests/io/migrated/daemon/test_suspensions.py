@@ -1,4 +1,4 @@
-"""A process that is suspended for want of memory: unnoticed, for a while, and never for good."""
+"""Suspending a process when memory is short: its parent does not notice, and it is always resumed."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ async def _until_it_runs(pid: int) -> None:
         await asyncio.sleep(0.01)
 
 
-async def _held(holds: Holds, pid: int, seconds: float = 300.0) -> asyncio.Task[None]:
-    """Suspend it; the CPU time of a process that really stands still does not grow."""
+async def _suspended(holds: Holds, pid: int, seconds: float = 300.0) -> asyncio.Task[None]:
+    """Start suspending `pid` and wait until it is frozen.  Returns the task, which ends when the process resumes."""
     task = asyncio.create_task(holds.hold(pid, seconds))
     deadline = time.monotonic() + DEADLINE_S
     while not holds.shim_of(pid):
@@ -46,11 +46,13 @@ async def _held(holds: Holds, pid: int, seconds: float = 300.0) -> asyncio.Task[
     return task
 
 
-async def test_it_stands_still_until_it_is_let_go(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
+async def test_a_suspended_process_uses_no_cpu_until_it_is_resumed(
+    tmp_path: Path, job: subprocess.Popen[bytes]
+) -> None:
     shims = Shims()
     holds = Holds(tmp_path, shims)
     try:
-        task = await _held(holds, job.pid)
+        task = await _suspended(holds, job.pid)
         before = cpu_used_s(job.pid)
         assert os.waitid(os.P_PID, job.pid, os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
         await asyncio.sleep(0.1)
@@ -63,7 +65,7 @@ async def test_it_stands_still_until_it_is_let_go(tmp_path: Path, job: subproces
         shims.close()
 
 
-async def test_it_goes_on_by_itself(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
+async def test_a_suspension_ends_after_its_time(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
     shims = Shims()
     try:
         await Holds(tmp_path, shims).hold(job.pid, 0.05)
@@ -72,19 +74,19 @@ async def test_it_goes_on_by_itself(tmp_path: Path, job: subprocess.Popen[bytes]
         shims.close()
 
 
-async def test_neither_a_killed_shim_nor_a_killed_daemon_leaves_it_standing(
+async def test_the_process_is_resumed_after_its_shim_or_the_daemon_is_killed(
     tmp_path: Path, job: subprocess.Popen[bytes]
 ) -> None:
     shims = Shims()
     holds = Holds(tmp_path, shims)
-    task = await _held(holds, job.pid)
+    task = await _suspended(holds, job.pid)
     os.kill(holds.shim_of(job.pid), signal.SIGKILL)
     await task
     await _until_it_runs(job.pid)
 
-    task = await _held(holds, job.pid)
+    task = await _suspended(holds, job.pid)
     shim = holds.shim_of(job.pid)
-    task.cancel()  # the daemon is gone, and so is its shim
+    task.cancel()  # simulate the death of the daemon, then kill the shim too
     os.kill(shim, signal.SIGKILL)
     shims.close()
     later = Shims()

@@ -1,4 +1,4 @@
-"""What the daemon hears of a shim that does not start."""
+"""The error of a shim that fails to start reaches the daemon."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from omprotocol.errors import MosixError
 
 
 class ForkedHere(Shims):
-    """Without a zygote, so that a test can say what the shim does."""
+    """Forks shims from the test process instead of a zygote, so that a test can replace a shim's main function."""
 
     async def _fork(self, name: str, descriptors: list[int]) -> int:
         self.pid = pid = os.fork()
@@ -23,7 +23,7 @@ class ForkedHere(Shims):
         return pid
 
 
-async def test_the_reason_of_a_shim_that_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_error_of_a_shim_is_raised_in_the_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> NoReturn:
         raise Claimed(7)
 

@@ -1,4 +1,4 @@
-"""A guest whose root is its home's files: the jail, the file server and the pump together."""
+"""A guest whose root file system is its home's: the jail, the file server and the FUSE proxy together."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.root, pytest.mark.criu, pytest.mark.fuse]
 
 
 @pytest.fixture
-def room(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def scratch(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     directory = Path(tempfile.mkdtemp())
     directory.chmod(0o755)
     (directory / "home").mkdir()
@@ -31,14 +31,14 @@ def room(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 @pytest.fixture(params=[0, 1000], ids=["root", "user"])
-def guest(request: pytest.FixtureRequest, room: Path) -> Iterator[Guest]:
-    program = Guest(room / "home", request.param)
+def guest(request: pytest.FixtureRequest, scratch: Path) -> Iterator[Guest]:
+    program = Guest(scratch / "home", request.param)
     yield program
     program.close()
 
 
 class Node:
-    """A jail on home's files, with the two processes that carry them."""
+    """A jail whose root is home's files, with its file server and FUSE proxy."""
 
     def __init__(self, guest: Guest, work: Path, images: Path) -> None:
         credentials = Credentials(guest.uid, guest.uid, (guest.uid, 44)) if guest.uid else None
@@ -48,13 +48,13 @@ class Node:
         device = open_device()
         self.jail = Jail.start(guest.spec(work, images, root="mfs"), fuse_fd=device)
         self.jail.wait_mounted(LIMIT_S)
-        self.pump = fork_pump(device, guest_end)
+        self.proxy = fork_pump(device, guest_end)
         os.close(device)
         guest_end.close()
 
     def close(self) -> None:
         assert self.jail.kill(LIMIT_S)
-        for pid in (self.pump, self.server):
+        for pid in (self.proxy, self.server):
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
@@ -70,9 +70,9 @@ def nodes() -> Iterator[list[Node]]:
         node.close()
 
 
-def test_the_guest_works_on_home_s_files_on_two_nodes(guest: Guest, room: Path, nodes: list[Node]) -> None:
-    guest.dump(room / "images")
-    nodes.append(Node(guest, room / "work", room / "images"))
+def test_the_guest_uses_home_files_from_two_hosts_in_turn(guest: Guest, scratch: Path, nodes: list[Node]) -> None:
+    guest.dump(scratch / "images")
+    nodes.append(Node(guest, scratch / "work", scratch / "images"))
     restore(nodes[0].jail, guest)
     release(nodes[0].jail)
     guest.say("log on the first node")
@@ -88,7 +88,7 @@ def test_the_guest_works_on_home_s_files_on_two_nodes(guest: Guest, room: Path, 
     nodes[0].jail.send("dump", name="next", timeout_s=60)
     done = nodes[0].jail.wait_for("dumped", "dump-failed", timeout_s=LIMIT_S)
     assert done["ev"] == "dumped", done
-    nodes.append(Node(guest, room / "work2", room / "work" / "next"))
+    nodes.append(Node(guest, scratch / "work2", scratch / "work" / "next"))
     restore(nodes[1].jail, guest)
     release(nodes[1].jail)
     guest.say("log on the second node")
@@ -97,12 +97,12 @@ def test_the_guest_works_on_home_s_files_on_two_nodes(guest: Guest, room: Path, 
     assert guest.ask("sane()") is True
 
 
-def test_a_guest_without_its_home_can_be_killed(guest: Guest, room: Path, nodes: list[Node]) -> None:
-    guest.dump(room / "images")
-    nodes.append(Node(guest, room / "work", room / "images"))
+def test_a_guest_blocked_on_its_file_server_can_be_killed(guest: Guest, scratch: Path, nodes: list[Node]) -> None:
+    guest.dump(scratch / "images")
+    nodes.append(Node(guest, scratch / "work", scratch / "images"))
     restore(nodes[0].jail, guest)
     release(nodes[0].jail)
     os.kill(nodes[0].server, signal.SIGSTOP)
-    guest.say("eval os.listdir('/usr/lib/nothing-of-this-name')")  # waits for an answer that does not come
-    os.kill(nodes[0].pump, signal.SIGKILL)
+    guest.say("eval os.listdir('/usr/lib/nothing-of-this-name')")  # blocks, because the server is stopped
+    os.kill(nodes[0].proxy, signal.SIGKILL)
     assert nodes[0].jail.kill(LIMIT_S)

@@ -1,4 +1,4 @@
-"""Real guests: dumped, restored in jails, watched, dumped again. Needs root, namespaces and CRIU."""
+"""Real processes are dumped, restored in jails, signalled and dumped again.  Needs root, namespaces and CRIU."""
 
 import base64
 import os
@@ -17,7 +17,8 @@ from tests.support.guest_lab import LIMIT_S, Guest, release, restore, until
 
 pytestmark = [pytest.mark.root, pytest.mark.criu]
 
-# Each gives the program (argv[1:]) another place among its relatives. The first process leads a session.
+# Each script runs the program (argv[1:]) with a different parent, group and session.  The script itself leads a
+# session.
 _RUN = "import os, sys; run = lambda: os.execv(sys.argv[1], sys.argv[1:])\n"
 SHAPES = {
     "leads its session": None,
@@ -76,8 +77,8 @@ def run_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def room(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A directory every uid can reach."""
+def scratch(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A directory that every user can access."""
     monkeypatch.setenv("OPENMOSIX_RUN_DIR", str(run_dir))
     directory = Path(tempfile.mkdtemp())
     directory.chmod(0o755)
@@ -87,8 +88,8 @@ def room(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 @pytest.fixture(params=[0, 1000], ids=["root", "user"])
-def guest(request: pytest.FixtureRequest, room: Path) -> Iterator[Guest]:
-    program = Guest(room / "home", request.param)
+def guest(request: pytest.FixtureRequest, scratch: Path) -> Iterator[Guest]:
+    program = Guest(scratch / "home", request.param)
     yield program
     program.close()
 
@@ -101,22 +102,22 @@ def jails() -> Iterator[list[Jail]]:
         assert jail.kill(LIMIT_S)
 
 
-def started(guest: Guest, room: Path, jails: list[Jail], **facts: object) -> Jail:
-    guest.dump(room / "images", streamed=True)
-    jail = Jail.start(guest.spec(room / "work", room / "images", **facts))
+def started(guest: Guest, scratch: Path, jails: list[Jail], **facts: object) -> Jail:
+    guest.dump(scratch / "images", streamed=True)
+    jail = Jail.start(guest.spec(scratch / "work", scratch / "images", **facts))
     jails.append(jail)
     return jail
 
 
 @pytest.mark.parametrize("uid", [0, 1000], ids=["root", "user"])
 @pytest.mark.parametrize("shape", SHAPES)
-def test_ids_are_as_at_home(shape: str, uid: int, room: Path, jails: list[Jail]) -> None:
-    guest = Guest(room / "home", uid, SHAPES[shape])
+def test_ids_are_as_at_home(shape: str, uid: int, scratch: Path, jails: list[Jail]) -> None:
+    guest = Guest(scratch / "home", uid, SHAPES[shape])
     try:
         if "daemon" in shape or "orphan" in shape:
             until(lambda: guest.ask("os.getppid()") == 1)
         at_home = guest.ask("ids()")
-        jail = started(guest, room, jails)
+        jail = started(guest, scratch, jails)
         restore(jail, guest)
         release(jail)
         assert guest.ask("ids()") == at_home | {"host": "home-of-the-guest"}
@@ -127,8 +128,10 @@ def test_ids_are_as_at_home(shape: str, uid: int, room: Path, jails: list[Jail])
         guest.close()
 
 
-def test_nothing_runs_before_go_and_a_refusal_leaves_the_original(guest: Guest, room: Path, jails: list[Jail]) -> None:
-    jail = started(guest, room, jails)
+def test_nothing_runs_before_go_and_a_refusal_leaves_the_original(
+    guest: Guest, scratch: Path, jails: list[Jail]
+) -> None:
+    jail = started(guest, scratch, jails)
     before = guest.beat()
     restore(jail, guest)
     inside = jail.host_pids()
@@ -144,8 +147,10 @@ def test_nothing_runs_before_go_and_a_refusal_leaves_the_original(guest: Guest, 
     assert guest.ask("os.uname().nodename") == os.uname().nodename
 
 
-def test_a_lost_supervisor_at_the_gate_refuses(guest: Guest, room: Path, jails: list[Jail]) -> None:
-    jail = started(guest, room, jails)
+def test_losing_the_supervisor_at_the_barrier_aborts_the_restore(
+    guest: Guest, scratch: Path, jails: list[Jail]
+) -> None:
+    jail = started(guest, scratch, jails)
     before = guest.beat()
     restore(jail, guest)
     jail.sock.shutdown(2)
@@ -157,9 +162,11 @@ def test_a_lost_supervisor_at_the_gate_refuses(guest: Guest, room: Path, jails: 
     assert guest.beat() == before
 
 
-def test_signals_go_in_and_every_change_comes_out(guest: Guest, room: Path, jails: list[Jail]) -> None:
-    jail = started(guest, room, jails)
-    jail.send("signal", signo=int(signal.SIGUSR1))  # before it is there: delivered when it runs
+def test_signals_are_delivered_and_every_state_change_is_reported(
+    guest: Guest, scratch: Path, jails: list[Jail]
+) -> None:
+    jail = started(guest, scratch, jails)
+    jail.send("signal", signo=int(signal.SIGUSR1))  # sent before the restore, delivered once the guest runs
     restore(jail, guest)
     release(jail)
     until(lambda: guest.ask("signals") == [signal.SIGUSR1])
@@ -175,23 +182,23 @@ def test_signals_go_in_and_every_change_comes_out(guest: Guest, room: Path, jail
     assert not [event for event, _ in jail._waiting if event["ev"] not in ("ready", "made")]
 
 
-def test_a_queued_signal_keeps_its_value(guest: Guest, room: Path, jails: list[Jail]) -> None:
-    jail = started(guest, room, jails)
+def test_a_queued_signal_keeps_its_value(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
+    jail = started(guest, scratch, jails)
     restore(jail, guest)
     release(jail)
     sigqueue = user_siginfo(41, -1, 4711, 1234, 99)
     jail.send("queue", siginfo=base64.b64encode(sigqueue).decode())
-    # A siginfo that only the kernel may make is delivered as a plain signal.
+    # A siginfo that only the kernel may create is delivered as a plain signal.
     plain = user_siginfo(signal.SIGUSR2, 0, 1, 0)
     jail.send("queue", siginfo=base64.b64encode(plain).decode())
     until(lambda: guest.ask("signals") == [signal.SIGUSR2])
     assert guest.ask("tuple(signal.sigwaitinfo([41]))[:5]") == (41, -1, 0, 4711, 1234)
 
 
-def test_a_family_moves_together(guest: Guest, room: Path, jails: list[Jail]) -> None:
+def test_a_process_tree_moves_together(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
     guest.descendants = guest.ask("family()")
     child, grandchild = guest.descendants
-    jail = started(guest, room, jails)
+    jail = started(guest, scratch, jails)
     restore(jail, guest)
     release(jail)
     assert {guest.pid, child, grandchild} <= set(jail.host_pids())
@@ -207,8 +214,8 @@ def test_a_family_moves_together(guest: Guest, room: Path, jails: list[Jail]) ->
     assert jail.wait_for("exit", timeout_s=LIMIT_S)["others"] == [grandchild]
 
 
-def test_on_to_a_second_jail(guest: Guest, room: Path, jails: list[Jail]) -> None:
-    first = started(guest, room, jails)
+def test_a_guest_moves_on_to_a_second_jail(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
+    first = started(guest, scratch, jails)
     restore(first, guest)
     release(first)
     guest.say("log on the first node")
@@ -220,7 +227,7 @@ def test_on_to_a_second_jail(guest: Guest, room: Path, jails: list[Jail]) -> Non
     done = first.wait_for("dumped", "dump-failed", timeout_s=LIMIT_S)
     assert done["ev"] == "dumped", done
     assert guest.beat() == before
-    second = Jail.start(guest.spec(room / "work2", room / "work" / "next"))
+    second = Jail.start(guest.spec(scratch / "work2", scratch / "work" / "next"))
     jails.append(second)
     restore(second, guest)
     assert guest.beat() == before
@@ -233,10 +240,10 @@ def test_on_to_a_second_jail(guest: Guest, room: Path, jails: list[Jail]) -> Non
     assert guest.log.read_text() == "on the first node\non the second node\n"
 
 
-def test_home_again_behind_the_deputy(guest: Guest, room: Path, jails: list[Jail]) -> None:
+def test_a_local_guest_keeps_its_ids_and_can_be_dumped(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
     at_home = guest.ask("ids()")
     names = guest.ask("os.readlink('/proc/self/ns/uts')")
-    jail = started(guest, room, jails, root="local")
+    jail = started(guest, scratch, jails, root="local")
     restore(jail, guest)
     release(jail)
     assert guest.ask("ids()") == at_home
@@ -250,9 +257,9 @@ def test_home_again_behind_the_deputy(guest: Guest, room: Path, jails: list[Jail
     assert jail.wait_for("exit", timeout_s=LIMIT_S)["status"] == 3
 
 
-def test_final_offsets_survive_the_guest(guest: Guest, room: Path, jails: list[Jail]) -> None:
+def test_final_offsets_survive_the_guest(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
     number = guest.ask("log.fileno()")
-    jail = started(guest, room, jails)
+    jail = started(guest, scratch, jails)
     restore(jail, guest, track={"log": number})
     release(jail)
     guest.say("log 0123456789")
@@ -263,8 +270,8 @@ def test_final_offsets_survive_the_guest(guest: Guest, room: Path, jails: list[J
     assert jail.wait_for("exit", timeout_s=LIMIT_S)["offsets"] == {"log": 11}
 
 
-def test_kill_leaves_nothing(guest: Guest, room: Path, jails: list[Jail]) -> None:
-    jail = started(guest, room, jails)
+def test_kill_leaves_nothing(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
+    jail = started(guest, scratch, jails)
     restore(jail, guest)
     release(jail)
     jail.freeze(LIMIT_S)
@@ -272,16 +279,16 @@ def test_kill_leaves_nothing(guest: Guest, room: Path, jails: list[Jail]) -> Non
     assert guest.pid in inside
     assert jail.kill(LIMIT_S)
     assert not [pid for pid in inside.values() if _alive_in(pid, guest)]
-    assert not (room / "work").exists()
+    assert not (scratch / "work").exists()
     assert jail.spec.freezer_dir is not None
     assert not Path(jail.spec.freezer_dir).exists()
-    assert str(room) not in Path("/proc/self/mountinfo").read_text()
-    assert jail.kill(LIMIT_S)  # again is harmless
+    assert str(scratch) not in Path("/proc/self/mountinfo").read_text()
+    assert jail.kill(LIMIT_S)  # idempotent
 
 
-def test_the_jail_dies_with_its_supervisor(guest: Guest, room: Path) -> None:
-    guest.dump(room / "images")
-    spec = guest.spec(room / "work", room / "images", freezer_dir=guest.cgroup.path)
+def test_the_jail_dies_with_its_supervisor(guest: Guest, scratch: Path) -> None:
+    guest.dump(scratch / "images")
+    spec = guest.spec(scratch / "work", scratch / "images", freezer_dir=guest.cgroup.path)
     reader, writer = os.pipe()
     supervisor = os.fork()
     if supervisor == 0:
@@ -305,9 +312,9 @@ def test_the_jail_dies_with_its_supervisor(guest: Guest, room: Path) -> None:
         os.close(init)
 
 
-def test_a_broken_image_is_refused_with_the_reason(guest: Guest, room: Path, jails: list[Jail]) -> None:
-    jail = started(guest, room, jails)
-    (room / "images" / f"core-{guest.pid}.img").unlink()
+def test_a_broken_image_is_refused_with_the_reason(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
+    jail = started(guest, scratch, jails)
+    (scratch / "images" / f"core-{guest.pid}.img").unlink()
     jail.wait_for("ready", timeout_s=LIMIT_S)
     jail.send("restore", fds=guest.pipes(), keys=guest.keys)
     event = jail.wait_for("restore-failed", "gate", timeout_s=LIMIT_S)

@@ -1,4 +1,4 @@
-"""A guest that was a foreground job of a terminal, and its relay terminals on two nodes."""
+"""A foreground job of a terminal keeps its controlling terminal when it is restored in jails."""
 
 import os
 import shutil
@@ -48,7 +48,7 @@ def terminals() -> Iterator[list[Terminal]]:
 
 
 @pytest.fixture
-def room(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def scratch(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     directory = Path(tempfile.mkdtemp())
     directory.chmod(0o755)
     (directory / "home").mkdir()
@@ -59,18 +59,18 @@ def room(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 @pytest.mark.parametrize("uid", [0, 1000], ids=["root", "user"])
 def test_the_relay_is_the_controlling_terminal(
-    uid: int, room: Path, terminals: list[Terminal], monkeypatch: pytest.MonkeyPatch
+    uid: int, scratch: Path, terminals: list[Terminal], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home, first_relay, second_relay = terminals
     monkeypatch.setenv("TTY", str(home.slave))
-    guest = Guest(room / "home", uid, FOREGROUND_JOB, tty=home.slave)
+    guest = Guest(scratch / "home", uid, FOREGROUND_JOB, tty=home.slave)
     jails: list[Jail] = []
     try:
         number = home.slave
         at_home = guest.ask(f"os.tcgetpgrp({number}), os.getpgid(0), os.isatty({number})")
         assert at_home == (guest.pid, guest.pid, True)
-        guest.dump(room / "images", external=[tty_key(home.slave)])
-        spec = guest.spec(room / "work", room / "images", ctty=True, foreground=True)
+        guest.dump(scratch / "images", external=[tty_key(home.slave)])
+        spec = guest.spec(scratch / "work", scratch / "images", ctty=True, foreground=True)
         first = Jail.start(spec, tty_slave_fd=first_relay.slave)
         jails.append(first)
         restore(first, guest, tty_keys=[tty_key(home.slave)])
@@ -85,7 +85,7 @@ def test_the_relay_is_the_controlling_terminal(
         first.send("dump", name="next", external=[tty_key(first_relay.slave)], timeout_s=60)
         done = first.wait_for("dumped", "dump-failed", timeout_s=LIMIT_S)
         assert done["ev"] == "dumped", done
-        spec = guest.spec(room / "work2", room / "work" / "next", ctty=True, foreground=True)
+        spec = guest.spec(scratch / "work2", scratch / "work" / "next", ctty=True, foreground=True)
         second = Jail.start(spec, tty_slave_fd=second_relay.slave)
         jails.append(second)
         restore(second, guest, tty_keys=[tty_key(first_relay.slave)])
@@ -99,19 +99,19 @@ def test_the_relay_is_the_controlling_terminal(
         guest.close()
 
 
-def test_the_terminal_has_its_name_of_home(
-    room: Path, terminals: list[Terminal], monkeypatch: pytest.MonkeyPatch
+def test_the_terminal_has_the_same_name_as_at_home(
+    scratch: Path, terminals: list[Terminal], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = terminals[2]
     monkeypatch.setenv("TTY", str(home.slave))
-    guest = Guest(room / "home", 1000, FOREGROUND_JOB, tty=home.slave)
+    guest = Guest(scratch / "home", 1000, FOREGROUND_JOB, tty=home.slave)
     jails: list[Jail] = []
     try:
         name = os.ttyname(home.slave)
-        guest.dump(room / "images", external=[tty_key(home.slave)])
+        guest.dump(scratch / "images", external=[tty_key(home.slave)])
         spec = guest.spec(
-            room / "work",
-            room / "images",
+            scratch / "work",
+            scratch / "images",
             ctty=True,
             foreground=True,
             tty_index=int(name.rpartition("/")[2]),

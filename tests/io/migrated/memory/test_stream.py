@@ -1,4 +1,4 @@
-"""Memory goes from one process into another; what was cut short, changed or sent by a stranger is noticed."""
+"""The page stream copies memory exactly, and rejects truncated, altered and unauthenticated streams."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PAGE = mmap.PAGESIZE
 
 
 class Memory:
-    """Anonymous memory of this very process: the stream needs no other one."""
+    """Anonymous memory of the test process, which is both source and target of the stream."""
 
     def __init__(self, content: bytes) -> None:
         self.map = mmap.mmap(-1, len(content), flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
@@ -29,7 +29,7 @@ class Memory:
 
 
 def recorded(runs: list[Run]) -> list[bytes]:
-    """What goes over each of the connections."""
+    """Return the bytes that are sent on each connection."""
     return [recorded_stream(runs, number) for number in range(STREAMS)]
 
 
@@ -51,22 +51,22 @@ def recorded_stream(runs: list[Run], number: int) -> bytes:
     return b"".join(parts)
 
 
-def played(streams: list[bytes], keys: list[bytes] = KEYS, patience_s: float = 0.2) -> None:
-    """Have them received into this process, whose other callers have `patience_s` to come."""
+def played(streams: list[bytes], keys: list[bytes] = KEYS, timeout_s: float = 0.2) -> None:
+    """Replay `streams` into this process.  The receiver waits `timeout_s` for each connection."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        receiver = MemoryReceiver(listener, keys, patience_s)
+        receiver = MemoryReceiver(listener, keys, timeout_s)
         receiver.write_into(os.getpid())
         try:
             for stream in streams:
-                with socket.create_connection(listener.getsockname()) as speaker, contextlib.suppress(ConnectionError):
-                    speaker.sendall(stream)
+                with socket.create_connection(listener.getsockname()) as sender, contextlib.suppress(ConnectionError):
+                    sender.sendall(stream)
             for written in receiver.written:
                 written.result()
         finally:
             receiver.end()
 
 
-def test_every_byte_comes_back_to_its_place() -> None:
+def test_every_byte_is_written_to_its_address() -> None:
     content = os.urandom(RECORD_BYTES * 2 + 3 * PAGE)
     memory = Memory(content)
     left_out = slice(PAGE, 2 * PAGE)
@@ -74,7 +74,7 @@ def test_every_byte_comes_back_to_its_place() -> None:
     streams = recorded(runs)
     assert content[:64] not in b"".join(streams)
     memory.map[:] = bytes(len(content))
-    played([b"GET / HTTP/1.1\r\n\r\n", *reversed(streams)], patience_s=60.0)
+    played([b"GET / HTTP/1.1\r\n\r\n", *reversed(streams)], timeout_s=60.0)
     expected = bytearray(content)
     expected[left_out] = bytes(PAGE)
     assert memory.map[:] == expected
@@ -93,14 +93,14 @@ def test_every_byte_comes_back_to_its_place() -> None:
     ],
     ids=["cut", "without its end", "another end", "another byte", "a stranger", "nothing", "as another"],
 )
-def test_what_home_did_not_send_is_refused(change: Callable[[bytes], bytes]) -> None:
+def test_an_altered_stream_is_refused(change: Callable[[bytes], bytes]) -> None:
     memory = Memory(os.urandom(PAGE))
     first, *others = recorded([(memory.address, PAGE)])
     with pytest.raises(MemoryCut):
         played([change(first), *others])
 
 
-def test_no_stream_can_stand_for_another() -> None:
+def test_one_stream_cannot_be_replayed_as_another() -> None:
     with pytest.raises(MemoryCut):
         played(recorded([])[:1] * STREAMS)
 

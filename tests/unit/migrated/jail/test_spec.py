@@ -1,4 +1,4 @@
-"""What a jail's specification may say, and the choice of PIDs."""
+"""Validation of a jail's specification, and the choice of PIDs for helpers and for children forked on the host."""
 
 import json
 from pathlib import Path
@@ -14,7 +14,7 @@ from migrated.linux import fork_with_pid
 GOOD = {"mid": "0123abcd", "pid": 7, "ppid": 1, "pgid": 7, "sid": 7, "work_dir": "/w", "images_dir": "/i"}
 
 
-def test_a_specification_travels_as_json() -> None:
+def test_a_specification_survives_a_json_round_trip() -> None:
     spec = JailSpec(**GOOD, dfsa=["/usr"], groups=[4, 20])  # type: ignore[arg-type]
     spec.check()
     assert msgspec.json.decode(json.dumps(msgspec.to_builtins(spec)), type=JailSpec) == spec
@@ -32,7 +32,7 @@ def test_a_specification_travels_as_json() -> None:
         {"dfsa": ["/"]},
     ],
 )
-def test_what_is_out_of_range_is_refused(bad: dict[str, object]) -> None:
+def test_invalid_values_are_refused(bad: dict[str, object]) -> None:
     with pytest.raises(ValueError):
         JailSpec(**(GOOD | bad)).check()  # type: ignore[arg-type]
 
@@ -44,7 +44,7 @@ def test_an_unknown_root_is_refused() -> None:
 
 @given(st.sets(st.integers(1, 5000)), st.integers(5400, 6000))
 @settings(derandomize=True, deadline=None)
-def test_helpers_get_numbers_nobody_has(taken: set[int], limit: int) -> None:
+def test_helpers_get_unused_pids(taken: set[int], limit: int) -> None:
     start = fork_with_pid.free_run(taken, limit)
     assert not taken & set(range(start, start + fork_with_pid.HELPER_RUN))
     assert 400 <= start <= limit - fork_with_pid.HELPER_RUN
@@ -52,10 +52,10 @@ def test_helpers_get_numbers_nobody_has(taken: set[int], limit: int) -> None:
 
 @given(st.integers(300, 32767), st.integers(1, 200))
 @settings(derandomize=True, deadline=None)
-def test_children_born_away_get_numbers_far_from_those_of_home(first: int, processes: int) -> None:
-    family = set(range(first, min(first + processes, 32768)))
-    start = fork_with_pid.free_run(family, 32768)
-    assert min(abs(start - one) for one in family) > 7000
+def test_children_forked_on_the_host_get_pids_far_from_those_of_the_tree(first: int, processes: int) -> None:
+    tree = set(range(first, min(first + processes, 32768)))
+    start = fork_with_pid.free_run(tree, 32768)
+    assert min(abs(start - one) for one in tree) > 7000
 
 
 def test_helpers_fit_into_the_only_gap() -> None:
@@ -63,7 +63,7 @@ def test_helpers_fit_into_the_only_gap() -> None:
     assert fork_with_pid.free_run(set(range(464, 32768)), 32768) == 400
 
 
-def test_numbers_for_children_born_away_are_nobodys_here() -> None:
+def test_pids_for_children_forked_on_the_host_are_unused_at_home() -> None:
     unused = fork_with_pid.unused_here()
     assert len(unused) >= fork_with_pid.HELPER_RUN
     assert not [pid for pid in unused if Path(f"/proc/{pid}").exists()]
