@@ -13,6 +13,7 @@ import functools
 import json
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +58,14 @@ _RETRY_S = 0.5
 _POLL_S = 0.01
 
 
+@dataclass(eq=False)
+class _HomeShim:
+    """One home shim.  Compared by identity, because a process can have several shims, one after another."""
+
+    protocol: int = PROTOCOL
+    """May differ from this daemon's if the shim was started by another release."""
+
+
 class MigrationService:
     """Tracks this node's processes that are away and its guests, and passes move requests to shims.  One per daemon."""
 
@@ -74,9 +83,8 @@ class MigrationService:
         self._away: dict[int, Away] = {}
         self._moves: dict[tuple[int, int], int] = {}
         self._starting: set[int] = set()
-        self._shim_of: dict[int, object] = {}
-        self._adopted_protocols: dict[int, int] = {}
-        self._unreadable_shims: set[int] = set()
+        self._shim_of: dict[int, _HomeShim] = {}
+        self._unreadable_shims: set[int] = set()  # already logged; kept only while the shim is being polled
         self._outcomes: dict[int, str] = {}
         self._recovering: set[int] = set()
         self._terms = terms or Terms()
@@ -90,8 +98,7 @@ class MigrationService:
         try:
             async with asyncio.TaskGroup() as group:
                 self._background = group
-                records = self._journal.records()
-                unreadable = self._journal.unreadable()
+                records, unreadable = self._journal.scan()
                 answered = await asyncio.gather(*(self._adopt(record.pid, record.start_ticks) for record in records))
                 for record, adopted in zip(records, answered, strict=True):
                     if not adopted:
@@ -166,7 +173,8 @@ class MigrationService:
             return await self._ask_shim(pid, facts, request, progress, to, reservation)
 
     def _shim_obstacle(self, pid: int) -> str:
-        if pid not in self._away or self._adopted_protocols.get(pid, PROTOCOL) == PROTOCOL:
+        shim = self._shim_of.get(pid)
+        if pid not in self._away or shim is None or shim.protocol == PROTOCOL:
             return ""
         return f"it left under another release of openMosix and can only come home (`migrate {pid} home`)"
 
@@ -252,8 +260,7 @@ class MigrationService:
         if pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         self._starting.add(pid)
-        self._adopted_protocols.pop(pid, None)
-        shim = self._shim_of[pid] = object()
+        shim = self._shim_of[pid] = _HomeShim()
         try:
             await self.shims.start("home", msgspec.json.encode(spec), lambda: self._shim_ended(pid, shim))
             self._away[pid] = Away(pid=pid, start_ticks=facts.start_ticks, node=0, uid=facts.uid, moves=0)
@@ -313,8 +320,7 @@ class MigrationService:
                 while not is_free(self._work_dir(pid)):
                     await asyncio.sleep(_POLL_S)
         if self._journal.read(pid) is None:
-            self._away.pop(pid, None)
-            self._shim_of.pop(pid, None)
+            self._forget_shim(pid)
 
     async def _wait_for_recovery(self, pid: int) -> None:
         with contextlib.suppress(TimeoutError):
@@ -325,11 +331,15 @@ class MigrationService:
     def _work_dir(self, pid: int) -> Path:
         return self._node.paths.run_dir / "away" / str(pid)
 
-    def _shim_ended(self, pid: int, shim: object) -> None:
+    def _forget_shim(self, pid: int) -> None:
+        self._shim_of.pop(pid, None)
+        self._away.pop(pid, None)
+        self._unreadable_shims.discard(pid)
+
+    def _shim_ended(self, pid: int, shim: _HomeShim) -> None:
         if self._shim_of.get(pid) is not shim:
             return  # this shim was already written off, and the process may have a new one
-        del self._shim_of[pid]
-        self._away.pop(pid, None)
+        self._forget_shim(pid)
         record = self._journal.read(pid)
         if record is not None and self._background is not None:
             self._background.create_task(self._run_recovery(record), name=f"put right {pid}")
@@ -344,7 +354,7 @@ class MigrationService:
         if (status := await self._shim_status(pid)) is None:
             return False
         self._store_status(pid, start_ticks, status)
-        shim = self._shim_of[pid] = object()
+        shim = self._shim_of[pid] = _HomeShim(status.protocol)
         if status.state != State.AWAY and self._background is not None:
             self._background.create_task(self._follow(pid, start_ticks, shim), name=f"follow {pid}")
         self.shims.watch(status.shim_pid, lambda: self._shim_ended(pid, shim))
@@ -362,6 +372,7 @@ class MigrationService:
                 advice = "the process runs on and can be moved as usual"
             else:
                 advice = "no shim answers, and the process is left as it is; check it, then remove the file"
+        self._unreadable_shims.discard(pid)
         _log.error("journal.record_unreadable", extra={"pid": pid, "why": why, "advice": advice})
 
     async def _shim_status(self, pid: int) -> ShimStatus | None:
@@ -379,9 +390,8 @@ class MigrationService:
     def _store_status(self, pid: int, start_ticks: int, status: ShimStatus) -> None:
         self._away[pid] = Away(pid, start_ticks, status.node, status.uid, status.moves, status.members)
         self._moves[(pid, start_ticks)] = status.moves
-        self._adopted_protocols[pid] = status.protocol
 
-    async def _follow(self, pid: int, start_ticks: int, shim: object) -> None:
+    async def _follow(self, pid: int, start_ticks: int, shim: _HomeShim) -> None:
         """Poll a shim until the move that an earlier daemon began has finished, to learn where the process is."""
         while self._shim_of.get(pid) is shim:
             if (status := await self._shim_status(pid)) is not None:
@@ -398,6 +408,7 @@ class MigrationService:
             await self._recover(record)
         finally:
             self._recovering.discard(record.pid)
+            self._unreadable_shims.discard(record.pid)
 
     async def _recover(self, record: Record) -> None:
         while not is_free(self._work_dir(record.pid)):

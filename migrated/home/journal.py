@@ -99,18 +99,18 @@ class Journal:
 
     def records(self) -> list[Record]:
         """Every readable record, by PID."""
-        found = (self.read(pid) for pid in self._pids())
-        return [record for record in found if record is not None]
+        return self.scan()[0]
 
-    def unreadable(self) -> dict[int, str]:
-        """What is wrong with each of the other records, by PID."""
-        found = {}
+    def scan(self) -> tuple[list[Record], dict[int, str]]:
+        """Read every file once.  Returns the readable records sorted by PID, and PID -> error for the others."""
+        records, unreadable = [], {}
         for pid in self._pids():
             try:
-                self._read(pid)
+                if (record := self._read(pid)) is not None:
+                    records.append(record)
             except UnreadableRecord as error:
-                found[pid] = str(error)
-        return found
+                unreadable[pid] = str(error)
+        return records, unreadable
 
     def _read(self, pid: int) -> Record | None:
         return read_record(self.directory / f"{pid}{_SUFFIX}", Record, VERSION)

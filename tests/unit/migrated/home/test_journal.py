@@ -52,7 +52,8 @@ def test_torn_and_foreign_files_are_no_decisions(tmp_path: Path) -> None:
     (tmp_path / ".8.99").write_bytes(whole)
     (tmp_path / "9.json").write_bytes(whole.replace(b'"version":1', b'"version":99'))
     assert [record.pid for record in journal.records()] == [5]
-    unreadable = journal.unreadable()
+    records, unreadable = journal.scan()
+    assert records == [_record(5)]
     assert list(unreadable) == [6, 7, 9]
     assert unreadable[6] == f"{tmp_path}/6.json cannot be read: Input data was truncated"
     assert unreadable[9] == f"{tmp_path}/9.json cannot be read: it has version 99, from a newer release"
