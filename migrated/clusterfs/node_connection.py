@@ -73,7 +73,7 @@ class Branch:
             with contextlib.ExitStack() as sockets:
                 async with asyncio.timeout(CONNECT_S):
                     stream = await self._connect(sockets, address, port, context)
-                why = (await self._forward(stream)).name.lower()
+                why = (await self._run_connection(stream)).name.lower()
         except OSError as failure:
             why = str(failure) or "no answer in time"
             # A node that serves no files (mosctl nomfs) does not listen.
@@ -103,7 +103,7 @@ class Branch:
                 stream.send(GREETING.pack(GREETING_WORD, first_id(self.number)))
                 return stream
 
-    async def _forward(self, stream: ssl.SSLSocket) -> PumpReason:
+    async def _run_connection(self, stream: ssl.SSLSocket) -> PumpReason:
         self._line = line = Line(self._device.fd, stream, Counts(), self._notify_blocking, for_everybody=True)
         self._stream_fd = stream.fileno()
         self._loop.add_reader(self._stream_fd, self._step, True)
