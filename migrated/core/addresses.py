@@ -1,4 +1,4 @@
-"""Where a process can be reached, and from where its packets come.  Pure."""
+"""The network addresses of a migrated process, as home and host exchange them.  Pure."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import msgspec
 
 
 class Addresses(msgspec.Struct):
-    """Home's network as its processes see it: addresses with their prefix ("10.0.0.7/24") by interface, the one that
-    leads outside first, and the address from which packets to the outside come, by family ("4", "6").  `shared`: places
-    (protocol, host, port) of the process that others at home have too, so that it is they who answer there.  `inside`:
-    ways of its connections with itself that were made while away (source, port, target, port).
+    """Home's network configuration, as its processes see it.
+
+    `interfaces`: addresses with their prefix ("10.0.0.7/24") by interface; the interface that leads outside is first.
+    `outside`: the source address of packets to the outside, by address family ("4", "6").
+    `shared`: bound ports (protocol, host, port) that other processes at home hold too; these answer there.
+    `inside`: connections that the process made to itself while away, as (source, port, target, port).
     """
 
     interfaces: dict[str, list[str]]
@@ -19,8 +21,9 @@ class Addresses(msgspec.Struct):
 
 
 class UnacceptedCall(msgspec.Struct, frozen=True, array_like=True):
-    """A TCP connection to the body that it had not accepted when it was stopped: its two addresses, `data` that the
-    caller has said already, and whether that was all.
+    """A TCP connection that the body had not yet accepted when it was stopped.
+
+    `data`: what the client has sent so far.  `has_ended`: whether the client has finished sending.
     """
 
     local: tuple[str, int]
@@ -30,7 +33,7 @@ class UnacceptedCall(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BoundSocket(msgspec.Struct, frozen=True, array_like=True):
-    """Where a body listens (protocol 6, TCP) or has a UDP socket (17); host and port as the socket module has them."""
+    """A body's listening TCP socket (protocol 6) or UDP socket (17).  Host and port are as in the socket module."""
 
     protocol: int
     host: str

@@ -1,8 +1,8 @@
-"""The commit protocol's state table, seen from home: who may run in each state, and what ends a fault.
+"""The commit protocol's state table at home: which copy may run in each state, and how to recover from a fault.
 
-Home is the only decider.  COMMITTED is the decision that the copy runs; everything before it is undone by
-thawing the original, everything after it belongs to the guest until the epoch is closed again.
-Source: the project's commit protocol (presumed abort, one participant), docs/ARCHITECTURE.md.  Pure.
+Home alone decides.  COMMITTED is the decision that the copy on the host runs.  Every step before it is undone by
+thawing the original; after it the guest owns the process until the epoch is closed.
+Source: docs/dev/commit-protocol.md (presumed abort, one participant).  Pure.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from omprotocol.errors import MosixError
 
 
 class State(StrEnum):
-    """Where a process is in its journey."""
+    """The state of a process in the commit protocol."""
 
     LOCAL = "local"
     OFFERED = "offered"
@@ -28,7 +28,7 @@ class State(StrEnum):
 
 
 class Runner(StrEnum):
-    """The one copy that may execute."""
+    """Which copy of a process may execute.  At most one ever does."""
 
     ORIGINAL = "original"
     GUEST = "guest"
@@ -36,7 +36,7 @@ class Runner(StrEnum):
 
 
 class Recovery(StrEnum):
-    """What home does with a record whose shim is gone."""
+    """What home does with a journal record whose shim has died."""
 
     FORGET = "forget"
     THAW = "thaw the original"
@@ -88,7 +88,7 @@ _RECOVERY: dict[State, Recovery] = {
 
 
 class IllegalStep(MosixError):
-    """A step the protocol does not have: a defect, never a fault of the network."""
+    """A state transition that the protocol does not allow.  Always a bug, never a network fault."""
 
     def __init__(self, now: State, wanted: State) -> None:
         super().__init__("illegal-step", f"The commit protocol has no step from {now} to {wanted}.")
@@ -107,7 +107,7 @@ def runner(state: State) -> Runner:
 
 
 def fallback(state: State) -> State:
-    """The state a failed step returns to: home before the commit, the guest after it.
+    """The state to which a failed step returns: LOCAL before the commit, AWAY after it.
 
     COMMITTED falls back to LOCAL only when the copy certainly does not run and had no effect (`Recovery.ASK_GUEST`).
     """
@@ -119,5 +119,5 @@ def fallback(state: State) -> State:
 
 
 def recovery(state: State) -> Recovery:
-    """What to do with a record found in `state` when its shim is gone."""
+    """What to do with a journal record in `state` whose shim has died."""
     return _RECOVERY[state]

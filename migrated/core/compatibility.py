@@ -1,4 +1,4 @@
-"""What a node tells the others about itself, and whether a process may move between two such nodes.  Pure."""
+"""The profile that a node announces, and whether a process may move between two nodes with given profiles.  Pure."""
 
 from __future__ import annotations
 
@@ -10,22 +10,24 @@ import msgspec
 from migrated.core.processor import Processor, lacking, misplaced
 
 PROTOCOL: Final = 2
-"""The version of all that two nodes exchange for a move: offer, shim messages, memory stream and the guest's MFS.
+"""The version of everything that two nodes exchange for a move: offer, shim messages, page stream and MFS.
 
-Raise it with every change that a node of the previous release would misread or ignore to a job's harm.
+Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
 FIRST_PROTOCOL: Final = 1
-"""That of release 0.1.0, which names no version.  Its home shims outlive an upgrade and bring their processes home
-through a guest shim of this release, so messages may gain fields with defaults but not change otherwise.
+"""The protocol of release 0.1.0, which announces no version.
+
+Home shims of that release outlive an upgrade and bring their processes home through a guest shim of this release. So
+messages may gain fields with defaults, but must not change otherwise.
 """
 PROBLEM_CHARACTERS: Final = 160
-"""A profile travels in a datagram."""
+"""Length limit for `Profile.problem`: a profile must fit into a datagram."""
 
 
 class Profile(msgspec.Struct, frozen=True):
-    """Of a node with another `protocol` nothing else is known.
+    """What decides whether two nodes can exchange processes.  If `protocol` is not ours, the rest is unknown.
 
-    `criu`: its version, () without one.  `problem`: why no process can move to or from this node, or empty.
+    `criu`: CRIU's version, () if there is none.  `problem`: why no process can move to or from this node, or empty.
     """
 
     protocol: int = FIRST_PROTOCOL
@@ -39,12 +41,12 @@ class _Versioned(msgspec.Struct):
 
 
 def encode_profile(profile: Profile) -> bytes:
-    """The profile as a node announces it."""
+    """Encode a profile for a node's announcement."""
     return msgspec.msgpack.encode(profile)
 
 
 def decode_profile(announced: bytes) -> Profile:
-    """The profile that a node has announced; that of FIRST_PROTOCOL for none, of protocol 0 for an unreadable one."""
+    """Decode an announced profile.  An empty one yields FIRST_PROTOCOL, an unreadable one protocol 0."""
     if not announced:
         return Profile()
     try:
@@ -55,7 +57,7 @@ def decode_profile(announced: bytes) -> Profile:
 
 
 def obstacle(home_node: int, home: Profile, host_node: int, host: Profile, waived: Collection[str] = ()) -> str:
-    """Why no process of node `home_node` may run on `host_node`, with the remedy; empty when nothing speaks against it.
+    """Why no process of `home_node` may run on `host_node`, with the remedy; empty if the nodes are compatible.
 
     `waived`: the processor features whose absence the administrator of the home node accepts.
     """
@@ -74,7 +76,7 @@ def obstacle(home_node: int, home: Profile, host_node: int, host: Profile, waive
 
 
 def protocol_obstacle(home_node: int, home_protocol: int, host_node: int, host_protocol: int) -> str:
-    """The words for two nodes of different protocols."""
+    """The message for two nodes whose protocol versions differ."""
     older = home_node if home_protocol < host_protocol else host_node
     return (
         f"node {home_node} speaks migration protocol {home_protocol} and node {host_node} protocol {host_protocol}; "
@@ -83,7 +85,7 @@ def protocol_obstacle(home_node: int, home_protocol: int, host_node: int, host_p
 
 
 def dotted(version: tuple[int, ...]) -> str:
-    """A version as people write it."""
+    """Format a version as "4.2.1"."""
     return ".".join(map(str, version))
 
 

@@ -1,7 +1,8 @@
-"""The arithmetic of CPU time over moves.  Pure.
+"""Arithmetic for carrying a process's CPU time across moves.  Pure.
 
-A kernel counts what was used on it and cannot be told of more.  So at every place a process has an *account*: what it
-has used in all, less what the kernel there has counted.  Processes and threads go by the numbers they see themselves.
+A kernel counts only the time used under it, and its counters cannot be set.  So on every node a process has an
+*account*: its total CPU time minus what the local kernel has counted.  Process and thread ids are those of the
+process's own PID namespace.
 """
 
 from __future__ import annotations
@@ -12,12 +13,12 @@ from typing import Annotated, Final
 import msgspec
 
 MOST_NS: Final = 1 << 61
-"""73 years.  Sums stop here, so that they fit a register whatever a process or its host says."""
+"""73 years.  Sums saturate here, so that they fit a register whatever a process or its host reports."""
 Nanoseconds = Annotated[int, msgspec.Meta(ge=0, le=MOST_NS)]
 
 
 class Times(msgspec.Struct, frozen=True, array_like=True):
-    """CPU time as getrusage(2) divides it, and as the CPU clock tells it.  Sums and differences stay in range."""
+    """User and system time as in getrusage(2), and the CPU clock's reading.  Sums and differences saturate."""
 
     user_ns: Nanoseconds = 0
     system_ns: Nanoseconds = 0
@@ -25,12 +26,12 @@ class Times(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def within_range(cls, values_ns: Iterable[int]) -> Times:
-        """The nearest times that can be to these three numbers."""
+        """Build Times from three numbers, each clamped to the valid range."""
         return cls(*(min(max(value, 0), MOST_NS) for value in values_ns))
 
     @property
     def values_ns(self) -> tuple[int, int, int]:
-        """The fields in their order."""
+        """The three fields as a tuple."""
         return self.user_ns, self.system_ns, self.clock_ns
 
     def __add__(self, other: Times) -> Times:
@@ -44,7 +45,7 @@ NO_TIME: Final = Times()
 
 
 class Used(msgspec.Struct, frozen=True):
-    """By one process: itself, the children that it has waited for, and each of its living threads."""
+    """The CPU time of one process: its own, that of the children it has reaped, and that of each living thread."""
 
     own: Times = NO_TIME
     children: Times = NO_TIME
@@ -52,31 +53,34 @@ class Used(msgspec.Struct, frozen=True):
 
 
 class Account(Used, frozen=True):
-    """What a kernel lacks of that.  `owed`: by child, what it will lack once that has been waited for."""
+    """The part of a process's CPU time that the local kernel has not counted.
+
+    `owed`: by child, the time that the kernel will also be missing once that child has been reaped.
+    """
 
     owed: dict[int, Times] = {}
 
     @classmethod
     def between(cls, used: Used, counted: Used, owed: dict[int, Times]) -> Account:
-        """The account of who has `used` so much where the kernel has `counted` so much."""
+        """The account of a process that has `used` this much in total, of which the kernel has `counted` this much."""
         threads = {tid: used.threads.get(tid, NO_TIME) - times for tid, times in counted.threads.items()}
         return cls(used.own - counted.own, used.children - counted.children, threads, owed)
 
     @property
     def total(self) -> Times:
-        """What the parent of this process is owed for it."""
+        """The uncounted time to add to the parent's account when this process is reaped."""
         return sum(self.owed.values(), self.own + self.children)
 
     def added_to(self, counted: Used) -> Used:
-        """What was used in all."""
+        """The total CPU time: this account plus what the kernel has `counted`."""
         threads = {tid: times + self.threads.get(tid, NO_TIME) for tid, times in counted.threads.items()}
         return Used(counted.own + self.own, counted.children + self.children, threads)
 
     def settled(self, children: Container[int]) -> Account:
-        """The same when only these `children` have not been waited for yet."""
+        """A copy in which the time owed for reaped children is booked.  `children`: those not yet reaped."""
         paid = sum((times for pid, times in self.owed.items() if pid not in children), self.children)
         return Account(self.own, paid, self.threads, {pid: t for pid, t in self.owed.items() if pid in children})
 
     def credited(self, child: int, more: Times) -> Account:
-        """The same with so much `more` owed for `child`."""
+        """A copy in which `more` is added to the time owed for `child`."""
         return msgspec.structs.replace(self, owed=self.owed | {child: self.owed.get(child, NO_TIME) + more})

@@ -1,4 +1,4 @@
-"""The device numbers that a moved process knows from stat(2).  Pure."""
+"""The device numbers that a migrated process has seen in stat(2) and must keep seeing.  Pure."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ _DEVICE_SHIFT = 44
 
 
 class KnownDevices(msgspec.Struct):
-    """What a family that walks through directories must go on seeing: the number of each of home's file systems by
-    mount point, or (`instead`, when not 0) the one number that all of home's files had where it began to.
+    """The device numbers that must not change for a process tree that is walking through directories.
+
+    `home`: the number of each of home's file systems, by mount point.  `instead`, if not 0, replaces them all: it is
+    the single number that home's files had on the host where the walk began.
     """
 
     home: dict[str, int]
@@ -19,12 +21,15 @@ class KnownDevices(msgspec.Struct):
 
 
 def told_apart(inode: int, device: int) -> int:
-    """The number by which the file server shows a directory of another device than the root's, or back from that."""
+    """The inode number that the file server reports for a directory on another device than the root's.
+
+    Applying the function again gives back the real inode number.
+    """
     return inode ^ (device & 0xFFFF) << _DEVICE_SHIFT
 
 
 def mount_point(path: str, mounts: Mapping[str, object]) -> str:
-    """The innermost of `mounts` above `path`; "" for none."""
+    """The innermost of `mounts` that contains `path`; "" if there is none."""
     while path not in mounts and path != "/":
         path = path.rpartition("/")[0] or "/"
     return path if path in mounts else ""

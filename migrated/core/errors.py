@@ -1,6 +1,6 @@
-"""What can go wrong between the deputy room and a process.
+"""Errors of operations on a process: freezing it, capturing it, making it a deputy, restoring it in place.
 
-All are MosixErrors: one sentence that says which process, what happened and where it is now.
+All are MosixErrors, with one sentence that names the process, what happened and where the process is now.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixEr
 
 
 class ProcessGone(MosixError):
-    """The process (or the thread) ended while it was looked at."""
+    """The process or thread ended while it was being inspected."""
 
     def __init__(self, pid: int) -> None:
         super().__init__("no-such-process", f"Process {pid} has ended.", EXIT_NOT_FOUND)
@@ -17,14 +17,14 @@ class ProcessGone(MosixError):
 
 
 class FreezeFailed(MosixError):
-    """The process could not be frozen; it runs on."""
+    """The process could not be frozen; it keeps running."""
 
     def __init__(self, pid: int, why: str) -> None:
         super().__init__("freeze-failed", f"Process {pid} could not be frozen ({why}); it runs on.", EXIT_TIMEOUT)
 
 
 class HollowFailed(MosixError):
-    """The process could not be hollowed; it runs on at home with all of its memory."""
+    """The process could not be turned into a deputy; it keeps running at home with all of its memory."""
 
     def __init__(self, pid: int, why: str) -> None:
         super().__init__(
@@ -33,7 +33,7 @@ class HollowFailed(MosixError):
 
 
 class RefillFailed(MosixError):
-    """The deputy could not be made the process again."""
+    """The process could not be restored in place, into its deputy."""
 
     def __init__(self, pid: int, why: str) -> None:
         super().__init__("refill-failed", f"Process {pid} could not be refilled at home ({why}).", EXIT_FAILED)
@@ -41,14 +41,14 @@ class RefillFailed(MosixError):
 
 
 class CaptureFailed(MosixError):
-    """The body could not be read; it runs on where it is."""
+    """The body's state could not be read; it keeps running where it is."""
 
     def __init__(self, pid: int, why: str) -> None:
         super().__init__("capture-failed", f"Process {pid} could not be captured ({why}); it runs on.", EXIT_FAILED)
 
 
 class Incompatible(MosixError):
-    """The process may not run on that node; it was not touched."""
+    """The process may not run on the target node; it was not touched."""
 
     def __init__(self, pid: object, node: int, why: str) -> None:
         super().__init__("incompatible", f"Process {pid} cannot move to node {node} and stays where it is: {why}.", 255)

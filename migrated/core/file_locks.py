@@ -1,6 +1,6 @@
-"""Locks on files, and what the file server of a process asks the home shim about those that the original holds.
+"""File locks, and the messages by which a file server asks the home shim about the locks of the original process.
 
-Pure: typed datagrams, bytes to structs and back.  Both ends are ours and of this node.
+Pure: encodes and decodes datagrams.  Both ends are openMosix processes on the same node.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ READ, WRITE, NONE = 0, 1, 2
 OFD_GETLK, OFD_SETLK = 36, 37
 """F_OFD_GETLK and F_OFD_SETLK, which the fcntl module has no names for."""
 TO_THE_END: Final = (1 << 63) - 1
-"""Last byte of a lock that reaches to the end of the file, however long that gets."""
+"""The last byte of a lock that extends to the end of the file, however the file grows."""
 POSIX, FLOCK, OPEN_FILE = "POSIX", "FLOCK", "OFDLCK"
-"""The kinds, as /proc/PID/fdinfo names them: record locks of a process, flock(2), record locks of an open file."""
+"""Lock kinds as named in /proc/PID/fdinfo: POSIX record locks, flock(2), and open file description locks."""
 _STRUCT: Final = struct.Struct("=hh4xqqi4x")
 
 
@@ -34,12 +34,14 @@ class FileLock(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Asked(enum.IntEnum):
-    """What a question is about.
+    """The operation of a lock request.
 
-    HELD: a copy that is being restored takes this lock: does the original hold it?  A record lock is called POSIX
-    whatever it is, as the guest's kernel does not say.  SHARED: which descriptor of an original is the open file that a
-    copy has had from its restore?  CHANGE: the original is to take, convert or give back a lock.  TEST: what is in the
-    way of one?  CLOSED: nobody over there has the open file any more.
+    HELD: does the original hold this lock, which a copy is taking during its restore?  Every record lock is reported as
+    POSIX, because the host's kernel does not pass on the kind.
+    SHARED: which descriptor of the original corresponds to this file, which the copy has had open since its restore?
+    CHANGE: have the original take, convert or release a lock.
+    TEST: which lock conflicts with this one?
+    CLOSED: no process on the host has the file open any more.
     """
 
     HELD = 0
@@ -50,7 +52,7 @@ class Asked(enum.IntEnum):
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True):
-    """The file is told by device and inode; `lock` has the descriptor of the original where it is known, else -1."""
+    """A lock request for the file with this device and inode.  `lock.fd` is the original's descriptor, or -1."""
 
     number: int
     asked: Asked
@@ -60,8 +62,10 @@ class Question(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """To the question with the same number.  `error`: an errno, 0 when it is done; `lock`: as the original has it, or
-    what is in the way; `left`: whether the original holds anything on the file.
+    """The reply to the request with the same `number`.
+
+    `error`: an errno, or 0 for success.  `lock`: the lock as the original holds it, or the conflicting one.  `left`:
+    whether the original still holds any lock on the file.
     """
 
     number: int
@@ -76,11 +80,11 @@ unpack_answer = msgspec.msgpack.Decoder(Answer).decode
 
 
 def to_kernel(kind: int, start: int, end: int) -> bytes:
-    """The struct flock of x86-64 for fcntl(2)."""
+    """Pack an x86-64 struct flock for fcntl(2)."""
     return _STRUCT.pack(kind, 0, start, 0 if end >= TO_THE_END else end - start + 1, 0)
 
 
 def from_kernel(raw: bytes) -> tuple[int, int, int, int]:
-    """Type, first and last byte, and the holder's PID (-1 unknown) of a struct flock."""
+    """Unpack a struct flock: type, first and last byte, and the holder's PID (-1 if unknown)."""
     kind, _, start, length, pid = _STRUCT.unpack(raw)
     return kind, start, start + length - 1 if length else TO_THE_END, pid

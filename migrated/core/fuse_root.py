@@ -1,10 +1,11 @@
-"""A guest's root, and /mfs, are a directory in their FUSE mount, not the root of that.
+"""A guest's root, and /mfs, are a subdirectory of their FUSE mount rather than the mount's root.
 
-The kernel makes the root of a mount before it has heard that there are access lists, and so never remembers that one's.
-It would ask for the list at every absolute path of everybody but root: twenty times the cost of a stat(2), on Linux 7.
+The kernel creates the root inode of a mount before it learns that the file system has ACLs, and so never caches that
+inode's ACL.  It would request the ACL for every absolute path that a user other than root looks up, which makes a
+stat(2) twenty times as expensive on Linux 7.
 """
 
 from typing import Final
 
 INNER_ROOT: Final = ".openmosix-root"
-"""Name of that directory."""
+"""The name of the subdirectory."""

@@ -1,6 +1,6 @@
-"""What one node's balancer tells the next one of a process it sends, on the way through home and the offer.
+"""What a balancer passes to the next node's balancer about a process that it sends, by way of home and the offer.
 
-Only advice: a node that lies in it gains nothing but a process that is moved a little sooner or later.
+Hints are only advice: false ones achieve nothing except that a process is moved a little sooner or later.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 
 
 class Hints(msgspec.Struct, frozen=True):
-    """All zero when no balancer sent the process.
+    """The balancing history of a process.  All fields have their defaults if no balancer sent the process.
 
-    `ask_id`: the lease it comes with; `cpu_s`, `age_s`: of its life so far, CPU on the standard processor; `left`:
-    nodes it left before, and how many seconds ago; `locked` and the decay of its statistics are its user's wishes.
+    `ask_id`: the balancer's lease under which it is sent.  `cpu_s`, `age_s`: its CPU time, scaled to the standard
+    processor, and its age.  `left`: the nodes it has left, and how many seconds ago.  `locked` and the decay of its
+    statistics are set by its user.
     """
 
     ask_id: Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)] = 0

@@ -1,7 +1,7 @@
-"""IP packets as a TUN device gives and takes them, as far as a relay must understand them.  Pure.
+"""Parsing and building the IP packets of a TUN device, as far as a relay needs to.  Pure.
 
-A frame is the 10 bytes of a virtio_net_hdr and one IPv4 or IPv6 packet.  Checksums of TCP and UDP are left to the
-kernel (VIRTIO_NET_HDR_F_NEEDS_CSUM): between two TUN devices nobody ever computes them.
+A frame is a 10-byte virtio_net_hdr followed by one IPv4 or IPv6 packet.  TCP and UDP checksums are left to the kernel
+(VIRTIO_NET_HDR_F_NEEDS_CSUM), so between two TUN devices they are never computed.
 Sources: include/uapi/linux/virtio_net.h, RFC 791, 8200, 9293, 768, 792, 4443.
 """
 
@@ -15,7 +15,7 @@ TCP, UDP = 6, 17
 FIN, SYN, RST, ACK = 1, 2, 4, 16
 HEADER_BYTES = 10
 ENDED_PORTS = range(1, 1024)
-"""Where peers are that only agree that all is said, on the body's own host."""
+"""Ports of the dummy peers that restored, already closed connections get.  Such a peer only acknowledges a FIN."""
 _ICMP, _ICMP6 = 1, 58
 _PLAIN = bytes(HEADER_BYTES)
 _NEEDS_CHECKSUM = 1
@@ -25,11 +25,11 @@ _LOOPBACK_6 = IPv6Address("::1").packed
 _ETHERNET_6 = bytes(12) + b"\x86\xdd"
 
 Address = tuple[str, int]
-"""As the socket module has it: the numeric host and the port."""
+"""A numeric host and a port, as in the socket module."""
 
 
 class Packet(NamedTuple):
-    """Where a TCP segment or UDP datagram comes from and goes to; hosts as in the packet, 4 or 16 bytes."""
+    """The header fields of a TCP segment or UDP datagram.  Hosts are raw addresses of 4 or 16 bytes."""
 
     protocol: int
     source: bytes
@@ -38,26 +38,26 @@ class Packet(NamedTuple):
     target_port: int
     flags: int
     start: int
-    """Where the TCP or UDP header begins in the frame."""
+    """The offset of the TCP or UDP header in the frame."""
 
     @property
     def opens(self) -> bool:
-        """It is the first segment of a new connection."""
+        """Whether this is the SYN that opens a connection."""
         return self.protocol == TCP and self.flags & (SYN | ACK | RST) == SYN
 
     @property
     def origin(self) -> Address:
-        """The source for the socket module."""
+        """The source address in the socket module's form."""
         return str(ip_address(self.source)), self.source_port
 
     @property
     def destination(self) -> Address:
-        """The target for the socket module."""
+        """The target address in the socket module's form."""
         return str(ip_address(self.target)), self.target_port
 
 
 def parse(frame: bytes) -> Packet | None:
-    """What the frame holds; None for anything but a whole TCP segment or UDP datagram."""
+    """Parse a frame; None for anything but an unfragmented TCP segment or UDP datagram."""
     try:
         if frame[HEADER_BYTES] >> 4 == 4:
             (fragment,) = struct.unpack_from("!H", frame, HEADER_BYTES + 6)
@@ -77,36 +77,36 @@ def parse(frame: bytes) -> Packet | None:
 
 
 def payload(packet: Packet, frame: bytes) -> bytes:
-    """What a UDP datagram carries."""
+    """The payload of a UDP datagram."""
     return frame[packet.start + 8 :]
 
 
 def datagram(source: Address, target: Address, data: bytes) -> bytes:
-    """A UDP datagram.  Raises ValueError for hosts of two families."""
+    """Build the frame of a UDP datagram.  Raises ValueError if the hosts differ in address family."""
     header = struct.pack("!HHHH", source[1], target[1], 8 + len(data), 0)
     return _packet(ip_address(source[0]), ip_address(target[0]), UDP, header + data, 6)
 
 
 def is_loopback_6(frame: bytes) -> bool:
-    """Whether it goes to ::1, which IPv6 takes from the loopback interface only."""
+    """Whether the frame is addressed to ::1, which IPv6 accepts from the loopback interface only."""
     return frame[HEADER_BYTES] >> 4 == 6 and frame[HEADER_BYTES + 24 : HEADER_BYTES + 40] == _LOOPBACK_6
 
 
 def target_of(frame: bytes) -> bytes:
-    """The host that it goes to, whatever it holds."""
+    """The destination address of a frame of any protocol."""
     start, size = (HEADER_BYTES + 16, 4) if frame[HEADER_BYTES] >> 4 == 4 else (HEADER_BYTES + 24, 16)
     return frame[start : start + size]
 
 
 def group_of(frame: bytes) -> bytes | None:
-    """The multicast group that it goes to."""
+    """The multicast group to which the frame is addressed; None if it is not multicast."""
     target = target_of(frame)
     is_group = target[0] == 0xFF if len(target) == 16 else 224 <= target[0] < 240
     return target if is_group else None
 
 
 def on_ethernet(frame: bytes) -> bytes:
-    """An IPv6 frame with the header that a loopback interface wants, for a packet socket with PACKET_VNET_HDR."""
+    """Add to an IPv6 frame the Ethernet header that a packet socket (PACKET_VNET_HDR) on loopback expects."""
     flags, segments, header, size, start, at = struct.unpack_from("=BBHHHH", frame)
     if flags & _NEEDS_CHECKSUM:
         start += len(_ETHERNET_6)
@@ -116,7 +116,7 @@ def on_ethernet(frame: bytes) -> bytes:
 
 
 def complete(frame: bytes) -> bytes:
-    """The bare packet of a `datagram`, with its checksum."""
+    """Turn a frame from `datagram` into a plain IP packet with its checksum filled in."""
     start, at = struct.unpack_from("=HH", frame, 6)
     packet = frame[HEADER_BYTES:]
     checksum = _checksum(packet[start:]) or 0xFFFF
@@ -124,21 +124,21 @@ def complete(frame: bytes) -> bytes:
 
 
 def refusal(packet: Packet, frame: bytes) -> bytes:
-    """The reset that answers the first segment of a connection which nobody accepts."""
+    """Build the RST that refuses the SYN in `frame`."""
     (sequence,) = struct.unpack_from("!I", frame, packet.start + 4)
     return _bare_segment(packet, 0, sequence + 1, RST | ACK)
 
 
 def is_ended(packet: Packet) -> bool:
-    """Whether it may be for a peer of ENDED_PORTS."""
+    """Whether the packet may be addressed to a dummy peer on one of CLOSED_PEER_PORTS."""
     return packet.protocol == TCP and packet.target_port in ENDED_PORTS and packet.target == packet.source
 
 
 def agreement(packet: Packet, frame: bytes) -> bytes:
-    """The answer to a segment that says that this was all: it was heard, and nothing is to be said here either."""
+    """Build the reply to a FIN: it acknowledges the FIN and closes this direction too."""
     sequence, acknowledged, offset = struct.unpack_from("!IIB", frame, packet.start + 4)
-    said = len(frame) - packet.start - (offset >> 4) * 4
-    return _bare_segment(packet, acknowledged, sequence + said + 1, FIN | ACK)
+    data_bytes = len(frame) - packet.start - (offset >> 4) * 4
+    return _bare_segment(packet, acknowledged, sequence + data_bytes + 1, FIN | ACK)
 
 
 def _bare_segment(answered: Packet, sequence: int, acknowledged: int, flags: int) -> bytes:
@@ -149,7 +149,7 @@ def _bare_segment(answered: Packet, sequence: int, acknowledged: int, flags: int
 
 
 def unreachable(packet: Packet, frame: bytes, code: int) -> bytes:
-    """The ICMP message that the target cannot be reached.  `code`: as IPv4 has it, 0 network, 1 host, 3 port."""
+    """Build an ICMP "destination unreachable" for the packet.  `code` is IPv4's: 0 network, 1 host, 3 port."""
     quoted = frame[HEADER_BYTES : HEADER_BYTES + _QUOTED_BYTES]
     source, target = ip_address(packet.target), ip_address(packet.source)
     if isinstance(source, IPv4Address):
@@ -167,7 +167,7 @@ def _packet(
     segment: bytes,
     checksum_at: int | None,
 ) -> bytes:
-    """`checksum_at`: where in the segment the kernel finds the pseudo header's sum and thinks of its own."""
+    """Wrap `segment` in a frame.  `checksum_at`: the offset of a checksum field that the kernel is to complete."""
     if source.version != target.version:
         raise ValueError("a packet has one family")
     if source.version == 4:

@@ -1,8 +1,9 @@
-"""The lease under which a guest may run: granted by home, counted on both sides without a common clock.
+"""The lease under which a guest may run.  Home grants it, and both sides time it without a common clock.
 
-The guest's view always ends first: its lease counts from the moment it *sent* the request that home answered,
-home's from the moment it answered, and home waits a tenth and a second longer.  Durations only, on a clock
-that does not stop in suspend.  Source: Gray & Cheriton, Leases (SOSP 1989).  Pure.
+The lease always expires first on the host.  The host counts from the moment it *sent* the request that home answered.
+Home counts from the moment it answered, and waits a tenth of the lease plus one second longer.  Only durations are
+compared, on a clock that keeps running during suspend.
+Source: Gray & Cheriton, Leases (SOSP 1989).  Pure.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ RENEW_S = 2.0
 
 @dataclass(frozen=True)
 class Terms:
-    """What home says for both sides: how long a lease is and a body is held after one; whether CPU time goes along."""
+    """Home's settings for both sides: the lease time, the grace time, and whether CPU time is carried along."""
 
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
@@ -34,14 +35,14 @@ class Standing(StrEnum):
 
 @dataclass
 class GuestLease:
-    """The guest shim's side.  All times are monotonic seconds of the guest's node."""
+    """The lease as the guest shim times it.  All times are monotonic seconds of the host."""
 
     valid_from_s: float
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
 
     def granted(self, asked_at_s: float) -> None:
-        """Home answered a request that was sent at `asked_at_s`; an older answer changes nothing."""
+        """Record that home answered a request sent at `asked_at_s`.  An answer to an older request changes nothing."""
         self.valid_from_s = max(self.valid_from_s, asked_at_s)
 
     def standing(self, now: float) -> Standing:
@@ -54,18 +55,18 @@ class GuestLease:
 
 @dataclass
 class HomeLease:
-    """The home shim's side.  All times are monotonic seconds of the home node."""
+    """The lease as the home shim times it.  All times are monotonic seconds of the home node."""
 
     answered_at_s: float
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
 
     def answered(self, now: float) -> None:
-        """A request of the guest was answered at `now`."""
+        """Record that a renewal request was answered at `now`."""
         self.answered_at_s = now
 
     def has_lapsed(self, now: float) -> bool:
-        """True when the guest has not been heard for a whole lease, and so waits."""
+        """True when no renewal was answered for a whole lease, so that the guest is waiting."""
         return now - self.answered_at_s > self.lease_s
 
     def certainly_stopped(self, now: float) -> bool:
@@ -78,10 +79,10 @@ class HomeLease:
 
 
 def certain_after_s(lease_s: float) -> float:
-    """How long home waits after its last word until the guest cannot be executing, whatever the network did."""
+    """How long after home's last answer the guest is certain not to execute, whatever the network did."""
     return lease_s * 1.1 + 1.0
 
 
 def renew_after_s(lease_s: float) -> float:
-    """How often the guest asks: several times per lease."""
+    """The interval at which the guest shim renews the lease: several times per lease."""
     return min(RENEW_S, lease_s / 5)

@@ -1,4 +1,4 @@
-"""Which bytes of a file somebody has locked: sorted ranges with both ends included.  Pure."""
+"""Sets of locked bytes of a file, as sorted ranges with both ends included.  Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ Ranges = list[tuple[int, int]]
 
 
 def with_range(ranges: Ranges, start: int, end: int) -> Ranges:
-    """The ranges and the bytes `start` to `end`; neighbours become one."""
+    """Add the bytes `start` to `end` to the ranges, merging those that overlap or touch."""
     touching = [one for one in ranges if one[0] <= end + 1 and one[1] >= start - 1]
     others = [one for one in ranges if one not in touching]
     joined = (min([start, *(one[0] for one in touching)]), max([end, *(one[1] for one in touching)]))
@@ -14,7 +14,7 @@ def with_range(ranges: Ranges, start: int, end: int) -> Ranges:
 
 
 def without_range(ranges: Ranges, start: int, end: int) -> Ranges:
-    """The ranges but for the bytes `start` to `end`."""
+    """Remove the bytes `start` to `end` from the ranges."""
     left: Ranges = []
     for first, last in ranges:
         if last < start or first > end:

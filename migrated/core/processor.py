@@ -1,7 +1,7 @@
-"""What a processor offers to user programs, and how two processors differ in that.  Pure.
+"""The instruction sets that a processor offers to user programs, and how two processors differ in them.  Pure.
 
-A program chooses its instructions by CPUID whenever it likes, and libc sizes its register save area once, at start.
-Neither can be seen from outside, so a process is safe only between processors that agree in both directions.
+A program may choose its instructions by CPUID at any time, and libc sizes its register save area once, at start.
+Neither is visible from outside, so a move is safe only if each processor has all features of the other.
 Source: Intel SDM volume 2A (CPUID) and volume 1, chapter 13 (XSAVE); AMD APM volume 3, appendix E.
 """
 
@@ -53,7 +53,7 @@ FEATURES: Final = (
     *_bits(_EXTENDED + 8, 0, _EBX, clzero=0, rdpru=4),
 )
 WAIVABLE: Final = frozenset(feature.name for feature in FEATURES) - {"xsave"}
-"""CRIU cannot restore registers that were saved by XSAVE on a processor without it."""
+"""Features that may be waived.  Not XSAVE: CRIU cannot restore registers saved by it on a processor without it."""
 _FEATURE_OF_COMPONENT: Final = {
     2: "avx",
     3: "mpx",
@@ -69,7 +69,9 @@ _FEATURE_OF_COMPONENT: Final = {
 
 
 class Processor(msgspec.Struct, frozen=True):
-    """`bitmap`: one bit for each of FEATURES, in hexadecimal.  `xsave`: number, offset and size of each XSAVE component
+    """The features of a processor.
+
+    `bitmap`: one bit for each of FEATURES, in hexadecimal.  `xsave`: number, offset and size of each XSAVE component
     beyond the legacy area that the kernel has enabled.
     """
 
@@ -81,7 +83,7 @@ class Processor(msgspec.Struct, frozen=True):
 
     @classmethod
     def with_features(cls, names: Collection[str], xsave: tuple[tuple[int, int, int], ...] = ()) -> Processor:
-        """The processor that has these of FEATURES."""
+        """Build a Processor from the names of its FEATURES."""
         return cls(f"{sum(1 << at for at, feature in enumerate(FEATURES) if feature.name in names):x}", xsave)
 
     @property
@@ -92,7 +94,7 @@ class Processor(msgspec.Struct, frozen=True):
 
 
 def identify(cpuid: Cpuid, enabled_components: Callable[[], int]) -> Processor:
-    """The processor that answers like this.  `enabled_components` reads XCR0, and is called only where that exists."""
+    """Identify a processor through `cpuid`.  `enabled_components` reads XCR0, and is called only if that exists."""
     last = {0: cpuid(0, 0)[_EAX], _EXTENDED: cpuid(_EXTENDED, 0)[_EAX]}
     names = {
         feature.name
@@ -106,7 +108,7 @@ def identify(cpuid: Cpuid, enabled_components: Callable[[], int]) -> Processor:
 
 
 def lacking(processor: Processor, other: Processor, waived: Collection[str] = ()) -> list[str]:
-    """The features of `other` that `processor` has not, or whose registers its kernel has not enabled."""
+    """The features of `other` that `processor` lacks, or whose registers its kernel has not enabled."""
     has, components = set(processor.features), {number for number, _, _ in processor.xsave}
     names = [name for name in other.features if name not in has]
     for number, _, _ in other.xsave:
@@ -116,7 +118,7 @@ def lacking(processor: Processor, other: Processor, waived: Collection[str] = ()
 
 
 def misplaced(processor: Processor, other: Processor) -> list[str]:
-    """The features whose registers both processors have, but at different places of the XSAVE area."""
+    """The features whose registers both processors have, but at different offsets or sizes in the XSAVE area."""
     places = {number: place for number, *place in processor.xsave}
     numbers = [number for number, *place in other.xsave if places.get(number, place) != place]
     return list(dict.fromkeys(map(_component_name, numbers)))

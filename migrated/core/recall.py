@@ -1,4 +1,4 @@
-"""Why a process is recalled to its home node, and what happens to its call if it cannot come.  Pure."""
+"""Why a process is recalled to its home node, and what happens to its system call if it cannot return.  Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 
 class Cause(enum.StrEnum):
-    """The values are part of the shim protocol."""
+    """The cause of a recall.  The values are part of the shim protocol."""
 
     MAPPING = "mapping"
     MAPPED = "mapped"
@@ -22,8 +22,11 @@ class Cause(enum.StrEnum):
 
 
 class Rule(NamedTuple):
-    """`text`: for people, with the name of the file.  `error`: the call's errno if the process cannot come home, 0 to
-    let it run away.  `is_retried`: whether the process waits for further attempts before that.
+    """How one cause of a recall is handled.
+
+    `text`: the explanation for the user; {name} is the file's name.  `error`: the system call's errno if the process
+    cannot come home, or 0 to let the call run on the host.  `is_retried`: whether the process first waits for further
+    attempts to bring it home.
     """
 
     text: str
@@ -43,4 +46,4 @@ RULES: Final = {
     Cause.HPC_TREE: Rule("it was about to use the hpc tree", errno.EREMOTE, False),
 }
 RUNS_32_BIT: Final = "it runs a 32-bit program"
-"""Why a host cannot capture a process for a return in place."""
+"""A reason why a host cannot capture a process for a restore in place."""

@@ -1,7 +1,7 @@
-"""Reasons against a move, worded for people.  Pure.
+"""The wording of the reasons why a process cannot move, and advice for each.  Pure.
 
-The survey gives some reasons as the words of openMosix's `cantmove` file (`monkey`, `clone_vm`).  Those stay in that
-file and in JSON; messages use the sentences here.
+The survey gives some reasons as the keywords of openMosix's `cantmove` file (`monkey`, `clone_vm`).  That file and JSON
+output keep the keywords; messages use the sentences here.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 _SHOWN = 4
 NOT_MOUNTED = "is a POSIX message queue, or was opened in another mount namespace"
-"""Said of a descriptor."""
+"""A reason that follows the words "descriptor N"."""
 
 _OF_A_CHILD = re.compile(r"its child process ([0-9]+): ")
 _PLAIN = {
@@ -42,19 +42,19 @@ NAME_CHANGED = "was renamed or replaced just then"
 
 
 def split(reason: str) -> tuple[int | None, str]:
-    """The descendant that a reason is about (None: the process itself), and the reason proper."""
+    """Split a reason into the PID of the descendant it concerns (None for the root) and the reason itself."""
     child = _OF_A_CHILD.match(reason)
     return (int(child[1]), reason[child.end() :]) if child else (None, reason)
 
 
 def plain(reason: str) -> str:
-    """The reason with a sentence in place of openMosix's word; other reasons are returned as they are."""
+    """Replace an openMosix keyword by its sentence; other reasons are returned unchanged."""
     word = split(reason)[1]
     return reason.removesuffix(word) + _PLAIN.get(word, word)
 
 
 def listed(reasons: Sequence[str]) -> str:
-    """All of them in one line, or the first few: a thousand sockets can be a thousand reasons."""
+    """Join the reasons into one line, showing only the first few: a thousand sockets can give a thousand reasons."""
     more = len(reasons) - _SHOWN
     return ", ".join([*map(plain, reasons[:_SHOWN]), *([f"and {more} more"] if more > 0 else [])])
 

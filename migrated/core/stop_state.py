@@ -1,4 +1,4 @@
-"""Whether a deputy stands still, and for whom: somebody at home has stopped it, or it follows its body.  Pure."""
+"""Keeps the job-control stops of a deputy and its body in step.  Either one may be stopped first.  Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ _SIGCONT, _SIGSTOP, _SIGTSTP = 18, 19, 20  # as on x86-64
 
 
 class Halt:
-    """One per deputy.  Only a SIGCONT, of which `goes_on` is told, ends a stop."""
+    """The stop state of one deputy and its body.  Only a SIGCONT, reported through `continued`, ends a stop."""
 
     def __init__(self) -> None:
         self.body_stopped = False
@@ -14,16 +14,18 @@ class Halt:
         self.follows_body = False
 
     def body(self, *, stopped: bool) -> bool:
-        """The body was stopped, or goes on.  Whether its deputy must be stopped now."""
+        """Record that the body has stopped or continued.  Returns whether the deputy must be stopped now."""
         self.body_stopped = stopped
         must_stop = stopped and not self._is_known
-        if stopped:  # whoever has stopped it, its family may let it go on
+        if stopped:  # whatever caused the stop, a process of its tree may continue the body
             self._is_known = self.follows_body = True
         return must_stop
 
     def seen(self, *, stopped: bool) -> int:
-        """What the deputy's present state calls for: SIGSTOP to its body, SIGCONT to the deputy itself, SIGTSTP: it has
-        missed the stop that it was told of; 0 nothing.
+        """Take note of whether the deputy is stopped, and return the signal that this calls for, or 0.
+
+        SIGSTOP: stop the body.  SIGCONT: continue the deputy.  SIGTSTP: the deputy has missed the stop that it was
+        sent.
         """
         if stopped and not self._is_known:
             self._is_known = True
@@ -34,5 +36,5 @@ class Halt:
         return _SIGTSTP if self.follows_body and self.body_stopped and not stopped else 0
 
     def goes_on(self) -> None:
-        """A SIGCONT has reached the deputy."""
+        """Record that the deputy has received a SIGCONT."""
         self.body_stopped = self._is_known = self.follows_body = False

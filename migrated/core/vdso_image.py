@@ -1,8 +1,9 @@
-"""A vdso as bytes: its entry points, and the proxy that stands in for it under another kernel.  Pure.
+"""Parses the entry points of a vdso image, and builds the proxy that replaces it under another kernel.  Pure.
 
-The C library looks up the entry points once, at execve(2).  Under a kernel whose vdso has others, the old image stays
-at its address as ordinary memory, and each entry point jumps to its namesake in the real one.  The old data pages
-(vvar) become zeros, at which code that is not redirected, as that of getrandom, makes the system call.
+The C library looks up the entry points once, at execve(2).  Under a kernel whose vdso has different ones, the old image
+stays at its address as ordinary memory, and each entry point jumps to the function of the same name in the real vdso.
+The old data pages (vvar) are zeroed, which makes code that is not redirected, such as getrandom's, fall back to the
+system call.
 Source: vdso(7), elf(5); the mark is struct vdso_mark of CRIU.
 """
 
@@ -55,7 +56,7 @@ def can_replace(image: bytes, other: bytes) -> bool:
 
 
 def proxy_of(image: bytes, real: bytes, real_address: int) -> bytes:
-    """`image` with its entry points leading to the vdso `real`, which is mapped at that address."""
+    """A copy of `image` whose entry points jump into the vdso `real`, which is mapped at `real_address`."""
     proxy, targets = bytearray(image), entry_points(real)
     for name, offset in entry_points(image).items():
         if name in _REDIRECTED and name in targets:
@@ -65,9 +66,9 @@ def proxy_of(image: bytes, real: bytes, real_address: int) -> bytes:
 
 
 def proxy_behind(head: bytes) -> tuple[int, int] | None:
-    """The addresses of the vvar and the vdso that CRIU has made a proxy for the real vdso, which begins with `head`.
+    """The addresses of the old vvar and vdso that CRIU has turned into a proxy; None if it has made no proxy.
 
-    None if it has made none.
+    `head`: the first MARK_BYTES of the real vdso's mapping, where CRIU leaves its mark.
     """
     signature, vdso, vvar = _MARK.unpack(head)
     return (vvar, vdso) if signature == _MARK_SIGNATURE else None

@@ -1,4 +1,4 @@
-"""The x86-64 kernel interface the deputy room speaks: registers as ptrace gives them, system call numbers.
+"""The x86-64 kernel interface: the registers as ptrace reports them, and system call numbers.
 
 Numbers from arch/x86/entry/syscalls/syscall_64.tbl, the register layout from struct user_regs_struct.
 """
@@ -9,7 +9,7 @@ import ctypes
 from enum import IntEnum
 
 PAGE_BYTES = 4096
-# End of the user half of the address space; [vsyscall] lies beyond it and belongs to nobody.
+# End of the user half of the address space.  [vsyscall] lies beyond it and is not a mapping of the process.
 TASK_TOP = 1 << 47
 WORD = 0xFFFF_FFFF_FFFF_FFFF
 ALL_SIGNALS = WORD
@@ -17,7 +17,7 @@ ERESTARTSYS = 512
 ERESTARTNOINTR = 513
 ERESTART_RESTARTBLOCK = 516
 ERESTARTNOHAND = 514
-"""What the kernel returns to itself, negative, for a call that it begins again unless a handler comes first."""
+"""Kernel-internal error numbers of a system call that is restarted unless a signal handler runs first."""
 
 _NAMES = [
     "r15",
@@ -70,12 +70,12 @@ class Registers(ctypes.Structure):
     fs_base: int
 
     def copy(self) -> Registers:
-        """Return registers of the same content that share nothing with these."""
+        """Return an independent copy."""
         return Registers.from_buffer_copy(self)
 
 
 class Call(IntEnum):
-    """System calls that are injected or looked for."""
+    """Numbers of the system calls that are injected into a process, or recognised in one."""
 
     OPEN = 2
     CLOSE = 3

@@ -1,8 +1,8 @@
-"""Floating-point and vector registers saved on one processor, in the form that ptrace takes on another.  Pure.
+"""Converts floating-point and vector registers saved on one processor to the form ptrace takes on another.  Pure.
 
 ptrace accepts only a buffer of exactly this processor's size that names no component unknown to it.  Both buffers are
-in the standard (uncompacted) XSAVE format, with the components that both have at the same offsets; a processor without
-XSAVE has only the legacy FXSAVE area.
+in the standard (uncompacted) XSAVE format, and the components that they share are at the same offsets.  A processor
+without XSAVE has only the legacy FXSAVE area.
 Source: Intel SDM volume 1, chapter 13; arch/x86/include/asm/user.h.
 """
 
@@ -13,15 +13,15 @@ from typing import Final
 
 FXSAVE_BYTES: Final = 512
 _ENABLED_AT: Final = 464
-"""Where ptrace puts XCR0, the components that the processor has."""
+"""The offset at which ptrace stores XCR0, the mask of enabled components."""
 _IN_USE_AT: Final = 512
-"""XSTATE_BV: the components that are not in their initial state."""
+"""The offset of XSTATE_BV, the mask of components that are not in their initial state."""
 _X87_AND_SSE: Final = 0b11
 _MASK: Final = struct.Struct("=Q")
 
 
 def converted(state: bytes, local: bytes) -> bytes:
-    """`state` in the shape of `local`, the buffer of the thread that is to get it.
+    """Convert `state` to the layout of `local`, the current buffer of the thread that will receive it.
 
     Components that this processor lacks are dropped.  Those that the other one lacked keep their values from `local`.
     """
@@ -36,7 +36,7 @@ def converted(state: bytes, local: bytes) -> bytes:
 
 
 def _masks(state: bytes) -> tuple[int, int]:
-    """The components that are enabled, and those in use."""
+    """The masks of enabled components and of components in use."""
     if len(state) == FXSAVE_BYTES:
         return _X87_AND_SSE, _X87_AND_SSE
     return _MASK.unpack_from(state, _ENABLED_AT)[0], _MASK.unpack_from(state, _IN_USE_AT)[0]

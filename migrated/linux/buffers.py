@@ -1,4 +1,4 @@
-"""Large buffers that take no memory until they are written to; a bytearray is filled with zeros first."""
+"""Large buffers that take no memory until they are written to, unlike a bytearray, which is zeroed at once."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import mmap
 
 
 def buffer(size_bytes: int, *, huge_pages: bool = False) -> memoryview:
-    """So many zero bytes, private to this process and what it forks.  `huge_pages`: for one that is filled at once."""
+    """A zeroed, private anonymous mapping.  Set `huge_pages` for a buffer that will be filled at once."""
     area = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
     if huge_pages:
-        with contextlib.suppress(OSError):  # a kernel that has none
+        with contextlib.suppress(OSError):  # the kernel has no transparent huge pages
             area.madvise(mmap.MADV_HUGEPAGE)
     return memoryview(area)

@@ -1,7 +1,7 @@
-"""The status of a file as the kernel knows it, without asking whoever serves the file.
+"""stat(2) from the kernel's cached attributes, without a request to the file system's server.
 
-Owns one system call. What a process has open may lie in a file system that its user serves, or that this very
-daemon serves: os.stat() would wait for that server, perhaps for ever. Never use os.stat() on such a file.
+A file that a process has open may be on a file system that its user serves, or that this very daemon serves. os.stat()
+would wait for that server, perhaps for ever.  Never use os.stat() on such a file.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _STATX = struct.Struct("=16x3IH2xQQ64xqI4x4I112x")
 
 
 class FileStatus(NamedTuple):
-    """As os.stat_result, as far as it is needed."""
+    """The fields of os.stat_result that are needed here."""
 
     st_nlink: int
     st_uid: int
@@ -34,7 +34,7 @@ class FileStatus(NamedTuple):
 
 
 def quiet_stat(path: str) -> FileStatus:
-    """Status of what a link below /proc/PID leads to; never waits for a file system. Raises OSError."""
+    """Cached status of a file, such as the target of a link in /proc/PID.  Waits for no server.  Raises OSError."""
     buffer = ctypes.create_string_buffer(_STATX.size)
     if libc.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, _BASIC_STATS, buffer):
         code = ctypes.get_errno()

@@ -1,10 +1,10 @@
-"""The control groups that limit a jail, in each hierarchy that has one of the controllers.
+"""The cgroups that limit a jail, in each hierarchy that has the memory, pids or cpu controller.
 
-    openmosix-jail-MID    what any guest may take of this host, with the jail's own processes counted in
+    openmosix-jail-MID    the host's limits for any guest, including the jail's own processes
         helpers           init, the guest's parent, CRIU
-        job               the guest, under the limits that it has at home; in version 2 its freezer lies in here
+        job               the guest, under the limits that it has at home; in version 2 its freezer group is in here
 
-A node that cannot create them takes only guests that have no limits of their own.
+A node that cannot create these groups accepts only guests that have no limits of their own.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from migrated.linux.cgroups import (
 from omprotocol.errors import EXIT_FAILED, MosixError
 
 MEMORY_SHARE = 0.9
-"""Of the host's memory.  A guest that wants more is ended by the kernel, and nothing of the host's own."""
+"""The share of the host's memory that a jail may use.  Beyond it the kernel kills the guest, not a host process."""
 TASKS_LIMIT = 16384
 PREFIX = "openmosix-jail-"
 _HELPERS, _JOB = "helpers", "job"
-_OUTGROWN = "it uses more memory here than its limit allows"
+_OVER_LIMIT = "it uses more memory here than its limit allows"
 FEW_TASKS = 512
-"""A limit on tasks below this was set for the job.  systemd's defaults, 15 % or 33 % of the kernel's, are above it."""
+"""A task limit below this was set on purpose.  systemd's defaults (15 % or 33 % of the kernel's limit) are higher."""
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 _Microseconds = Annotated[int, msgspec.Meta(ge=1000)]
 
 
 class JobLimits(msgspec.Struct, frozen=True, omit_defaults=True):
-    """None: no limit.  `swap_bytes`: what it can swap out beyond `memory_bytes`.  `cpu_us`: quota and period."""
+    """A job's cgroup limits, None for none.  `swap_bytes` is on top of `memory_bytes`; `cpu_us`: quota and period."""
 
     memory_bytes: _Count | None = None
     swap_bytes: _Count = 0
@@ -50,7 +50,7 @@ class JobLimits(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def deliberate(self) -> JobLimits:
-        """Without a limit on tasks that may be only systemd's default, which must not keep a job from moving."""
+        """These limits without a task limit that may be only systemd's default, which must not prevent a move."""
         return self if self.tasks is not None and self.tasks < FEW_TASKS else msgspec.structs.replace(self, tasks=None)
 
 
@@ -58,13 +58,13 @@ _NO_LIMITS = JobLimits()
 
 
 class GuestLimits:
-    """The groups of one jail."""
+    """The cgroups of one jail."""
 
     def __init__(self, wanted: JobLimits = _NO_LIMITS) -> None:
         self._wanted = wanted
         self._jails: dict[str, str] = {}  # by controller
         self.freezer_parent: str | None = None
-        """Where the freezer of the guest must lie; None: where it likes."""
+        """The group in which the guest's freezer group must be created; None if any will do."""
 
     @property
     def paths(self) -> list[str]:
@@ -73,8 +73,9 @@ class GuestLimits:
 
     @classmethod
     def create(cls, mid: str, wanted: JobLimits = _NO_LIMITS, *, is_guest: bool = True) -> GuestLimits:
-        """Make the groups of the jail `mid`; `wanted` holds from `enforce` on.  The host's own limits apply only if
-        `is_guest`.  Raises MosixError if this node cannot enforce `wanted`.
+        """Create the groups of the jail `mid`.  The limits `wanted` take effect with `enforce`.
+
+        The host's own limits apply only if `is_guest`.  Raises MosixError if this node cannot enforce `wanted`.
         """
         made, own = cls(wanted), groups_of()
         for controller in dict.fromkeys([*(("memory", "pids") if is_guest else ()), *_controllers(wanted)]):
@@ -97,7 +98,7 @@ class GuestLimits:
 
     @classmethod
     def of(cls, mid: str) -> GuestLimits:
-        """The groups that an earlier process has created for the jail `mid`."""
+        """Find the groups that another process has created for the jail `mid`."""
         found = cls()
         for path in find_groups(PREFIX + mid):
             for controller in ("memory", "pids", "cpu"):
@@ -122,14 +123,15 @@ class GuestLimits:
             write_file(jail, "pids.max", TASKS_LIMIT)
 
     def join(self) -> None:
-        """Put the calling process, which has one thread, in, and with it all that it will start.  Raises OSError."""
+        """Move the single-threaded caller, and thus its future children, into `helpers`.  Raises OSError."""
         for path in self.paths:
-            # For a thread that moves itself version 1 waits for nobody, for a process some 10 ms.
+            # In version 1 a thread moves itself without waiting, while moving a process takes some 10 ms.
             write_file(os.path.join(path, _HELPERS), "cgroup.procs" if _is_version_2(path) else "tasks", 0)
 
     def open_memory_group(self) -> int | None:
-        """The cgroup.procs into which CRIU must be written before it restores a job that has a memory limit: pages
-        stay charged to the group in which they were first touched.  Raises OSError.
+        """Open cgroup.procs of the job's memory group; None if the job has no memory limit.  Raises OSError.
+
+        CRIU must join that group before the restore: pages stay charged to the group in which they were first touched.
         """
         if self._wanted.memory_bytes is None:
             return None
@@ -174,19 +176,19 @@ def _limit_cpu(group: str, quota_us: int, period_us: int) -> None:
     try:
         write_file(group, "cpu.cfs_quota_us", quota_us)
     except OSError as error:
-        if error.errno != errno.EINVAL:  # version 1 says that when a group above has a smaller quota, which holds
+        if error.errno != errno.EINVAL:  # EINVAL: a version 1 ancestor has a smaller quota, which applies
             raise
 
 
 def _limit_memory(group: str, memory_bytes: int, swap: int) -> None:
-    """The files for swap are missing where the kernel does not account for it."""
+    """Set the memory and swap limits.  The swap files are missing if the kernel does not account for swap."""
     if _is_version_2(group):
         if read_words(group, "memory.swap.max"):
             write_file(group, "memory.swap.max", swap)
         write_file(group, "memory.max", memory_bytes)
         events = read_words(group, "memory.events")
         if events[events.index("oom") + 1] != "0":
-            raise _refusal(_OUTGROWN)
+            raise _refusal(_OVER_LIMIT)
         return
     try:
         write_file(group, "memory.limit_in_bytes", memory_bytes)
@@ -195,7 +197,7 @@ def _limit_memory(group: str, memory_bytes: int, swap: int) -> None:
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
-        raise _refusal(_OUTGROWN) from error
+        raise _refusal(_OVER_LIMIT) from error
 
 
 def _is_version_2(group: str) -> bool:

@@ -1,4 +1,4 @@
-"""Our places in the hierarchies of control groups, version 1 and 2: finding, entering and removing them."""
+"""Finding, entering and removing openMosix's cgroups, in version 1 and 2."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from migrated.linux.procfs import cgroup_paths, read_mounts
 
 _RETRY_S = 0.01
 _SHIMS = "shims"
-"""A leaf: in version 2 a group that hands controllers on holds no process, so the jails are made beside it."""
+"""The shims' leaf group.  In version 2 a group that delegates controllers holds no process, so jails are siblings."""
 _UNMANAGED = "openmosix"
-"""The parent of that leaf where there is no scope."""
+"""The parent of the shims' group on a system without systemd scopes."""
 _holders: list[subprocess.Popen[bytes]] = []
-"""Keeps the guests' scope in being for as long as the zygote, or a shim that was forked from it, lives."""
+"""Processes that keep the guests' scope alive for as long as the zygote, or a shim forked from it, lives."""
 
 
 class Group(NamedTuple):
@@ -45,7 +45,7 @@ def groups_of(pid: int | str = "self") -> list[Group]:
 
 
 def own_groups(*controllers: str) -> list[tuple[int, str]]:
-    """(version, directory) of the caller's group in each hierarchy that may have one of these, version 2 first."""
+    """(version, directory) of the caller's group in each hierarchy that may have `controllers`, version 2 first."""
     return [(one.version, one.path) for one in groups_of() if one.version == 2 or {*controllers} & {*one.controllers}]
 
 
@@ -56,9 +56,9 @@ def with_controller(groups: list[Group], controller: str) -> Group | None:
 
 
 def jail_parent(own: Group, *, is_guest: bool) -> str | None:
-    """Where a shim in `own` may create groups with limits; None if systemd has delegated nothing to it.
+    """The directory in which a shim in group `own` may create groups with limits; None if systemd delegated none.
 
-    `is_guest`: for a process of another node, not for one that is at home behind its deputy.
+    `is_guest`: true for a process of another node, false for a local guest.
     """
     parent = os.path.dirname(own.path)
     if (name := systemd_scopes.guests_scope_of(os.path.basename(parent))) is not None:
@@ -70,7 +70,7 @@ def jail_parent(own: Group, *, is_guest: bool) -> str | None:
 
 
 def leave_service() -> None:
-    """Move the caller to where no stop of the daemon's service, and no end of a login, reaches it.  Raises OSError."""
+    """Move the caller to a cgroup that outlives the daemon's service and any login session.  Raises OSError."""
     if systemd_scopes.has_systemd():
         _enter_scopes()
         return
@@ -111,7 +111,8 @@ def _move(pid: int, path: str) -> None:
 def find_groups(*names: str) -> list[str]:
     """Every group with one of these names, in all hierarchies, children before their parents.
 
-    A guest outlives the daemon that took it in, whose release and whose groups may have been others than ours.
+    Searches everywhere, because a guest outlives the daemon that accepted it, which may have been of another release or
+    in other groups.
     """
     points = dict.fromkeys(group.mount_point for group in groups_of())
     return [path for point in points for path in subgroups(point) if os.path.basename(path) in names]
@@ -162,7 +163,7 @@ def write_file(group: str, name: str, value: object) -> None:
 
 
 def read_words(group: str, name: str) -> list[str]:
-    """The words in one of a group's files; none where its controller is off, or the group is gone."""
+    """The words in one of a group's files; empty if its controller is off or the group is gone."""
     try:
         with open(os.path.join(group, name), encoding="ascii") as file:
             return file.read().split()

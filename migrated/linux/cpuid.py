@@ -1,6 +1,6 @@
-"""Asking this machine's processor by CPUID and XGETBV, as programs do.
+"""Identifies this machine's processor with the CPUID and XGETBV instructions, as programs do.
 
-/proc/cpuinfo would not serve: its flags depend on the kernel's version, and it has no XSAVE layout.
+/proc/cpuinfo is not enough: its flags depend on the kernel's version, and it has no XSAVE layout.
 """
 
 from __future__ import annotations

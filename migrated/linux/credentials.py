@@ -12,7 +12,7 @@ from migrated.linux import syscalls
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """Whose rights the file server has: numeric ids, supplementary groups."""
+    """The numeric user id, group id and supplementary groups with which files are accessed."""
 
     uid: int
     gid: int
@@ -21,7 +21,7 @@ class Credentials:
 
 @contextlib.contextmanager
 def acting_as(user: Credentials) -> Iterator[None]:
-    """This thread alone has the rights of `user`.  Never await in it."""
+    """Give the calling thread alone the rights of `user` for the duration of the block.  Never await inside it."""
     if user.uid == 0:
         yield
         return

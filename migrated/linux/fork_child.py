@@ -1,7 +1,7 @@
-"""Processes that a shim forks for one blocking job: the page stream and the file server.
+"""Child processes that a shim forks for one blocking job, such as the page stream or the file server.
 
-A child closes every descriptor it does not need (a kept copy of a pipe would hide its end), dies with the shim,
-and ends by its exit status only; nothing of the shim's event loop runs in it.
+A child closes every descriptor it does not need (a stray copy of a pipe's end would prevent end-of-file), dies with the
+shim, and reports its result only by its exit status.  The shim's event loop never runs in it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Child:
         self.status: int | None = None
 
     async def wait(self, timeout_s: float) -> int:
-        """Exit status, or minus the signal that ended it.  Raises TimeoutError."""
+        """Wait for the child and return its exit status, or minus the signal that killed it.  Raises TimeoutError."""
         async with asyncio.timeout(timeout_s):
             while not self.ended():
                 await asyncio.sleep(_POLL_S)
@@ -38,7 +38,7 @@ class Child:
         return self.status
 
     def ended(self) -> bool:
-        """Reap it if it has ended."""
+        """Whether the child has ended; reaps it if so."""
         if self.status is None:
             try:
                 pid, status = os.waitpid(self.pid, os.WNOHANG)
@@ -50,7 +50,7 @@ class Child:
         return self.status is not None
 
     def kill(self, after_s: float = 0.0) -> None:
-        """End it, unless it has ended by itself `after_s` from now, and reap it.  Blocks."""
+        """Give the child `after_s` to exit, then kill it, and reap it.  Blocks."""
         end_s = time.monotonic() + after_s
         while time.monotonic() < end_s and not self.ended():
             time.sleep(_POLL_S)

@@ -1,7 +1,7 @@
-"""Forking with a chosen PID, in a namespace where nobody else forks meanwhile.
+"""Forking with a chosen PID, in a PID namespace in which no other process forks at the same time.
 
-The numbers come from home, so a parent, a session leader and a group must get exactly theirs, and our own
-helpers (CRIU among them) must stay clear of all that the images use.
+The PIDs come from home.  The placeholders for the parent, the session leader and the group leader must get exactly
+theirs, and our own helpers, including CRIU, must avoid every PID that the images use.
 """
 
 from __future__ import annotations
@@ -11,18 +11,16 @@ import os
 import random
 from collections.abc import Callable
 
-HELPER_RUN = 64  # how many numbers a restore or dump may use for itself
+HELPER_RUN = 64  # how many PIDs a restore or dump may use for its own processes
 _CHILDREN = 4096
 _NEAR_THE_MIDDLE = (0.35, 0.65)
 _FIRST_HELPER_ID = 400
-_EVERYWHERE = 32768  # lower numbers may be given out by every kernel that the guest may go on to
+_DEFAULT_PID_MAX = 32768  # the default pid_max: lower PIDs should be valid on any later host
 _NS_LAST_PID = "/proc/sys/kernel/ns_last_pid"
 
 
 def fork_as(pid: int) -> int:
-    """Fork a child with exactly this PID. Returns 0 in the child; OSError when the number is taken or too
-    high.
-    """
+    """Fork a child with exactly this PID.  Returns 0 in the child.  Raises OSError if the PID is taken or too high."""
     _set_next(pid)
     parent = os.getpid()
     child = os.fork()
@@ -36,7 +34,7 @@ def fork_as(pid: int) -> int:
 
 
 def keep_clear_of(taken: set[int], wanted: int = 0) -> None:
-    """Have the next children get PIDs from a run of numbers without any of `taken`, if possible from `wanted` on."""
+    """Make the next children get PIDs from a run that avoids `taken`, starting at `wanted` if possible."""
     limit = _limit()
     start = max((one + 1 for one in taken if wanted <= one < wanted + _CHILDREN), default=wanted)
     is_free = 0 < wanted <= start <= min(limit, wanted + _CHILDREN) - HELPER_RUN
@@ -44,10 +42,10 @@ def keep_clear_of(taken: set[int], wanted: int = 0) -> None:
 
 
 def unused_here() -> range:
-    """Numbers that no process of this namespace has, nor gets soon: for children that are born elsewhere.
+    """A range of PIDs that this namespace neither uses nor will use soon, for children forked on the host.
 
-    Who signals one of them by mistake, as it has ended meanwhile, then reaches nobody.  They begin by chance, so
-    that those of two families, which may come home with them, are not the same.
+    A signal sent to such a child after it has ended then reaches no other process.  The start is random, so that two
+    trees, which may both come home with their children, get different ranges.
     """
     limit = _limit()
     with open(_NS_LAST_PID, encoding="ascii") as file:
@@ -57,7 +55,7 @@ def unused_here() -> range:
 
 
 def fork_clear_of(taken: set[int], wanted: int = 0) -> Callable[[], int]:
-    """A fork whose children get such PIDs."""
+    """Return a fork function that calls `keep_clear_of` first."""
 
     def fork() -> int:
         keep_clear_of(taken, wanted)
@@ -67,10 +65,10 @@ def fork_clear_of(taken: set[int], wanted: int = 0) -> Callable[[], int]:
 
 
 def free_run(taken: set[int], limit: int, share: float = 0.5) -> int:
-    """The start of HELPER_RUN numbers below `limit`: after this `share` of the widest gap that `taken` leaves.
+    """The first of HELPER_RUN free PIDs below `limit`, at this `share` of the widest gap in `taken`.
 
-    The guest's own children get the numbers that follow. They must be far from the guest's, near which home gives out
-    its next ones: the guest would take a process at home for a child of its own that has ended.
+    The guest's children get the PIDs that follow.  These must be far from the guest's own PID, near which home assigns
+    its next ones.  Otherwise the guest could mistake a process at home for a child of its own that has ended.
     """
     edges = [_FIRST_HELPER_ID - 1, *sorted(one for one in taken if _FIRST_HELPER_ID <= one < limit), limit]
     width, start = max((after - before, before + 1) for before, after in itertools.pairwise(edges))
@@ -78,9 +76,9 @@ def free_run(taken: set[int], limit: int, share: float = 0.5) -> int:
 
 
 def _limit() -> int:
-    """The first number that is not given out by every kernel."""
+    """The exclusive upper limit for PIDs: this kernel's pid_max, or the default if that is lower."""
     with open("/proc/sys/kernel/pid_max", encoding="ascii") as file:
-        return min(int(file.read()), _EVERYWHERE)
+        return min(int(file.read()), _DEFAULT_PID_MAX)
 
 
 def _set_next(pid: int) -> None:

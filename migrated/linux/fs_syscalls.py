@@ -1,6 +1,6 @@
-"""System calls that Python's os module lacks, by ctypes.
+"""File system calls that Python's os module lacks, through ctypes.
 
-Owns: mounts (mount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
+Covers mounts (mount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
 utimensat, getdents64, fstatfs, setfsuid, setfsgid, getxattr, inotify, file handles and quotactl_fd.
 Each wrapper raises OSError with the kernel's errno; none of them keeps state or decides anything.
 """
@@ -64,7 +64,7 @@ _BTRFS_FS_INFO: Final = 0x8400941F  # linux/btrfs.h
 _BTRFS_INFO: Final = struct.Struct("=16x16s992x")
 _TIMESPECS: Final = struct.Struct("=qqqq")
 MODIFY, ATTRIB, MOVED, CREATE, DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
-WISHES: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # and only directories
+WISHES: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # IN_ONLYDIR
 
 
 def _check(result: int, what: str) -> int:
@@ -87,7 +87,7 @@ def umount(target: str, flags: int = MNT_DETACH) -> None:
 
 
 def clone_tree(path: str) -> int:
-    """Descriptor of a copy, not yet attached anywhere, of everything mounted at and below `path` (open_tree(2))."""
+    """A descriptor for a detached copy of all mounts at and below `path` (open_tree(2))."""
     flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
     return _check(libc.syscall(_l(_SYS_OPEN_TREE), _l(_AT_FDCWD), _s(os.fsencode(path)), _l(flags)), path)
 
@@ -100,7 +100,7 @@ def attach_tree(tree_fd: int, target: str) -> None:
 
 
 def pivot_root_here() -> None:
-    """Make the working directory, a mount point, the root; what was mounted before is detached (pivot_root(2))."""
+    """Make the working directory, which must be a mount point, the root, and detach the old root (pivot_root(2))."""
     _check(libc.pivot_root(b".", b"."), "pivot_root")
     umount(".", MNT_DETACH)
 
@@ -142,20 +142,20 @@ def getdents(fd: int, buffer: ctypes.Array[ctypes.c_char]) -> int:
 
 
 def file_system_type(fd: int) -> int:
-    """The magic number that fstatfs(2) gives."""
+    """The file system's magic number, from fstatfs(2)."""
     words = (_ul * _STATFS_WORDS)()
     _check(libc.fstatfs(fd, words), "fstatfs")
     return int(words[0])
 
 
 def set_fs_ids(uid: int, gid: int) -> None:
-    """Identity that new files get. The kernel silently ignores what this process may not be."""
+    """Set the file system user and group, which own new files.  The kernel silently ignores a forbidden id."""
     libc.setfsgid(gid)
     libc.setfsuid(uid)
 
 
 def keep_capabilities(mask: int) -> None:
-    """Give up every capability of this thread but those of `mask` (bits below 32), for good (capset(2))."""
+    """Permanently drop every capability of this thread except those in `mask` (bits below 32), by capset(2)."""
     head = struct.pack("=Ii", _CAPABILITY_VERSION_3, 0)
     sets = struct.pack("=6I", mask, mask, 0, 0, 0, 0)  # effective, permitted, inheritable, and their upper halves
     _check(libc.capset(head, sets), "capset")
@@ -177,7 +177,7 @@ def inotify_rm_watch(fd: int, number: int) -> None:
 
 
 def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
-    """Number of the watch, mask and name of each event that waits; `fd` does not block."""
+    """Read all queued events from the non-blocking `fd`: watch descriptor, mask and name of each."""
     while True:
         try:
             data = os.read(fd, _EVENTS_BYTES)
@@ -186,11 +186,11 @@ def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
         for number, mask, _, name in _events_in(data):
             yield number, mask, name
         if len(data) < _EVENTS_BYTES // 2:
-            return  # there was room for more
+            return  # a short read: the queue is empty
 
 
 def waiting_inotify_events(fd: int) -> Iterator[tuple[int, int, int, bytes]]:
-    """The same with the cookie before the name, of a descriptor that may be one that blocks."""
+    """Read the queued events from an `fd` that may be blocking: watch descriptor, mask, cookie and name of each."""
     size = waiting_bytes(fd)
     return _events_in(os.read(fd, size) if size else b"")
 
@@ -204,19 +204,19 @@ def _events_in(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
 
 
 def waiting_bytes(fd: int) -> int:
-    """FIONREAD."""
+    """The number of bytes ready to be read (FIONREAD)."""
     return int(struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))[0])
 
 
 def long_attribute(path: str, name: str) -> bytes:
-    """getxattr(2), once: the os module asks again when the value is longer than it has guessed."""
+    """getxattr(2) in a single call.  os.getxattr calls again when the value is longer than it has guessed."""
     value = ctypes.create_string_buffer(_ATTRIBUTE_BYTES)
     size = _check(libc.getxattr(os.fsencode(path), name.encode(), value, len(value)), path)
     return value.raw[:size]
 
 
 def handle_of(fd: int) -> tuple[int, bytes]:
-    """name_to_handle_at(2): kind and handle."""
+    """name_to_handle_at(2): the handle's type and bytes."""
     packed = ctypes.create_string_buffer(_HANDLE.pack(_HANDLE_BYTES, 0) + bytes(_HANDLE_BYTES))
     _check(libc.name_to_handle_at(fd, b"", packed, ctypes.byref(_i()), _AT_EMPTY_PATH), "name_to_handle_at")
     size, kind = _HANDLE.unpack_from(packed)
@@ -238,7 +238,7 @@ def may_have_quotas(fd: int) -> bool:
 
 
 def _has_quota_groups(fd: int) -> bool:
-    """Whether it is on a btrfs with quotas, of which quotactl knows nothing; true as well where /sys does not tell."""
+    """Whether the file is on a btrfs with quotas, which quotactl does not report.  Also true if /sys cannot tell."""
     try:
         (name,) = _BTRFS_INFO.unpack(fcntl.ioctl(fd, _BTRFS_FS_INFO, bytes(_BTRFS_INFO.size)))
     except OSError:

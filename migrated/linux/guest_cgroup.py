@@ -1,8 +1,8 @@
-"""The cgroup a guest and its descendants live in, so that all of them can be stopped without being told.
+"""The freezer cgroup of a guest and its descendants, which stops them all without a signal that they could notice.
 
-Version 2 where it is mounted, the freezer of version 1 otherwise; below the jail's limits (version 2) or the
-supervisor's own cgroup. Only processes of the guest are ever put in: CRIU and the jail's own must go on while it is
-frozen.
+It uses version 2 where that is mounted, and otherwise the freezer of version 1.  The group lies below the jail's limits
+(version 2) or below the supervisor's own cgroup.  Only the guest's processes are put into it: CRIU and the jail's own
+processes must keep running while it is frozen.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from migrated.linux.cgroups import find_groups, groups_of, remove_group, remove_
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 
 _PREFIX = "openmosix-guest-"
-_LOOK_S = 0.001
+_POLL_S = 0.001
 
 
 class GuestCgroup:
-    """One cgroup directory, made by `create`."""
+    """The freezer cgroup of one guest.  Made by `create`."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -29,8 +29,9 @@ class GuestCgroup:
 
     @classmethod
     def create(cls, mid: str, below: str | None = None) -> GuestCgroup:
-        """Make the cgroup of the guest `mid`, in the group `below` if one is given. OSError when this node has no
-        writable freezer.
+        """Create the cgroup of the guest `mid`, inside the group `below` if one is given.
+
+        Raises OSError if this node has no writable freezer.
         """
         for parent in [below] if below else _parents():
             path = os.path.join(parent, _PREFIX + mid)
@@ -44,35 +45,33 @@ class GuestCgroup:
         raise OSError("no cgroup on this node can freeze processes")
 
     def freeze(self, timeout_s: float) -> None:
-        """Stop all of it; returns when it stands still. MosixError "timeout" when it does not (it is thawed
-        then).
-        """
+        """Freeze all processes and wait until they are frozen.  On timeout, thaws them and raises MosixError."""
         self.hold()
         end_s = time.monotonic() + timeout_s
         while not self.is_frozen:
             if time.monotonic() > end_s:
                 self.thaw()
                 raise MosixError("timeout", f"The guest in {self.path} could not be stopped.", EXIT_TIMEOUT)
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
     def hold(self) -> None:
-        """Have all of it stop, at the latest when it would go on from a wait of its own; does not wait for that."""
+        """Start freezing and return at once.  A process in an uninterruptible wait freezes when that wait ends."""
         self._write("1" if self._version_2 else "FROZEN")
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Let the processes run again."""
         self._write("0" if self._version_2 else "THAWED")
 
     def kill(self) -> None:
-        """End all of it; who is stopped does nothing more before it dies."""
+        """Kill all processes.  A frozen one executes nothing more before it dies."""
         for pid in self.members():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         with contextlib.suppress(OSError):  # the group is gone already
-            self.thaw()  # version 1 does not let a stopped process die
+            self.thaw()  # in version 1 a frozen process cannot die
 
     def members(self) -> list[int]:
-        """The PIDs in it, as this host counts them."""
+        """The PIDs in the group, in this host's PID namespace."""
         try:
             with open(f"{self.path}/cgroup.procs", "rb", buffering=0) as file:
                 return [int(word) for word in file.read().split()]
@@ -85,10 +84,10 @@ class GuestCgroup:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether all of it stands still."""
-        name, said = ("cgroup.events", "frozen 1") if self._version_2 else ("freezer.state", "FROZEN")
+        """Whether all processes in the group are frozen."""
+        name, frozen_text = ("cgroup.events", "frozen 1") if self._version_2 else ("freezer.state", "FROZEN")
         with open(os.path.join(self.path, name), encoding="ascii") as file:
-            return said in file.read()
+            return frozen_text in file.read()
 
     def _write(self, state: str) -> None:
         name = "cgroup.freeze" if self._version_2 else "freezer.state"
@@ -97,7 +96,7 @@ class GuestCgroup:
 
 
 def end(mid: str, timeout_s: float) -> bool:
-    """Thaw and remove the cgroup of a guest whose supervisor died: only then can what was frozen die. Blocks."""
+    """Kill a guest whose supervisor has died, and remove its cgroups.  Thaws it, or it could not die.  Blocks."""
     paths = find_groups(_PREFIX + mid, _JAIL_PREFIX + mid)
     for path in paths:
         if os.path.basename(path).startswith(_PREFIX):

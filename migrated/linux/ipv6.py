@@ -22,7 +22,7 @@ WITHOUT_IPV6 = b"".join(
         (_RETURN, _RETURN_ERRNO | errno.EAFNOSUPPORT, 0),
     )
 )
-"""The beginning of a seccomp filter: socket(AF_INET6) fails as on such a kernel, all else goes on to what follows.
+"""A seccomp filter prefix: socket(AF_INET6) fails with EAFNOSUPPORT, and other calls fall through to the rest.
 
 A guest whose home has no IPv6 then falls back to IPv4 as it would there, and opens no socket that could not come home.
 """

@@ -1,7 +1,7 @@
 """What this machine's kernel offers: the requirements of migration, and the optional features.
 
-Everything that Linux 6.1 has is taken for granted elsewhere.  Each newer feature that is used has an entry in
-`Feature`, is probed once per process, and has a fallback; docs/KERNELS.md lists them.  Changes nothing on the machine.
+The rest of the code assumes everything that Linux 6.1 has.  Each newer feature in use has an entry in `Feature`, is
+probed once per process, and has a fallback; docs/admin/requirements.md lists them.  Changes nothing on the machine.
 
 For tests, an empty file `features-off/NAME` in the run directory makes the node behave as if its kernel lacked that
 feature.  Only root can create it.
@@ -45,18 +45,18 @@ _BUILD_OPTIONS: Final = {
     "self/ns/net": ("network namespaces", "CONFIG_NET_NS"),
     "self/ns/time": ("time namespaces", "CONFIG_TIME_NS"),
 }
-"""By the file below /proc that exists only with the option."""
+"""The required kernel build options, by a file below /proc that exists only with the option."""
 _DEVICES: Final = {"fuse": "fuse", "net/tun": "tun"}
-"""The module behind each file below /dev."""
+"""The required device files below /dev, and the kernel module that provides each."""
 
 
 class Feature(enum.Enum):
-    """Features newer than OLDEST_KERNEL.  The value is the name of the switch."""
+    """Features newer than OLDEST_KERNEL.  The value is the name of the file that switches the feature off."""
 
     EVENTFD_SEMAPHORE_INFO = "eventfd-semaphore-info"
     """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore."""
     PAGEMAP_SCAN = "pagemap-scan"
-    """6.7: PAGEMAP_SCAN finds the pages in use without a look at each of the others."""
+    """6.7: PAGEMAP_SCAN finds the pages in use without reading an entry for every page."""
     DROPPABLE_MAPPINGS = "droppable-mappings"
     """6.11: MAP_DROPPABLE, in which glibc 2.41 keeps the state of getrandom(3)."""
     GUARD_REGION_SCAN = "guard-region-scan"
@@ -77,12 +77,12 @@ class FuseFeature(enum.Enum):
 
 
 def has(feature: Feature) -> bool:
-    """Whether the kernel has it and it is not switched off.  Raises OSError if the first probe cannot be made."""
+    """Whether the kernel has the feature and it is not switched off.  Raises OSError if the probe cannot be made."""
     return _probed(feature) and not is_switched_off(feature)
 
 
 def is_switched_off(feature: Feature | FuseFeature) -> bool:
-    """Whether a test has switched it off on this node."""
+    """Whether a test has switched the feature off on this node."""
     return os.path.exists(Paths.from_environment().run_dir / SWITCH_DIRECTORY / feature.value)
 
 

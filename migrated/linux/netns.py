@@ -11,7 +11,7 @@ from migrated.linux import syscalls
 
 @contextlib.contextmanager
 def inside(namespace: int) -> Iterator[None]:
-    """Be in another network namespace, this thread alone: sockets opened there stay there.  Never await in it."""
+    """Run the block with this thread in another network namespace, where new sockets stay.  Never await inside it."""
     own = open_current()
     try:
         syscalls.set_namespace(namespace, syscalls.CLONE_NEWNET)

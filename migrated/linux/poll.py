@@ -1,4 +1,4 @@
-"""Which files can be read, for descriptors of any number: select(2) knows the first 1024 only."""
+"""Waiting until descriptors are readable.  Avoids select(2), which handles only the first 1024."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _File = TypeVar("_File", int, socket.socket)
 
 
 def readable(files: Sequence[_File], timeout_s: float | None = None) -> list[_File]:
-    """Those that can be read at once, or have ended; blocks until there is one, at most `timeout_s`."""
+    """The files that are readable or at end-of-file.  Blocks until there is one, at most `timeout_s`."""
     poll = select.poll()
     for file in files:
         poll.register(file, select.POLLIN)
@@ -21,7 +21,7 @@ def readable(files: Sequence[_File], timeout_s: float | None = None) -> list[_Fi
 
 
 async def until_readable(fd: int) -> None:
-    """Return when it can be read, or has ended.  May be cancelled."""
+    """Wait until `fd` is readable or at end-of-file.  May be cancelled."""
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(fd, ready.set)
     try:

@@ -28,14 +28,14 @@ _ARGUMENTS: Final = slice(45, 47)
 
 
 class _Title:
-    """That of this process; a fork inherits it.  The place is read once: a jail's /proc does not show every helper."""
+    """This process's title, which a fork inherits.  Its address is read once: a jail's /proc omits some helpers."""
 
     start, end = map(int, read_stat_line("self")[1][_ARGUMENTS])
     subject = ""
 
 
 def set_title(role: str, subject: str | None = None) -> None:
-    """Call this process om-`role`.  `subject` says whom it works for; None keeps what its parent has said."""
+    """Rename this process to om-`role`.  `subject` says what it works for; None keeps the inherited subject."""
     if subject is not None:
         _Title.subject = subject
     libc.prctl(_PR_SET_NAME, (PREFIX + role).encode(), 0, 0, 0)

@@ -1,7 +1,7 @@
-"""Parsers for the files of /proc/PID that this layer needs too: stat, status, fdinfo, mountinfo and cgroup.
+"""Parsers for stat, status, fdinfo, mountinfo and cgroup in /proc/PID, which `migrated.linux` itself needs.
 
 The other files are parsed in `migrated.probe`.  Every reader raises OSError, and its caller decides what that means.
-Source: proc_pid_stat(5) and the pages beside it.
+Source: proc_pid_stat(5) and the related pages.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def file_position(task: Task, fd: int | str) -> int:
 
 
 def fields_of(lines: Iterable[str]) -> dict[str, str]:
-    """Lines of the form "name: value", by name.  Of several with one name the last counts."""
+    """Parse lines of the form "name: value".  If a name repeats, the last value counts."""
     pairs = (line.split(":", 1) for line in lines if ":" in line)
     return {name: value.strip() for name, value in pairs}
 

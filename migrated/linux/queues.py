@@ -1,4 +1,4 @@
-"""The kernel's queues of a pipe or socket: their fill, and dropping a connection."""
+"""The number of bytes queued in a pipe or socket, and disconnecting a socket."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from migrated.linux.libc import libc
 
 
 def unread_bytes(file: socket.socket | int) -> int:
-    """How much can be read at once, also from a pipe."""
+    """The number of bytes that can be read from a socket or pipe without blocking."""
     return _count(file, termios.FIONREAD)
 
 
 def unsent_bytes(file: socket.socket | int) -> int:
-    """How much of what was written to a socket its other end has still to take."""
+    """The number of bytes written to a socket that its peer has not yet taken."""
     return _count(file, termios.TIOCOUTQ)
 
 
@@ -27,7 +27,7 @@ def _count(file: socket.socket | int, queue: int) -> int:
 
 
 def connect_to_nobody(sock: socket.socket) -> None:
-    """connect(2) with AF_UNSPEC, which the socket module does not know.  Raises OSError."""
-    nobody = ctypes.create_string_buffer(16)
-    if libc.connect(sock.fileno(), nobody, 16):
+    """Disconnect a socket by connect(2) with AF_UNSPEC, which the socket module cannot do.  Raises OSError."""
+    unspecified = ctypes.create_string_buffer(16)
+    if libc.connect(sock.fileno(), unspecified, 16):
         raise OSError(ctypes.get_errno(), "a socket keeps its peer")

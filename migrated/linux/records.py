@@ -1,4 +1,4 @@
-"""Reading the versioned JSON records that outlive a daemon: the journal's and those of guests."""
+"""Reading the versioned JSON records that outlive a daemon: journal records and guest records."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Final, TypeVar
 import msgspec
 
 FIRST_VERSION: Final = 1
-"""That of release 0.1.0, whose records name none."""
+"""The version of release 0.1.0, whose records have no version field."""
 _Record = TypeVar("_Record")
 
 
 class UnreadableRecord(Exception):
-    """The file exists, but says nothing that this release can use.  It is no evidence that its process has ended."""
+    """The record exists, but this release cannot read it.  That does not mean that its process has ended."""
 
     def __init__(self, path: Path, why: str) -> None:
         super().__init__(f"{path} cannot be read: {why}")

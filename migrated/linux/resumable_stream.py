@@ -1,8 +1,8 @@
-"""A TLS byte stream that goes on over a new connection when the old one is reset or times out.
+"""A TLS byte stream that resumes over a new connection when the old one is reset or times out.
 
-Nothing is acknowledged.  The socket buffers of both ends are capped, so the bytes that can be lost with a connection
-are always among the last RETAINED_BYTES sent, and those are kept.  Over a new connection both ends state how many bytes
-they have sent and received, and exchange the difference; then the stream goes on as if nothing had happened.
+There are no acknowledgements.  The socket buffers of both ends are capped, so the bytes that a broken connection can
+lose are always among the last RETAINED_BYTES sent, which the sender keeps.  On a new connection both ends state how
+many bytes they have sent and received, and resend the difference.  The caller notices only the delay.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from migrated.linux.buffers import buffer
 from omprotocol.timeouts import scaled
 
 _SOCKET_BUFFER_BYTES: Final = 512 << 10
-"""The kernel doubles it."""
+"""The size requested for each socket buffer.  The kernel doubles it."""
 RETAINED_BYTES: Final = 6 * _SOCKET_BUFFER_BYTES
-"""A send buffer, a receive buffer, and as much again as margin for what the kernel and TLS hold beyond them."""
+"""How much sent data is kept: a send buffer, a receive buffer, and a margin for what the kernel and TLS hold."""
 EXCHANGE_TIMEOUT_S: Final = scaled(20.0)
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _TOTALS: Final = struct.Struct("!QQ")
@@ -29,15 +29,15 @@ _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteEr
 
 
 class StreamLost(OSError):
-    """The stream cannot go on: the other end is gone for good, or needs bytes that are no longer kept."""
+    """The stream cannot resume: the peer is gone for good, or needs bytes that are no longer kept."""
 
 
 class ResumableStream:
-    """The part of a socket's interface that MFS uses.  Its descriptor keeps its number.
+    """A resumable stream with the socket methods that MFS uses.  Its descriptor number survives a reconnect.
 
-    A call that finds the connection broken blocks until there is another one, even on a non-blocking stream.  After any
-    call, `pending` may be true without the descriptor being readable.  `reconnect` returns a new connection to the same
-    peer or raises StreamLost.  Exactly one end `leads`.
+    A method that finds the connection broken blocks until there is a new one, even on a non-blocking stream.  After any
+    call, `pending` may be true although the descriptor is not readable.  `reconnect` returns a new connection to the
+    same peer or raises StreamLost.  Exactly one end `leads`, that is, resends first.
     """
 
     def __init__(self, connection: ssl.SSLSocket, reconnect: Callable[[], ssl.SSLSocket], *, leads: bool) -> None:
@@ -53,11 +53,11 @@ class ResumableStream:
         self._recovered = memoryview(b"")
 
     def fileno(self) -> int:
-        """For poll(2)."""
+        """The descriptor to poll."""
         return self._fd
 
     def pending(self) -> int:
-        """Bytes that can be received although poll(2) does not say so."""
+        """The number of buffered bytes, which poll(2) does not report."""
         return len(self._recovered) or self._connection.pending()
 
     def settimeout(self, seconds: float | None) -> None:
@@ -66,11 +66,11 @@ class ResumableStream:
         self._connection.settimeout(seconds)
 
     def setsockopt(self, level: int, option: int, value: int) -> None:
-        """Of the present connection only."""
+        """Set an option on the current connection.  It is lost on a reconnect."""
         self._connection.setsockopt(level, option, value)
 
     def recv_into(self, room: memoryview) -> int:
-        """At least one byte.  Raises StreamLost, and when non-blocking what an SSLSocket raises then."""
+        """Receive at least one byte.  Raises StreamLost or, if it would block, the same errors as an SSLSocket."""
         while not self._recovered:
             try:
                 if count := self._connection.recv_into(room):
@@ -79,7 +79,7 @@ class ResumableStream:
             except _WOULD_BLOCK:
                 raise
             except OSError:
-                pass  # as the end of the connection
+                pass  # treated like end-of-file
             self._resume()
         count = min(len(room), len(self._recovered))
         room[:count], self._recovered = self._recovered[:count], self._recovered[count:]
@@ -92,7 +92,7 @@ class ResumableStream:
         self._recovered = memoryview(bytes(first) + self._recovered)
 
     def send(self, data: bytes | memoryview) -> int:
-        """How many bytes were taken.  Raises as `recv_into`."""
+        """Send data and return the number of bytes accepted.  Raises like `recv_into`."""
         while True:
             try:
                 count = self._connection.send(data)
@@ -105,7 +105,7 @@ class ResumableStream:
                 return count
 
     def sendall(self, data: bytes | memoryview) -> None:
-        """On a blocking stream.  Raises StreamLost."""
+        """Send all of `data`.  The stream must be blocking.  Raises StreamLost."""
         rest = memoryview(data)
         while rest:
             rest = rest[self.send(rest) :]
@@ -123,7 +123,7 @@ class ResumableStream:
             self._sent += count
 
     def _resume(self) -> None:
-        with contextlib.suppress(OSError):  # it may be gone already; if not, this tells the other end
+        with contextlib.suppress(OSError):  # it may be closed already; if not, this notifies the peer
             self._connection.shutdown(socket.SHUT_RDWR)
         while True:
             connection = self._reconnect()
@@ -142,7 +142,7 @@ class ResumableStream:
         self._recovered = memoryview(bytes(self._recovered) + missed)
 
     def _exchange(self, connection: ssl.SSLSocket) -> bytearray:
-        """Send what the peer has missed and return what this end has; in turns, or both could wait for room."""
+        """Resend what the peer missed and return what this end missed.  The ends take turns to avoid a deadlock."""
         _cap_buffers(connection)
         connection.settimeout(EXCHANGE_TIMEOUT_S)
         connection.sendall(_TOTALS.pack(self._sent, self._received))
@@ -165,11 +165,11 @@ class ResumableStream:
 
 
 Stream = socket.socket | ResumableStream
-"""What MFS runs over."""
+"""The kinds of stream that MFS can run over."""
 
 
 def pending(stream: Stream) -> bool:
-    """Whether bytes can be received although poll(2) does not say so."""
+    """Whether the stream has buffered bytes, which poll(2) does not report."""
     return isinstance(stream, (ssl.SSLSocket, ResumableStream)) and stream.pending() > 0
 
 
@@ -177,7 +177,7 @@ def _cap_buffers(connection: socket.socket) -> None:
     for forced, plain in ((_SO_SNDBUFFORCE, socket.SO_SNDBUF), (_SO_RCVBUFFORCE, socket.SO_RCVBUF)):
         try:
             connection.setsockopt(socket.SOL_SOCKET, forced, _SOCKET_BUFFER_BYTES)
-        except PermissionError:  # a file server that has become its user; the system's limit may be lower
+        except PermissionError:  # a file server that has dropped root; the system's limit may be lower
             connection.setsockopt(socket.SOL_SOCKET, plain, _SOCKET_BUFFER_BYTES)
 
 

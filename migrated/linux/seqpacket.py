@@ -1,6 +1,4 @@
-"""Messages between the supervisor of a jail and its shepherd: one JSON object per SEQPACKET datagram, with
-descriptors beside it.
-"""
+"""Messages between a jail's supervisor and its subreaper: one JSON object, plus descriptors, per SEQPACKET packet."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Options of TCP, UDP and unix sockets that a program may have set, read from one and given to another.
+"""Copying the options that a program has set from one TCP, UDP or unix socket to another.
 
-Only what differs from a new socket is told, and of TCP's buffers only sizes that were set: others the kernel finds.
+Only options that differ from a new socket's are copied.  TCP buffer sizes are copied only if the program set them;
+otherwise the kernel tunes them.
 Sources: socket(7), tcp(7), ip(7), ipv6(7), unix(7).
 """
 
@@ -18,7 +19,7 @@ _Name = tuple[int, int]
 
 _TIMESTAMP, _TIMESTAMP_NS, _LOCKED_BUFFERS = 29, 35, 72
 _BUFFERS = {(socket.SOL_SOCKET, socket.SO_SNDBUF): (1, 32), (socket.SOL_SOCKET, socket.SO_RCVBUF): (2, 33)}
-"""Of each its bit in SO_BUF_LOCK, and the option by which root sets it beyond this node's limit."""
+"""For each buffer size: its bit in SO_BUF_LOCK, and the option with which root can exceed this node's limit."""
 _OF_ALL = (
     *(socket.SO_BROADCAST, socket.SO_KEEPALIVE, socket.SO_LINGER, socket.SO_OOBINLINE, socket.SO_PRIORITY),
     *(socket.SO_RCVTIMEO, socket.SO_SNDTIMEO, socket.SO_REUSEADDR, _TIMESTAMP, _TIMESTAMP_NS),
@@ -28,7 +29,7 @@ _OF_TCP = (
     *(socket.TCP_KEEPCNT, socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_USER_TIMEOUT),
     *(socket.TCP_NODELAY, socket.TCP_CORK, socket.TCP_NOTSENT_LOWAT, socket.TCP_CONGESTION),
 )
-# By number: whether it is told where a datagram came in, and what became of those it has sent; MTU_DISCOVER, RECVTTL.
+# The numbers are PKTINFO, RECVERR, MTU_DISCOVER and (for IPv4) RECVTTL.
 _OF_IP = (socket.IP_TOS, socket.IP_TTL, 8, 11, 10, 12, socket.IP_RECVTOS)
 _OF_IP_6 = (socket.IPV6_TCLASS, socket.IPV6_UNICAST_HOPS, 49, 25, 23, socket.IPV6_RECVHOPLIMIT, socket.IPV6_RECVTCLASS)
 _OF_UDP = (socket.IP_MULTICAST_TTL, socket.IP_MULTICAST_LOOP)
@@ -42,8 +43,8 @@ _NUMBER = struct.Struct("i")
 
 
 def read_options(sock: socket.socket) -> list[Option]:
-    """Those that are not as in a new one; none for sockets of other kinds.  Raises OSError."""
-    values = {name: (sock.getsockopt(*name, _VALUE_BYTES), usual) for name, usual in _usual(sock).items()}
+    """The options that differ from a new socket's; empty for other kinds of socket.  Raises OSError."""
+    values = {name: (sock.getsockopt(*name, _VALUE_BYTES), usual) for name, usual in _defaults(sock).items()}
     return [
         (*name, value)
         for name, (value, usual) in values.items()
@@ -52,14 +53,14 @@ def read_options(sock: socket.socket) -> list[Option]:
 
 
 def set_options(sock: socket.socket, options: Iterable[Option], before: Iterable[Option] | None = None) -> None:
-    """Give a socket of the same kind what `read_options` has told.  Raises OSError.
+    """Apply the result of `read_options` to a socket of the same kind.  Raises OSError.
 
-    `before`: what that had told earlier; only what has changed since is given then.
+    `before`: an earlier result.  If it is given, only the options that have changed since are set.
     """
-    usual = {name: value for name, value in _usual(sock).items() if name not in _BUFFERS}
+    usual = {name: value for name, value in _defaults(sock).items() if name not in _BUFFERS}
     wanted = usual | {(level, number): value for level, number, value in options}
     earlier = {} if before is None else usual | {(level, number): value for level, number, value in before}
-    for name in _usual(sock):
+    for name in _defaults(sock):
         if name in wanted and wanted[name] not in (earlier.get(name), sock.getsockopt(*name, _VALUE_BYTES)):
             _set(sock, name, wanted[name])
 
@@ -72,7 +73,7 @@ def _set(sock: socket.socket, name: _Name, value: bytes) -> None:
             sock.setsockopt(*name, value)
     except OSError as error:
         if name != (socket.IPPROTO_TCP, socket.TCP_CONGESTION) or error.errno not in (errno.ENOENT, errno.EPERM):
-            raise  # but a kernel may lack another one's algorithm
+            raise  # tolerated: this kernel lacks or forbids the congestion control algorithm
 
 
 def _set_buffer(sock: socket.socket, name: _Name, size_bytes: int) -> None:
@@ -86,16 +87,16 @@ def _is_locked(sock: socket.socket, name: _Name) -> bool:
     return bool(sock.getsockopt(socket.SOL_SOCKET, _LOCKED_BUFFERS) & _BUFFERS[name][0])
 
 
-def _usual(sock: socket.socket) -> dict[_Name, bytes]:
+def _defaults(sock: socket.socket) -> dict[_Name, bytes]:
     is_known = sock.family in _OF_FAMILY and sock.type != socket.SOCK_RAW
     if sock.family == socket.AF_UNIX or (is_known and sock.proto in (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)):
-        return _of_a_new_one(sock.family, sock.type)
+        return _read_defaults(sock.family, sock.type)
     return {}
 
 
 @functools.cache
-def _of_a_new_one(family: int, kind: int) -> dict[_Name, bytes]:
-    """In the order in which they are to be set: the type of service changes the priority."""
+def _read_defaults(family: int, kind: int) -> dict[_Name, bytes]:
+    """The options of a new socket, in the order in which to set them: the type of service changes the priority."""
     levels: list[tuple[int, tuple[int, ...]]] = [(socket.SOL_SOCKET, (socket.SO_PASSCRED,))]
     if family != socket.AF_UNIX:
         level, common, of_udp = _OF_FAMILY[family]

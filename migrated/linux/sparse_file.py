@@ -10,7 +10,7 @@ CHUNK_BYTES = 256 * 1024
 
 
 def data_in(file: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
-    """Offset and bytes of all between `start` and `end` that is no hole, at most CHUNK_BYTES each.  Raises OSError."""
+    """Yield (offset, bytes) for the data from `start` to `end`, skipping holes, in chunks.  Raises OSError."""
     at = start
     while at < end:
         try:

@@ -1,7 +1,7 @@
-"""Starting the shims so that nothing of the daemon's end reaches them.
+"""Starting shims in such a way that the daemon's exit does not affect them.
 
-A shim has a session of its own, a cleared environment, absolute paths and no descriptor but its three; it is forked
-by a zygote that has its code loaded.  The daemon watches it by a pidfd.
+A shim has its own session, a cleared environment, absolute paths and only the three standard descriptors.  It is forked
+by a zygote that has its code loaded.  The daemon watches it through a pidfd.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ SHIM_NAMES = {name.removeprefix(process_title.PREFIX): name for name in process_
 """What the shims and the helpers they fork are called in ps, by role."""
 START_TIMEOUT_S = scaled(20.0)
 REFUSED = "refused"
-"""First word of a shim that will not work, before the reason."""
+"""The first word of a shim's reply when it refuses to work.  The reason follows."""
 IDENTITY = b"identity "
-"""Beginning of the request that the zygote make ready for TLS, which spares each shim 3 ms."""
+"""Prefix of the request that makes the zygote prepare for TLS, which saves each shim 3 ms."""
 LOOK_AGAIN = signal.SIGURG
-"""Tells a shim that a file of the daemon has changed; harmless for who does not listen yet."""
+"""Tells a shim that one of the daemon's files has changed.  Harmless to a shim that has no handler yet."""
 _PASSED_ON = (
     "OPENMOSIX_CRIU_DIR",
     "OPENMOSIX_SHIM_LOG",
@@ -44,13 +44,13 @@ _LINE_BYTES = 4096
 
 
 class Shims:
-    """The shims this daemon has started, by way of the zygote.  `identity` tells whose they will be."""
+    """The shims that this daemon has started through the zygote.  `identity` returns their TLS identity."""
 
     def __init__(self, identity: Callable[[], Identity] | None = None) -> None:
         self._identity = identity
         self._running: dict[int, int] = {}
         self._zygote: _Zygote | None = None
-        self._turn = asyncio.Lock()
+        self._fork_lock = asyncio.Lock()
 
     def prepare(self) -> None:
         """Start the zygote, so that the first shim need not wait for it.  Returns at once."""
@@ -60,9 +60,10 @@ class Shims:
                 self._zygote.requests.send(IDENTITY + msgspec.json.encode(self._identity()))
 
     async def start(self, name: str, specification: bytes, ended: Callable[[], None]) -> str:
-        """Start the shim `name` ("home" or "guest") and return its first line; `ended` is called when it is gone.
+        """Start the shim `name` ("home" or "guest") and return its first line of output.
 
-        Raises MosixError when it refuses, or says nothing within START_TIMEOUT_S: it is killed then.
+        `ended` is called when the shim has exited.  Raises MosixError if it refuses, or if it prints nothing within
+        START_TIMEOUT_S, in which case it is killed.
         """
         line, pid = b"", 0
         theirs_in, ours_in = os.pipe2(os.O_CLOEXEC)
@@ -89,13 +90,13 @@ class Shims:
                 with contextlib.suppress(ProcessLookupError):
                     signal.pidfd_send_signal(self._running[pid], signal.SIGKILL)
             raise MosixError("shim-failed", f"The {name} shim did not start: see the system log.", 255)
-        said = line.decode(errors="replace").strip()
-        if said.startswith(REFUSED):
-            raise MosixError.from_wire(json.loads(said.removeprefix(REFUSED)))
-        return said
+        reply_line = line.decode(errors="replace").strip()
+        if reply_line.startswith(REFUSED):
+            raise MosixError.from_wire(json.loads(reply_line.removeprefix(REFUSED)))
+        return reply_line
 
     async def _fork(self, name: str, descriptors: list[int]) -> int:
-        async with self._turn:
+        async with self._fork_lock:
             loop = asyncio.get_running_loop()
             self.prepare()
             assert self._zygote is not None
@@ -106,7 +107,7 @@ class Shims:
             return int(reply)
 
     def _drop_zygote(self) -> None:
-        """The next start makes a new one."""
+        """End the zygote.  The next `start` creates a new one."""
         if self._zygote is not None:
             self._zygote.end()
             self._zygote = None
@@ -126,13 +127,13 @@ class Shims:
         self.tell(pid, signal.SIGTERM)
 
     def tell(self, pid: int, signo: int) -> None:
-        """Send a signal to a shim that is being watched; to others nothing happens."""
+        """Send a signal to a shim that is being watched.  Does nothing for any other PID."""
         if pid in self._running:
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(self._running[pid], signo)
 
     def close(self) -> None:
-        """Stop watching; the shims go on."""
+        """End the zygote and stop watching.  The shims keep running."""
         self._drop_zygote()
         loop = asyncio.get_running_loop()
         for pidfd in self._running.values():
@@ -148,7 +149,7 @@ class Shims:
 
 
 class _Zygote:
-    """The zygote of this daemon: a cleared environment and nothing of ours but one socket."""
+    """This daemon's zygote process.  It has a cleared environment and takes its requests from one socket."""
 
     def __init__(self) -> None:
         self.requests, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -166,14 +167,14 @@ class _Zygote:
         theirs.close()
 
     def end(self) -> None:
-        """End and reap it; the shims go on."""
+        """Kill and reap the zygote.  The shims keep running."""
         self.requests.close()
         self._process.kill()
         self._process.wait()
 
 
 def answer_daemon(line: str) -> None:
-    """In a shim: say the line that `Shims.start` returns, and keep nothing of the daemon after that."""
+    """In a shim: print the line that `Shims.start` returns, then close the pipes to the daemon."""
     print(line, flush=True)
     null = os.open("/dev/null", os.O_RDWR)
     for number in (0, 1):
@@ -182,7 +183,7 @@ def answer_daemon(line: str) -> None:
 
 
 async def _first_line(fd: int) -> bytes:
-    """One line of the pipe `fd`; empty at its end."""
+    """Read one line from the pipe `fd`; empty if no complete line arrives."""
     os.set_blocking(fd, False)
     line = b""
     while not line.endswith(b"\n") and len(line) < _LINE_BYTES:

@@ -1,9 +1,8 @@
-"""System calls that Python 3.11 has no function for: namespaces, mounts, process control, descriptors of
-others.
+"""System calls that Python 3.11 lacks: namespaces, mounts, process control, and other processes' descriptors.
 
-Thin and synchronous: each function is one call and raises OSError with the errno and the thing it was done
-to. The library is the C library already loaded with the interpreter, so nothing here opens a file after
-import; that matters in the jail, where the file system no longer is this node's own.
+The wrappers are thin and synchronous, and raise OSError with the errno and the object of the call.  They use the C
+library that the interpreter has already loaded, so nothing here loads a file after import.  That matters in the jail,
+where the file system is no longer this node's own.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ MS_SLAVE = 1 << 19
 MNT_DETACH = 2
 
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
-_SYS_PIVOT_ROOT = 155  # x86-64, as the whole deputy is
+_SYS_PIVOT_ROOT = 155  # x86-64 numbers; the deputy supports no other architecture
 _SYS_PIDFD_GETFD = 438
 _SYS_SECCOMP = 317
 _SYS_NEWFSTATAT, _SYS_STATX, _SYS_OPENAT2 = 262, 332, 437
@@ -62,13 +61,15 @@ def unshare(flags: int) -> None:
 
 
 def set_namespace(fd: int, kind: int) -> None:
-    """Put the calling thread into the namespace behind `fd`, of the kind CLONE_NEW..."""
+    """Move the calling thread into the namespace that `fd` refers to.  `kind` is a CLONE_NEW* flag."""
     _check(libc.setns(ctypes.c_int(fd), ctypes.c_int(kind)), f"setns {kind:#x}")
 
 
 def set_effective_ids(uid: int, gid: int, groups: tuple[int, ...]) -> None:
-    """Give the calling thread alone other effective ids and groups; its real and saved ids stay, so that it can return
-    by giving root's.  With the user's id its capabilities are not in effect.
+    """Set the effective ids and the groups of the calling thread alone.
+
+    The real and saved ids stay, so that the thread can switch back to root.  Its capabilities are not in effect while
+    its effective user is not root.
     """
     listed = struct.pack(f"={len(groups)}I", *groups)
     if uid:
@@ -116,17 +117,17 @@ def set_parent_death_signal(signo: int) -> None:
 
 
 def set_file_user(uid: int) -> None:
-    """The calling thread uses files as `uid`, one of its own ids, until it changes its effective id."""
+    """Set the calling thread's file system user to `uid`, one of its own ids, until its effective id changes."""
     libc.setfsuid(uid)
 
 
 def pidfd_getfd(pidfd: int, fd: int) -> int:
-    """A descriptor of the caller for the same open file description as `fd` of the process behind `pidfd`."""
+    """Duplicate descriptor `fd` of the process that `pidfd` refers to.  Both share the open file description."""
     return _check(libc.syscall(_SYS_PIDFD_GETFD, pidfd, fd, 0), f"pidfd_getfd {fd}")
 
 
 def copy_descriptor(pid: int, fd: int) -> int:
-    """The same for a process by its PID."""
+    """Duplicate descriptor `fd` of process `pid`.  Both share the open file description."""
     pidfd = os.pidfd_open(pid)
     try:
         return pidfd_getfd(pidfd, fd)
@@ -140,15 +141,15 @@ def seccomp(operation: int, flags: int, arguments: bytes) -> int:
 
 
 def open_in_root(root_fd: int, path: bytes, flags: int) -> int:
-    """openat2(2) of a path as whoever has this directory for his root would find it."""
+    """Open `path` as if the directory `root_fd` were the root (openat2(2) with RESOLVE_IN_ROOT)."""
     how = struct.pack("=QQQ", flags, 0, _RESOLVE_IN_ROOT)
     return _check(libc.syscall(_SYS_OPENAT2, root_fd, path, how, len(how)), f"open {path!r}")
 
 
 def open_same(directory: int, file: int, flags: int) -> int:
-    """Open a file that need not have a name any more as one of the mount of `directory`, in the same file system.
+    """Reopen `file`, which may be deleted, through the mount of `directory`.  Both must be on one file system.
 
-    Raises OSError: also where files have no handles, as in an overlayfs.
+    Raises OSError, also on a file system without file handles, such as overlayfs.
     """
     handle = ctypes.create_string_buffer(struct.pack("=Ii", _HANDLE_BYTES, 0), 8 + _HANDLE_BYTES)
     mount_id = ctypes.c_int()
@@ -171,18 +172,18 @@ def raw_statx(fd: int, flags: int, mask: int, size: int) -> bytes:
 
 
 def has_capability(number: int, pid: int | None = None) -> bool:
-    """Whether a process, else the caller, may do what capabilities(7) says of it; root may not everywhere."""
+    """Whether process `pid`, by default the caller, has this effective capability.  Even root may lack one."""
     effective = status_field(pid or "self", "CapEff") or "0"
     return bool(int(effective, 16) >> number & 1)
 
 
 def set_personality(value: int) -> int:
-    """personality(2) of the caller; inherited, also by a program it executes.  Returns what it was."""
+    """Set the caller's personality(2), which children and executed programs inherit.  Returns the previous one."""
     return _check(libc.personality(ctypes.c_ulong(value)), f"personality {value:#x}")
 
 
 def io_priority(tid: int) -> int:
-    """ioprio_get(2) of a thread: class and level, 0 for what follows from its nice value."""
+    """ioprio_get(2) of a thread: class and level, or 0 if they follow from its nice value."""
     return _check(libc.syscall(_SYS_IOPRIO_GET, _IOPRIO_WHO_PROCESS, tid), f"I/O priority of {tid}")
 
 
@@ -192,9 +193,7 @@ def set_io_priority(tid: int, value: int) -> None:
 
 
 def queue_signal(pid: int, signo: int, siginfo: bytes) -> None:
-    """rt_sigqueueinfo(2) with a complete 128-byte siginfo. A plain kill's code (>= 0 or -6) is refused by
-    the kernel.
-    """
+    """rt_sigqueueinfo(2) with a complete 128-byte siginfo.  The kernel rejects the codes of kill (>= 0, or -6)."""
     _check(libc.syscall(_SYS_RT_SIGQUEUEINFO, pid, signo, siginfo), f"signal {signo} to {pid}")
 
 

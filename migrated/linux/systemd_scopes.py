@@ -46,13 +46,13 @@ def guests_scope_of(name: str) -> str | None:
 
 
 def start_shims_scope(name: str, slice_name: str) -> subprocess.Popen[bytes]:
-    """Have systemd create it.  Returns its only process, which ends with its standard input.  Raises OSError."""
-    # Shims ignore SIGTERM: they get this long to tell home of the guests that were killed before them.
+    """Have systemd create the shims' scope.  Returns its only process, which exits at end of input.  Raises OSError."""
+    # Shims ignore SIGTERM.  They get this long to report to home the guests that were killed before them.
     return _start(name, slice_name, "openMosix shims", f"TimeoutStopSec={_LAST_REPORT_S}")
 
 
 def start_guests_scope(name: str, shims_scope: str) -> subprocess.Popen[bytes]:
-    """As `start_shims_scope`."""
+    """Like `start_shims_scope`, for the guests' scope."""
     # A guest that exits on SIGTERM would be reported as a job that has finished.
     return _start(name, GUESTS_SLICE, "openMosix guests", "KillSignal=SIGKILL", f"After={shims_scope}")
 
@@ -69,13 +69,13 @@ def _start(name: str, slice_name: str, description: str, *properties: str) -> su
     assert holder.stdout is not None
     why = "it does not answer"
     while readable([holder.stdout.fileno()], _START_S):
-        said = os.read(holder.stdout.fileno(), 4096)
-        if said.splitlines()[-1:] == [b""]:
+        output = os.read(holder.stdout.fileno(), 4096)
+        if output.splitlines()[-1:] == [b""]:
             holder.stdout.close()
             return holder
-        if not said:
+        if not output:
             break
-        why = said.decode(errors="replace").strip()
+        why = output.decode(errors="replace").strip()
     holder.kill()
     holder.communicate()
     raise OSError(f"systemd did not create {name}: {why}")

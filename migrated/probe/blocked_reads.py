@@ -1,6 +1,6 @@
-"""How much a process waits to read from a pipe, as its system calls in progress tell (/proc/PID/task/TID/syscall).
+"""How many bytes a process is waiting to read from a pipe, judged by the system calls that its threads are in.
 
-Reads only.  Numbers and arguments are those of x86-64.
+Read-only; uses /proc/PID/task/TID/syscall.  System call numbers and arguments are those of x86-64.
 """
 
 from __future__ import annotations
@@ -18,41 +18,44 @@ from migrated.probe.status import syscalls_of_threads
 _READ, _READV, _SENDFILE, _SPLICE = 0, 19, 40, 275
 _ACCEPTS = (43, 288)
 _RECVFROM, _MESSAGES = 45, (47, 299)  # recvmsg, recvmmsg
-_POLLS = (7, 271, 219)  # poll, ppoll, and poll begun again by the kernel
+_POLLS = (7, 271, 219)  # poll, ppoll, and restart_syscall for a poll
 _SELECTS = (23, 270)
 _EPOLLS = (232, 281, 441)
 _POLLIN = 0x41
 _POLLFD = struct.Struct("=ihh")
 _IOVEC = struct.Struct("=QQ")
-_MOST_BYTES = 64 << 10
+_MAX_BYTES = 64 << 10
 _ONCE_READABLE_BYTES = 4096
-"""What who waits for a pipe to become readable is likely to read then."""
+"""The read size assumed for a thread that only waits for a pipe to become readable."""
 _LIMIT = 1024
 OWN_TERMINAL = os.makedev(5, 0)
-"""/dev/tty."""
+"""The device number of /dev/tty."""
 
 
 def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = False) -> int:
-    """The most that a thread of `pid` waits for at the pipe of this device and inode, or at /dev/tty; 0 for none."""
+    """The largest read for which a thread of `pid` waits on `pipe` (device, inode); 0 if none waits.
+
+    With `or_own_terminal`, reads from /dev/tty count too.
+    """
     most = 0
     for _, call in syscalls_of_threads(pid):
         if not call.is_in_call:
             continue
         with contextlib.suppress(OSError, ValueError, struct.error):  # it has left the call meanwhile
-            for descriptor, count in _asked(pid, call.number, call.arguments):
+            for descriptor, count in _awaited_reads(pid, call.number, call.arguments):
                 status = quiet_stat(f"/proc/{pid}/fd/{descriptor}")
                 if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
-                    most = max(most, min(count, _MOST_BYTES))
+                    most = max(most, min(count, _MAX_BYTES))
     return most
 
 
-def _asked(pid: int, number: int, arguments: list[int]) -> Iterator[tuple[int, int]]:
-    """Descriptors that a call waits to read from, with bytes."""
+def _awaited_reads(pid: int, number: int, arguments: list[int]) -> Iterator[tuple[int, int]]:
+    """The descriptors from which a system call waits to read, each with the number of bytes."""
     first, second, third, fourth, fifth, _ = arguments
     if number in (_READ, _RECVFROM):
         yield first, third
     elif number in _MESSAGES:
-        yield first, _MOST_BYTES
+        yield first, _MAX_BYTES
     elif number in _ACCEPTS:
         yield first, 1
     elif number == _READV:

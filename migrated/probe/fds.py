@@ -1,8 +1,8 @@
-"""The descriptor table of a process, each entry with the class that decides how it moves.
+"""The descriptor table of a process, with the kind of each entry, which decides how it moves.
 
-Files move by their path through the home's file system; pipes and terminals stay at home and are relayed;
-character devices without state are opened anew; everything else is a reason not to move.
-Never opens a descriptor of the process: only readlink, stat through /proc and fdinfo.
+Files are reopened by path through home's file system.  Pipes and terminals stay at home and are relayed.  Stateless
+character devices are reopened on the host.  The survey judges the other kinds.
+Never opens a descriptor of the process: uses only readlink, stat through /proc, and fdinfo.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ from migrated.probe.status import ProcessVanished, read_rlimits
 Kind = Literal[
     "file", "directory", "pipe", "fifo", "tty", "master", "null", "device", "socket", "unix", "anon", "deleted"
 ]
-"""A "unix" is a unix socket that is connected or listens, as the survey finds out; "socket" is any other."""
+"""The survey changes "socket" to "unix" for a unix socket that is connected or listening."""
 
 _STATELESS_DEVICES = {(1, 3), (1, 5), (1, 7), (1, 8), (1, 9)}  # null zero full random urandom
 PTY_MAJORS = range(136, 144)
 """Device numbers of the slaves of pseudo terminals (Documentation/admin-guide/devices.txt)."""
 _PTMX = (5, 2)
-_OTHER_END = 1 << 30  # the kernel counts pipes: none of the family's is a billion younger
+_OTHER_END = 1 << 30  # pipe inodes are sequential, so no other pipe of the tree is 2**30 away
 _ACCESS_MASK = os.O_ACCMODE
 _SPARE = 6
-"""The three of a deputy, and a copy of each."""
+"""How many free descriptors a move needs: the deputy's three, and a copy of each."""
 SET, COUNTER = "anon_inode:[eventpoll]", "anon_inode:[eventfd]"
 SIGNALS, TIMER = "anon_inode:[signalfd]", "anon_inode:[timerfd]"
 
 
 class Descriptor(msgspec.Struct, frozen=True):
-    """One open descriptor: its number, what it leads to, and how it was opened.
+    """One open descriptor: its number, its target, and how it was opened.
 
-    `terminal`: for the master of a pseudo terminal, the path of its slave.  `is_parted`, `has_tokens`: see
-    common_pipes; only a survey knows them.
+    `terminal`: for the master of a pseudo terminal, the path of its slave.  `is_parted`: a pipe whose ends are relayed
+    separately.  `has_tokens`: such a pipe holds jobserver tokens.  Only a survey sets these two; see resources/pipes/.
     """
 
     fd: int
@@ -65,12 +65,12 @@ class Descriptor(msgspec.Struct, frozen=True):
 
     @property
     def pipe_id(self) -> int:
-        """The number of a pipe in the images: its inode's, but for the writing end of one that is parted."""
+        """The pipe's id in CRIU's images: its inode number, altered for the write end if `is_parted`."""
         return self.inode ^ _OTHER_END if self.is_parted and self.access == os.O_WRONLY else self.inode
 
     @property
     def key(self) -> str:
-        """CRIU's name of the description (`--external`, `--inherit-fd`); it has none for a FIFO."""
+        """CRIU's name for the open file (`--external`, `--inherit-fd`).  The form for a FIFO is ours; CRIU has none."""
         if self.kind == "pipe":
             return f"pipe:[{self.pipe_id}]"
         if self.kind == "fifo":
@@ -81,7 +81,7 @@ class Descriptor(msgspec.Struct, frozen=True):
 
     @property
     def external(self) -> str:
-        """CRIU's name of the description where it must be told that it stays behind; empty for a pipe."""
+        """The `--external` argument that tells CRIU that this open file stays behind; empty if none is needed."""
         return external_name(self.key)
 
 
@@ -96,7 +96,7 @@ def read_descriptors(pid: int) -> list[Descriptor]:
 
 
 def descriptor_limit(pid: int) -> int:
-    """Its soft RLIMIT_NOFILE.  Raises OSError."""
+    """The soft RLIMIT_NOFILE of the process.  Raises OSError."""
     limits = read_rlimits(pid, [resource.RLIMIT_NOFILE])
     if not limits:
         raise ProcessLookupError(pid)
@@ -104,7 +104,7 @@ def descriptor_limit(pid: int) -> int:
 
 
 def spare_reason(pid: int) -> str:
-    """Why it may not open what CRIU and its deputy have it open; "" when it may, or has ended."""
+    """A refusal reason if the process has too few free descriptors for CRIU and the deputy; otherwise ""."""
     with contextlib.suppress(OSError):
         limit = descriptor_limit(pid)
         if limit - sum(int(name) < limit for name in os.listdir(f"/proc/{pid}/fd")) < _SPARE:
@@ -113,7 +113,7 @@ def spare_reason(pid: int) -> str:
 
 
 def socket_links(pid: int) -> dict[str, int]:
-    """What /proc shows for each socket of `pid`, and the lowest descriptor for it; nothing when the process is gone."""
+    """Map the /proc link text of each socket of `pid` to its lowest descriptor.  Empty if the process is gone."""
     found: dict[str, int] = {}
     with contextlib.suppress(OSError):
         for number in sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd")):
@@ -125,26 +125,26 @@ def socket_links(pid: int) -> dict[str, int]:
 
 
 def open_flags(pid: int, number: int | str) -> int:
-    """How a descriptor was opened, as open(2) has it.  Raises OSError."""
+    """The open(2) flags of a descriptor.  Raises OSError."""
     return int(fdinfo_field(pid, number, "flags"), 8)
 
 
 def has_directory_open(pids: Iterable[int]) -> bool:
-    """Whether one of these processes does, as who walks through a tree; its working directory does not count."""
+    """Whether one of these processes has a directory open, as during a directory walk.  The cwd does not count."""
     with contextlib.suppress(ProcessVanished):
         return any(entry.kind == "directory" for pid in pids for entry in read_descriptors(pid))
     return False
 
 
 def external_name(key: str) -> str:
-    """What `--external` calls the terminal, file or socket that `--inherit-fd` calls `key`; empty for anything else."""
+    """Translate the `--inherit-fd` key of a terminal, file or socket to its `--external` name; empty for others."""
     if key.startswith(("tty[", "file[")):
         return key
     return f"unix[{key[8:-1]}]" if key.startswith("socket:[") else ""
 
 
 def external_file(fd: int) -> str:
-    """CRIU's name for a regular file that we have open, when that stays behind.  Raises OSError."""
+    """CRIU's `--external` name for a regular file that this process has open.  Raises OSError."""
     mount_id = int(fdinfo_field("self", fd, "mnt_id"))
     return f"file[{mount_id:x}:{os.stat(fd).st_ino:x}]"
 
@@ -155,7 +155,7 @@ def mount_ids(pid: int) -> set[int]:
         return read_mount_ids(pid)
     except PermissionError:
         raise
-    except OSError as gone:  # also EINVAL: it is ending, and has no mounts any more
+    except OSError as gone:  # includes EINVAL: the process is exiting and has no mounts any more
         raise ProcessVanished(pid) from gone
 
 
@@ -172,7 +172,7 @@ def _describe(pid: int, number: int) -> Descriptor | None:
         info = quiet_stat(path)
         fields = fields_of(fdinfo_lines(pid, number))
     except OSError:
-        return None  # closed between listing and looking: it is not part of the table any more
+        return None  # closed since the directory was listed
     return Descriptor(
         fd=number,
         kind=_kind(target, info),

@@ -1,7 +1,8 @@
-"""Descriptors that were sent over a unix socket (SCM_RIGHTS) and are not received yet.
+"""Descriptors in flight: sent over a unix socket (SCM_RIGHTS) and not yet received.
 
-No process has them, so no survey sees them.  CRIU restores a pipe among them apart from its other end, and hangs over
-a socket.  Only regular files with a name can move, and only those that the first message in a socket shows.
+They are in no descriptor table, so the survey does not see them.  CRIU restores a pipe in flight disconnected from its
+other end, and hangs on a socket in flight.  So only regular files that still have a name can move, and only if they are
+in the socket's first message.
 For shims, not for the daemon: closing our copy of a file may wait for its server.
 """
 
@@ -26,7 +27,7 @@ _DESCRIPTORS_MAX: Final = 253
 
 
 def in_flight_reason(pids: Iterable[int]) -> str:
-    """IN_FLIGHT when these processes have one that cannot move, else ""."""
+    """IN_FLIGHT if these processes have a descriptor in flight that cannot move; otherwise ""."""
     for pid in pids:
         for fd, count in sockets_with_descriptors(pid).items():
             with contextlib.suppress(ProcessLookupError), peeked(pid, fd) as links:
@@ -36,7 +37,7 @@ def in_flight_reason(pids: Iterable[int]) -> str:
 
 
 def sockets_with_descriptors(pid: int) -> dict[int, int]:
-    """Descriptor of each such socket of `pid` -> how many wait in it."""
+    """Map each socket descriptor of `pid` that has descriptors in flight to their number."""
     counts = {}
     for fd in socket_links(pid).values():
         with contextlib.suppress(OSError):  # closed meanwhile
@@ -47,9 +48,9 @@ def sockets_with_descriptors(pid: int) -> dict[int, int]:
 
 @contextlib.contextmanager
 def peeked(pid: int, fd: int) -> Iterator[list[str]]:
-    """Links in /proc to copies of the first descriptors that wait in this socket, which keeps them.
+    """Peek at the descriptors in the socket's first message, and yield /proc links to temporary copies of them.
 
-    Empty when they cannot be looked at without a trace.
+    The list is empty if peeking would change the socket's state.
     """
     copies: list[int] = []
     with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:

@@ -1,4 +1,4 @@
-"""Which processes of this node have a file open or mapped.  Reads only, and waits for no file system."""
+"""Which processes of this node have a file open or mapped.  Read-only, and never waits for a file system."""
 
 from __future__ import annotations
 
@@ -41,7 +41,10 @@ def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -
 
 
 def _links(pid: int, inode: int) -> Iterator[str]:
-    """Descriptors first: a process that maps a file and closes it meanwhile is then seen in one place or the other."""
+    """The /proc links of a process's descriptors, then those of its shared mappings of `inode`.
+
+    In this order, a process that maps a file and then closes it is seen in one list or the other.
+    """
     with contextlib.suppress(OSError):  # it has ended
         yield from (f"/proc/{pid}/fd/{fd}" for fd in os.listdir(f"/proc/{pid}/fd"))
         for line in maps_lines(pid, f" {inode} "):

@@ -1,5 +1,6 @@
-"""Threads in connect(2) whose connection has been made, or refused, since they were stopped: to begin again would fail
-in another way (EISCONN).
+"""Finds threads that were stopped in connect(2) and whose connection has since been established or refused.
+
+Restarting such a call would give a different result, such as EISCONN.
 """
 
 from __future__ import annotations
@@ -17,17 +18,17 @@ CONNECT: Final = 42
 
 
 def made_connections(pids: Iterable[int]) -> list[int]:
-    """Those of these stopped processes whose connection was made, as they count themselves."""
+    """The threads of these stopped processes whose connection is established, by id in their own PID namespace."""
     return [own_number(task) for pid in pids for task, state in _connecting(pid) if state not in (CONNECTING, CLOSED)]
 
 
 def is_refused(pid: int) -> bool:
-    """Whether a thread of this stopped process is about to hear that it is not connected, or has just begun."""
+    """Whether a thread of this stopped process is in connect(2) on a closed socket: refused, or not yet started."""
     return any(state == CLOSED for _, state in _connecting(pid))
 
 
 def _connecting(pid: int) -> Iterator[tuple[str, int]]:
-    """The threads in connect(2), by their directories, and the states of their TCP sockets."""
+    """The /proc directory of each thread that is in connect(2), with the state of its TCP socket."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for task in os.scandir(f"/proc/{pid}/task"):
             call = read_syscall(f"{pid}/task/{task.name}")

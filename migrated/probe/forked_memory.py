@@ -1,6 +1,6 @@
-"""Private pages that the processes of a tree still share since their fork.
+"""Measures the copy-on-write pages that the processes of a tree still share since their fork.
 
-A refill writes the memory of each process by itself, so each gets its own copy.  CRIU restores such pages shared.
+A restore in place writes each process's memory separately, so each gets its own copy.  CRIU keeps such pages shared.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ class ForkedMemory(msgspec.Struct, frozen=True):
 
     @property
     def would_multiply(self) -> bool:
-        """Whether a refill would need noticeably more memory than the tree does now."""
+        """Whether a restore in place would need noticeably more memory than the tree uses now."""
         return self.unshared_bytes - self.used_bytes > max(_TOLERATED_BYTES, _TOLERATED_SHARE * self.used_bytes)
 
 
 def read_forked_memory(pids: Collection[int]) -> ForkedMemory:
-    """That of these stopped processes.  The kernel walks their page tables.  Raises ProcessGone."""
+    """Measure the anonymous memory of these stopped processes.  Walks their page tables.  Raises ProcessGone."""
     if len(pids) < 2:
         return ForkedMemory()
     totals = [read_memory_totals(pid) for pid in pids]

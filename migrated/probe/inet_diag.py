@@ -1,6 +1,6 @@
-"""The TCP and UDP sockets of a network namespace, asked of the kernel by sock_diag(7).
+"""Lists the TCP and UDP sockets of a network namespace through sock_diag(7).
 
-The namespace is that in which the asking socket was opened.  Never sends anything to a socket.
+The namespace is the one in which the netlink socket was opened.  Never sends anything to a listed socket.
 Source of the layouts: include/uapi/linux/inet_diag.h.
 """
 
@@ -26,9 +26,9 @@ _TIMEOUT_S = scaled(5.0)
 
 
 class InetSocket(msgspec.Struct, frozen=True, array_like=True):
-    """One socket: protocol 6 (TCP) or 17 (UDP), addresses as the socket module has them, bytes in its queues.
+    """One TCP (protocol 6) or UDP (17) socket, with its addresses and the number of bytes in its queues.
 
-    `inode` is 0 for a connection that nobody has accepted yet, or that its process has closed.
+    `inode` is 0 for a connection that has not been accepted yet, or that its process has closed.
     """
 
     protocol: int
@@ -42,15 +42,16 @@ class InetSocket(msgspec.Struct, frozen=True, array_like=True):
 
 
 def open_diag() -> socket.socket:
-    """A socket for `inet_sockets`, in the present network namespace.  Raises OSError."""
+    """Open a netlink socket for `inet_sockets` in the current network namespace.  Raises OSError."""
     asking = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_SOCK_DIAG)
     asking.settimeout(_TIMEOUT_S)
     return asking
 
 
 def inet_sockets(asking: socket.socket, *, connections: bool = False) -> list[InetSocket]:
-    """The listening TCP sockets and all UDP sockets; with `connections` the other TCP sockets that have a port, for
-    which the kernel walks a large table (milliseconds).  Raises OSError.
+    """List the listening TCP sockets and all UDP sockets.  Raises OSError.
+
+    `connections` adds the other TCP sockets that have a port.  The kernel walks a large table for that (milliseconds).
     """
     found = []
     for protocol, family in _KINDS:
@@ -70,6 +71,6 @@ def _parse(protocol: int, payload: bytes) -> InetSocket:
 
 
 def listening_sockets() -> set[int]:
-    """The inodes of the listening TCP sockets of the present network namespace.  Raises OSError."""
+    """The inodes of the listening TCP sockets of the current network namespace.  Raises OSError."""
     with open_diag() as asking:
         return {found.inode for found in inet_sockets(asking) if found.state == LISTENS}

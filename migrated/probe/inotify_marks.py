@@ -1,4 +1,4 @@
-"""What processes watch by inotify, as /proc/PID/fdinfo tells it.  Reads only."""
+"""The inotify watches of a process, read from /proc/PID/fdinfo."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _LINK = "anon_inode:inotify"
 
 
 class Mark(NamedTuple):
-    """One watched inode: number of the watch, device as the kernel counts it, inode number, file handle."""
+    """One inotify watch: watch descriptor, device in the kernel's encoding, inode number and file handle."""
 
     number: int
     device: int
@@ -23,7 +23,7 @@ class Mark(NamedTuple):
 
 
 def inotify_descriptors(pid: int) -> list[int]:
-    """The descriptors of `pid` that are inotify objects; none when it is gone."""
+    """The inotify descriptors of `pid`; empty if the process is gone."""
     found = []
     with contextlib.suppress(OSError):
         for name in os.listdir(f"/proc/{pid}/fd"):
@@ -34,7 +34,7 @@ def inotify_descriptors(pid: int) -> list[int]:
 
 
 def read_marks(pid: int, number: int) -> set[Mark]:
-    """What inotify descriptor `number` of `pid` watches; nothing when it is gone."""
+    """The watches of inotify descriptor `number` of `pid`; empty if it is gone."""
     marks = set()
     with contextlib.suppress(OSError):
         for line in fdinfo_lines(pid, number):

@@ -1,7 +1,7 @@
-"""The limits that a job's control groups put on it at home: MemoryMax=, MemorySwapMax=, CPUQuota= and TasksMax=.
+"""The limits that a job's cgroups put on it at home: MemoryMax=, MemorySwapMax=, CPUQuota= and TasksMax=.
 
-The tightest value on the path to the root counts.  Groups that openMosix itself lies in do not: their limits are the
-size of the machine or container.  Reads only.
+The tightest value on the path to the root group counts.  Groups that also contain openMosix are ignored: their limits
+describe the size of the machine or container.  Read-only.
 Sources: Documentation/admin-guide/cgroup-v2.rst and cgroup-v1/.
 """
 
@@ -19,12 +19,12 @@ _UNLIMITED_BYTES = 1 << 62  # version 1 shows no limit as a number near 2**63
 
 
 def limits_of(pid: int) -> JobLimits:
-    """Raises ProcessVanished."""
+    """The cgroup limits of process `pid`.  Raises ProcessVanished."""
     return _limits(_groups(pid), groups_of())
 
 
 def limit_reasons(family: Collection[int], head: int) -> list[str]:
-    """Why the limits of this family would not hold on another node.  Raises ProcessVanished if `head` has ended."""
+    """Why a tree's limits could not be kept on another node.  Raises ProcessVanished if its root, `head`, has ended."""
     own, groups = groups_of(), _groups(head)
     limits = _limits(groups, own).deliberate
     for pid in family:
@@ -61,7 +61,7 @@ def _limits(groups: list[Group], own: list[Group]) -> JobLimits:
 
 
 def _path(groups: list[Group], own: list[Group], controller: str) -> Iterator[str]:
-    """The job's group and its ancestors, up to the first that we lie in as well."""
+    """The job's group and its ancestors, up to but excluding the first that also contains this process."""
     theirs, ours = with_controller(groups, controller), with_controller(own, controller)
     if theirs is not None and ours is not None:
         path, common = theirs.path, os.path.commonpath([theirs.path, ours.path])
@@ -71,14 +71,14 @@ def _path(groups: list[Group], own: list[Group], controller: str) -> Iterator[st
 
 
 def _is_one_job(path: str) -> bool:
-    """A slice or a user's manager holds unrelated jobs: its limit is a share of this machine, and caps each of them."""
+    """False for a slice or a user's manager, which holds unrelated jobs: its limit just caps each of them."""
     name = os.path.basename(path)
     return not name.endswith(".slice") and not name.startswith("user@")
 
 
-def _other_process(path: str, family: Collection[int], head: int) -> int | None:
-    """A process in this group that is neither of the family nor an ancestor, such as the shell that waits for it."""
-    related, ancestor = set(family), head
+def _other_process(path: str, tree: Collection[int], root: int) -> int | None:
+    """A process in this group that is neither in the tree nor an ancestor of it (such as the waiting shell)."""
+    related, ancestor = set(tree), root
     with contextlib.suppress(ProcessVanished):
         while ancestor:
             related.add(ancestor := parent_of(ancestor))

@@ -23,7 +23,7 @@ VDSO, VVAR = "[vdso]", "[vvar]"
 SPECIAL = frozenset({VDSO, VVAR, "[vvar_vclock]", "[vsyscall]", "[uprobes]"})
 SHARED_ANONYMOUS = "/dev/zero (deleted)"
 _AS_RESTORED = "/memfd:/dev/zero (deleted)"
-"""What CRIU makes of shared anonymous memory, under the old name."""
+"""The name that shared anonymous memory has after CRIU has restored it."""
 _RANGE = re.compile(r"([0-9a-f]+)-([0-9a-f]+) ")
 _PROTECTION_BITS = {"r": 1, "w": 2, "x": 4}
 
@@ -50,17 +50,17 @@ class Mapping(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_shared_anonymous(self) -> bool:
-        """Whether it is memory without a file that children share."""
+        """Whether it is shared anonymous memory."""
         return self.is_shared and self.name == SHARED_ANONYMOUS
 
     @property
     def is_special(self) -> bool:
-        """Whether the kernel made it (vdso and friends)."""
+        """Whether the kernel created it, like the vdso."""
         return self.name in SPECIAL
 
     @property
     def is_file(self) -> bool:
-        """Whether a file lies behind it."""
+        """Whether it is backed by a file."""
         return self.inode != 0
 
 
@@ -92,7 +92,7 @@ class MapsLine(NamedTuple):
 
     @property
     def map_file(self) -> str:
-        """Its link in /proc/PID/map_files."""
+        """The name of its link in /proc/PID/map_files."""
         start, end = self.bounds
         return f"{start:x}-{end:x}"
 
@@ -103,7 +103,7 @@ def maps_lines(pid: int, containing: str = "") -> list[MapsLine]:
 
 
 def maps_any_of(pid: int, files: Iterable[tuple[str, str]]) -> bool:
-    """Whether the process maps one of these (device, inode) of a MapsLine.  Parses no line.  Raises OSError."""
+    """Whether the process maps one of `files`: (device, inode) as in MapsLine.  Parses no line.  Raises OSError."""
     content = read_proc(pid, "maps")
     return any(f" {device} {inode} ".encode() in content for device, inode in files)
 
@@ -113,12 +113,12 @@ def _maps_line(line: str) -> MapsLine:
 
 
 def read_mappings(pid: int) -> list[Mapping]:
-    """All mappings below the end of the user half, in address order."""
+    """All user-space mappings in address order, with paths as the process sees them."""
     return parse_mappings(read_own_text(pid, "maps"))
 
 
 def read_layout(pid: int) -> list[Mapping]:
-    """The same without the fork that takes for a body in a jail: only the last part of a file's name is right."""
+    """Like `read_mappings`, but never forks.  For a body in a jail only the last component of a path is reliable."""
     return parse_mappings(read_text(pid, "maps"))
 
 
@@ -130,7 +130,7 @@ def read_locked(pid: int) -> list[tuple[int, int]]:
 
 
 def read_flagged(pid: int, flags: Container[str]) -> list[tuple[str, int, int]]:
-    """Flag, start and end for each of these VmFlags of each mapping.  The kernel walks all page tables for that."""
+    """(flag, start, end) for each of the given VmFlags that a mapping has.  The kernel walks all page tables."""
     found, start, end = [], 0, 0
     for line in read_text(pid, "smaps").split("\n"):
         if (range_ := _RANGE.match(line)) is not None:
@@ -143,7 +143,7 @@ def read_flagged(pid: int, flags: Container[str]) -> list[tuple[str, int, int]]:
 def parse_mappings(text: str) -> list[Mapping]:
     """Parse the text of /proc/PID/maps."""
     found = []
-    for line in filter(None, text.split("\n")):  # a name may have what else ends a line for Python
+    for line in filter(None, text.split("\n")):  # not splitlines(): a name may contain other line separators
         columns = _maps_line(line)
         start, end = columns.bounds
         if start < TASK_TOP:
@@ -160,7 +160,7 @@ def read_memory_totals(pid: int) -> dict[str, int]:
 
 
 def vdso_of(mappings: list[Mapping]) -> Mapping | None:
-    """The code that the kernel has put into the process; None without any."""
+    """The vdso's mapping; None if there is none."""
     return next((mapping for mapping in mappings if mapping.name == VDSO), None)
 
 
@@ -193,7 +193,7 @@ def read_status(pid: int) -> dict[str, str]:
 
 
 def own_id(status: dict[str, str], what: str) -> int:
-    """NSpid, NStgid, NSpgid or NSsid of a `read_status`, as the process itself sees it."""
+    """NSpid, NStgid, NSpgid or NSsid from the result of `read_status`, in the process's own PID namespace."""
     return int(status[what].split()[-1])
 
 

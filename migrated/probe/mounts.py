@@ -11,7 +11,7 @@ from migrated.probe.status import read_comm
 from migrated.probe.tree import Survey
 
 _COMPARING_PROGRAMS = frozenset({"xz", "unxz", "lzma", "unlzma"})
-"""Before they remove their input, they check that it still has the device number that it had when they opened it."""
+"""Programs that check, before they remove their input, that its device number has not changed since they opened it."""
 
 
 def compares_devices(pids: Iterable[int]) -> bool:
@@ -24,17 +24,17 @@ def compares_devices(pids: Iterable[int]) -> bool:
 
 
 def kinds_of_mounts(pid: int) -> dict[str, str]:
-    """The name of the kind of file system by mount point; empty for a process that has ended."""
+    """The file system type of each mount point; empty if the process has ended."""
     return {point: kind for point, (_, kind) in _mounts(pid).items()}
 
 
 def devices_of_mounts(pid: int) -> dict[str, int]:
-    """The device number that stat(2) shows by mount point, but for subvolumes; empty for a process that has ended."""
+    """The device number of each mount point, as in stat(2) except for subvolumes; empty if the process has ended."""
     return {point: device for point, (device, _) in _mounts(pid).items()}
 
 
 def known_devices(found: Survey) -> KnownDevices | None:
-    """What a family sees at home; None when it neither walks through directories nor `compares_devices`."""
+    """The device numbers that a tree sees at home; None unless it has a directory open or `compares_devices`."""
     walked = [entry for one in found.everyone for entry in one.descriptors if entry.kind == "directory"]
     if not walked and not compares_devices(one.facts.pid for one in found.everyone):
         return None

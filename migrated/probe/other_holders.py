@@ -11,7 +11,7 @@ from migrated.probe.fds import open_flags
 
 
 def identity(path: str) -> tuple[int, int]:
-    """Device and inode; none of a file's where nothing is."""
+    """The device and inode of `path`; (0, 0) if it cannot be read."""
     with contextlib.suppress(OSError):
         status = quiet_stat(path)
         return status.st_dev, status.st_ino
@@ -19,14 +19,15 @@ def identity(path: str) -> tuple[int, int]:
 
 
 def is_held_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, int]] | None = None) -> bool:
-    """Whether a process outside the family has a descriptor that leads to one of `wanted`, and to one of `files`, by
-    device and inode, if names are not enough.
+    """Whether a process outside the tree has a descriptor whose /proc link text is in `wanted`.
+
+    Where names are ambiguous, pass `files`: the descriptor's (device, inode) must then be among them too.
     """
     return any(descriptors_elsewhere(family, wanted, files))
 
 
 def is_read_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, int]]) -> bool:
-    """Whether a process outside the family has one of these FIFOs, by path and by device and inode, to read from it."""
+    """Whether a process outside the tree has a FIFO open for reading that matches both `wanted` and `files`."""
     for _, (pid, number) in descriptors_elsewhere(family, wanted, files):
         with contextlib.suppress(OSError):  # closed meanwhile
             if not open_flags(pid, number) & (os.O_WRONLY | os.O_PATH):
@@ -35,14 +36,14 @@ def is_read_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, 
 
 
 def held_elsewhere(family: set[int], wanted: set[str]) -> set[str]:
-    """Those of `wanted`, links of descriptors, that a process outside the family has, too."""
+    """The /proc link texts in `wanted` for which a process outside the tree has a descriptor too."""
     return {link for link, _ in descriptors_elsewhere(family, wanted)}
 
 
 def descriptors_elsewhere(
     family: set[int], wanted: set[str], files: set[tuple[int, int]] | None = None
 ) -> Iterator[tuple[str, tuple[int, int]]]:
-    """Link, and PID with number, of each descriptor outside the family that leads to one of `wanted` and `files`."""
+    """(link text, (PID, descriptor)) of each descriptor outside the tree that matches `wanted` and `files`."""
     for name in os.listdir("/proc"):
         if not name.isdigit() or int(name) in family:
             continue

@@ -1,4 +1,4 @@
-"""Which pages of a mapping a process has for itself, in memory or swapped out.  Only reads."""
+"""Finds the private anonymous pages of a mapping, whether resident or swapped out.  Read-only."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ _AT_ONCE_PAGES = 1 << 20
 # Top byte of a pagemap entry: 0x80 present, 0x40 swapped, 0x20 page of a file, 0x04 guard region, which counts as
 # swapped.  Documentation/admin-guide/mm/pagemap.rst
 _IS_OWN = bytes(1 if byte & 0xC0 and not byte & 0x24 else 0 for byte in range(256))
-_QUESTION = struct.Struct("12Q")
+_SCAN_ARG = struct.Struct("12Q")
 """struct pm_scan_arg, see PAGEMAP_SCAN(2const)."""
 _PRESENT_OR_SWAPPED = 1 << 3 | 1 << 4
 _RUN = re.compile(rb"\x01+")
 
 
 def own_pages(pagemap: int, mapping: Mapping) -> Iterator[tuple[int, int]]:
-    """Start and end of each run of them, in ascending order; `pagemap`: /proc/PID/pagemap.  Raises OSError."""
+    """Start and end of each run of private pages, ascending.  `pagemap`: open /proc/PID/pagemap.  Raises OSError."""
     begin, last = mapping.start // PAGE_BYTES, mapping.end // PAGE_BYTES
     while (begin := _next_used(pagemap, begin, last)) < last:
         count = min(_AT_ONCE_PAGES, last - begin)
@@ -36,10 +36,10 @@ def own_pages(pagemap: int, mapping: Mapping) -> Iterator[tuple[int, int]]:
 
 
 def _next_used(pagemap: int, first: int, last: int) -> int:
-    """A page from `first` to `last` before which none is in use.  Spares reading 2 MB for each GiB that is reserved."""
+    """Skip unused pages from `first` up to `last`, if possible.  Saves reading 2 MB for each reserved GiB."""
     if last - first <= _AT_ONCE_PAGES or not kernel_features.has(Feature.PAGEMAP_SCAN):
         return first
     region = (ctypes.c_uint64 * 3)()
     where = first * PAGE_BYTES, last * PAGE_BYTES, 0, ctypes.addressof(region), 1
-    question = bytearray(_QUESTION.pack(_QUESTION.size, 0, *where, 1, 0, 0, _PRESENT_OR_SWAPPED, 0))
-    return int(region[0]) // PAGE_BYTES if fcntl.ioctl(pagemap, PAGEMAP_SCAN, question) else last
+    scan_arg = bytearray(_SCAN_ARG.pack(_SCAN_ARG.size, 0, *where, 1, 0, 0, _PRESENT_OR_SWAPPED, 0))
+    return int(region[0]) // PAGE_BYTES if fcntl.ioctl(pagemap, PAGEMAP_SCAN, scan_arg) else last

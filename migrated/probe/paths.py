@@ -1,9 +1,9 @@
-"""Names of files as the process itself sees them.
+"""Reads the paths in /proc/PID/maps, fd and cwd as the process itself sees them.
 
-The kernel spells the paths in /proc/PID/maps, fd and cwd for whoever reads them. For a body in a jail, read
-from outside, a file on a mount of the jail would get its name within that file system: right by luck where
-the machine has one file system for everything, wrong on the next. So a child with the process's own root
-reads them. Only reads; blocks for a few milliseconds, and does nothing special in the same mount namespace.
+The kernel resolves these paths relative to the reader's root.  Read from outside a jail, a file on one of the jail's
+mounts would get its path within that file system, which is correct only if the machine has a single file system.  So a
+forked child reads them from the process's own root, which blocks for a few milliseconds.  No child is needed for a
+process in the caller's mount namespace.  Read-only.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ _READ_BYTES = 1 << 16
 
 
 def read_own_text(pid: int, name: str) -> str:
-    """A text file of /proc/PID, spelled for the process. Raises ProcessGone."""
-    return os.fsdecode(_ask(pid, [], [name])[0])
+    """Read a text file of /proc/PID, with paths as the process sees them.  Raises ProcessGone."""
+    return os.fsdecode(_read_as_process(pid, [], [name])[0])
 
 
 def read_own_links(pid: int, names: Sequence[str]) -> list[str]:
-    """Links of /proc/PID ("cwd", "fd/3"), spelled for the process. Raises ProcessGone when one is not there."""
-    return [os.fsdecode(target) for target in _ask(pid, names, [])]
+    """Read links of /proc/PID ("cwd", "fd/3") as the process sees them.  Raises ProcessGone if one is missing."""
+    return [os.fsdecode(target) for target in _read_as_process(pid, names, [])]
 
 
-def _ask(pid: int, links: Sequence[str], texts: Sequence[str]) -> list[bytes]:
+def _read_as_process(pid: int, links: Sequence[str], texts: Sequence[str]) -> list[bytes]:
     try:
         directory = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:

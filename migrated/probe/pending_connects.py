@@ -11,27 +11,29 @@ from migrated.probe.unix_diag import UnixSocket, unix_sockets
 
 
 def calls_itself(pids: Collection[int], asking: socket.socket | None) -> bool:
-    """Whether one of them has called a unix socket of theirs, and is not accepted yet."""
+    """Whether these processes seem to have an unaccepted connection to one of their own unix sockets."""
     return has_callers(pids, asking) and _has_socket(
         pids, asking, lambda one: one.type != socket.SOCK_DGRAM and one.is_connected and not (one.peer or one.shutdown)
     )
 
 
 def is_unsettled(pids: Collection[int], asking: socket.socket | None = None) -> bool:
-    """Whether CRIU cannot copy now what a socket has come to, which often passes: a call that waits (`has_callers`), or
-    that it is about to listen.
+    """Whether a unix socket of these processes is in a state, often transient, that CRIU cannot dump.
+
+    The socket either has an unaccepted connection, or is bound and not yet listening.
     """
-    return _has_socket(pids, asking, lambda one: _is_called(one) or one.is_begun)
+    return _has_socket(pids, asking, lambda one: _has_backlog(one) or one.is_begun)
 
 
 def has_callers(pids: Iterable[int], asking: socket.socket | None = None) -> bool:
-    """Whether somebody waits for one of these processes to accept a call at a unix socket: CRIU cannot copy what the
-    caller has said.  It may take long, or never happen.  `asking`: as `unix_sockets` has it.
+    """Whether a unix socket of these processes has a connection that waits to be accepted.
+
+    CRIU cannot dump what the client has sent on it.  The accept may come late, or never.  `asking`: see `unix_sockets`.
     """
-    return _has_socket(pids, asking, _is_called)
+    return _has_socket(pids, asking, _has_backlog)
 
 
-def _is_called(one: UnixSocket) -> bool:
+def _has_backlog(one: UnixSocket) -> bool:
     return one.listens and one.waiting > 0
 
 

@@ -1,6 +1,6 @@
-"""Who else has the pipes of a process: whether others read what it reads, and whether it is given packets.
+"""Finds the other processes that hold a tree's pipes, to tell whether they read from them too or write packets.
 
-Reads the descriptors of every process of this machine, which takes some ms: only for a process about to move.
+Reads the descriptors of every process on this machine, which takes milliseconds: use it only right before a move.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ from migrated.probe.fds import open_flags
 from migrated.probe.tree import PIPES, Survey
 
 OtherEnds = list[tuple[int, int]]
-"""PID and flags of each descriptor."""
+"""The PID and open flags of each descriptor outside the tree."""
 
 
 def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
-    """The descriptors that others have, by the key of each pipe, FIFO or socket that the family reads from."""
+    """The descriptors outside the tree for each pipe, FIFO or unix socket that the tree reads from, by its key."""
     read = [
         entry
         for _, entry in found.relayed
         if entry.kind == "unix" or (entry.kind in PIPES and entry.access != os.O_WRONLY)
     ]
     keys = {entry.target: entry for entry in read}
-    family = {one.facts.pid for one in found.everyone}
+    tree_pids = {one.facts.pid for one in found.everyone}
     flags: dict[str, OtherEnds] = {entry.key: [] for entry in read}
     for name in os.listdir("/proc") if keys else ():
-        if not name.isdigit() or int(name) in family:
+        if not name.isdigit() or int(name) in tree_pids:
             continue
         with contextlib.suppress(OSError):  # gone meanwhile, or a kernel thread
             for number in os.listdir(f"/proc/{name}/fd"):

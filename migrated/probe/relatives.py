@@ -1,4 +1,4 @@
-"""What must hold between a process and its descendants so that they can move as a whole.  Reads only."""
+"""Checks the conditions under which a process and its descendants can move as a unit.  Read-only."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from migrated.linux.libc import libc
 from migrated.probe.status import EXIT_SIGNAL, ProcessFacts, ProcessVanished, children, read_syscall, stat_fields
 
 IN_VFORK = "clone_vm"
-"""openMosix's word: here, that a child has not yet begun its own program."""
+"""openMosix's keyword for a shared address space.  Here it means that a vforked child has not yet called execve."""
 STAND_IN = "om-children"
-"""Name of the process that a deputy gets for its children born away."""
+"""The name of the proxy child, which represents a deputy's children that were forked on the host."""
 _SYS_KCMP = 312
 _KCMP_VM = 1
 _KCMP_FILES, _KCMP_FS = 2, 3
 _TABLES = {_KCMP_FILES: "table of descriptors", _KCMP_FS: "working directory"}
 _WAITING = ([61], [130], [247])
-"""wait4, rt_sigsuspend or waitid, of an only thread."""
+"""The system calls of a process whose only thread is in wait4, rt_sigsuspend or waitid."""
 
 
 def family_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]:
-    """Why `root` and its living descendants cannot be parted from their home together; empty when they can."""
+    """Why `root` and its living descendants cannot leave home together; empty if they can."""
     reasons = []
-    family = {root.pid, *(one.pid for one in members)}
+    tree = {root.pid, *(one.pid for one in members)}
     parents = {root.pid: root} | {one.pid: one for one in members}
-    staying = _with_others({one.pgid for one in members} - family - {root.pgid, root.sid}, family)
+    staying = _groups_with_outsiders({one.pgid for one in members} - tree - {root.pgid, root.sid}, tree)
     for one in members:
         if (one.uids, one.gids, one.groups) != (root.uids, root.gids, root.groups):
             reasons.append(f"its child process {one.pid} belongs to another user")
-        if one.sid not in (family | {root.sid}) or one.pgid in staying:
+        if one.sid not in (tree | {root.sid}) or one.pgid in staying:
             reasons.append(f"its child process {one.pid} is in a group that stays")
         if one.ppid in parents and in_vfork(one.ppid, one.pid):
             reasons.append(IN_VFORK)
@@ -41,7 +41,7 @@ def family_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]
 
 
 def exit_signal_reason(child: int) -> str:
-    """Its copy would be a child like any other, with SIGCHLD; "" when it is one, or is gone."""
+    """A refusal reason if the child's exit signal is not SIGCHLD, as its copy's would be; otherwise ""."""
     with contextlib.suppress(ProcessVanished):
         if int(stat_fields(child)[EXIT_SIGNAL]) != signal.SIGCHLD:
             return "a child of it was cloned to end without SIGCHLD"
@@ -49,43 +49,46 @@ def exit_signal_reason(child: int) -> str:
 
 
 def thread_reason(pid: int) -> str:
-    """What a thread has for itself by unshare(2), though copies have all in common; "" for nothing."""
+    """A refusal reason if a thread has unshared its descriptor table or working directory; otherwise "".
+
+    The threads of a restored copy would share both.
+    """
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for tid in set(map(int, os.listdir(f"/proc/{pid}/task"))) - {pid}:
             for kind, what in _TABLES.items():
-                if libc.syscall(_SYS_KCMP, pid, tid, kind, 0, 0) > 0 and _lives(tid) and _lives(pid):
+                if libc.syscall(_SYS_KCMP, pid, tid, kind, 0, 0) > 0 and _is_alive(tid) and _is_alive(pid):
                     return f"one of its threads has a {what} of its own"
     return ""
 
 
 def sharing_reasons(facts: ProcessFacts) -> list[str]:
-    """Why a process at home cannot have a deputy of its own: see clone(2)."""
+    """Refusal reasons for a descriptor table or cwd that is shared with the parent, or not shared by all threads."""
     shared = [what for kind, what in _TABLES.items() if libc.syscall(_SYS_KCMP, facts.pid, facts.ppid, kind, 0, 0) == 0]
     reasons = [f"it has one {what} with its parent" for what in shared]
     return [*reasons, reason] if facts.threads > 1 and (reason := thread_reason(facts.pid)) else reasons
 
 
-def _lives(tid: int) -> bool:
-    """A thread that ends gives up its memory before its tables."""
+def _is_alive(tid: int) -> bool:
+    """Whether the thread is not exiting.  An exiting thread releases its memory before its descriptor table."""
     with contextlib.suppress(OSError):
         return bool(os.readlink(f"/proc/{tid}/exe"))
     return False
 
 
-def _with_others(groups: set[int], family: set[int]) -> set[int]:
-    """Those of the process groups in which somebody is who is not of the family."""
+def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
+    """The process groups among `groups` that have a member outside the tree."""
     found = set()
     for name in os.listdir("/proc") if groups else ():
-        if name.isdigit() and int(name) not in family:
+        if name.isdigit() and int(name) not in tree:
             with contextlib.suppress(ProcessVanished):
                 state, parent, group = stat_fields(int(name))[:3]
-                if state != "Z" or int(parent) not in family:
+                if state != "Z" or int(parent) not in tree:
                     found.add(int(group))
     return groups & found
 
 
 def waits_for_end(pid: int, family: Container[int]) -> bool:
-    """Whether the process does nothing but wait for its only child, which is one of `family` or does the same."""
+    """Whether the process only waits for its single child, which is in `family` or in turn only waits like this."""
     with contextlib.suppress(OSError, ProcessVanished):
         while [read_syscall(f"{pid}/task/{tid}").number for tid in os.listdir(f"/proc/{pid}/task")] in _WAITING:
             if len(found := children(pid)) != 1:
@@ -96,12 +99,12 @@ def waits_for_end(pid: int, family: Container[int]) -> bool:
 
 
 def waits_in_vfork(pid: int) -> bool:
-    """Whether the process waits for a child that still runs in its memory: it cannot be stopped before that ends."""
+    """Whether the process is suspended in vfork(2).  It cannot be stopped until the child execs or exits."""
     with contextlib.suppress(ProcessVanished):
         return any(in_vfork(pid, child) for child in children(pid))
     return False
 
 
 def in_vfork(parent: int, child: int) -> bool:
-    """Whether the child still runs in its parent's memory, who waits for it and cannot be stopped."""
+    """Whether the child still runs in its parent's memory, so that the parent is suspended and cannot be stopped."""
     return int(libc.syscall(_SYS_KCMP, parent, child, _KCMP_VM, 0, 0)) == 0

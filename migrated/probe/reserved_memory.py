@@ -1,4 +1,4 @@
-"""Address space that is reserved but not used, as sanitizers and some runtimes reserve terabytes.  Reads only.
+"""Detects address space that is reserved but unused; sanitizers and some runtimes reserve terabytes.  Read-only.
 
 CRIU's dump takes 4 MB and about 20 ms for each GiB of private mappings, whether they have pages or not
 (create_page_pipe in criu/page-pipe.c).
@@ -14,29 +14,29 @@ from migrated.probe.maps import maps_lines
 from migrated.probe.status import ProcessVanished, read_facts
 
 DUMP_LIMIT_BYTES: Final = 128 << 30
-"""With more, a dump would keep a process frozen for more than a few seconds."""
+"""With more reserved space than this, a dump would keep a process frozen for more than a few seconds."""
 PAGEMAP_LIMIT_BYTES: Final = 1 << 40
-"""The same for reading all of /proc/PID/pagemap."""
+"""The corresponding limit for reading all of /proc/PID/pagemap."""
 
 
 def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) -> str:
-    """Why these processes, which move together, reserve too much; "" when they do not."""
-    everybody = []
+    """A refusal reason if these processes together reserve too much address space; otherwise ""."""
+    processes = []
     for pid in pids:
         with contextlib.suppress(ProcessVanished):
-            everybody.append(read_facts(pid))
-    used_bytes = sum(facts.rss_bytes for facts in everybody)
+            processes.append(read_facts(pid))
+    used_bytes = sum(facts.rss_bytes for facts in processes)
     allowed_bytes = limit_bytes + 2 * used_bytes
-    if sum(facts.size_bytes for facts in everybody) <= allowed_bytes:
+    if sum(facts.size_bytes for facts in processes) <= allowed_bytes:
         return ""
-    reserved_bytes = sum(_dumped_bytes(facts.pid) for facts in everybody)
+    reserved_bytes = sum(_dumped_bytes(facts.pid) for facts in processes)
     if reserved_bytes <= allowed_bytes:
         return ""
     return f"it reserves {reserved_bytes >> 30} GiB of address space, far more than it uses"
 
 
 def _dumped_bytes(pid: int) -> int:
-    """The size of all mappings but the shared ones of files with a name, which stay in their files."""
+    """The total size of the mappings that CRIU dumps: all except shared mappings of files that still have a name."""
     total = 0
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for line in maps_lines(pid):

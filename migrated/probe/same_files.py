@@ -1,8 +1,8 @@
-"""Checks that a restored copy has the files that its original had, before it runs.
+"""Checks, before a restored copy runs, that it has the same files as its original.
 
-CRIU opens every file again by its path, as root, and follows symbolic links.  The user controls many of those paths and
-may change them during a move.  So the node that dumps adds a list of the files to the images, and the node that
-restores compares the copy with it at the gate.
+CRIU reopens every file by its path, as root, and follows symbolic links.  The user controls many of those paths and may
+change them during a move.  So the node that dumps adds a list of the files to the images, and the node that restores
+compares the copy with that list at the post-restore barrier.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from omprotocol.errors import MosixError
 
 IMAGE: Final = "openmosix-files.img"
 _NOT_BY_PATH: Final = (b"/memfd:", b"/dev/zero", b"/SYSV", b"/[aio]")
-_OF_EACH_NODE: Final = (b"/proc/", b"/sys/", b"/dev/")
+_NODE_LOCAL: Final = (b"/proc/", b"/sys/", b"/dev/")
 _MAPPED: Final = "map_files/"
 _SENT: Final = "sent/"
 _GHOST: Final = b".ghost"
@@ -33,7 +33,10 @@ _DELETED: Final = DELETED.encode()
 
 
 class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
-    """`is_served`: it comes from home's file server; `is_hosts`: it is in a jail and does not, as the host's /usr."""
+    """The identity of a file that a process has open or mapped.
+
+    `is_served`: it comes from home's file server.  `is_hosts`: it is one of the host's own files in a jail, as in /usr.
+    """
 
     path: bytes
     inode: int
@@ -45,17 +48,17 @@ class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Listed(msgspec.Struct, frozen=True, array_like=True):
-    """The files of one process of user `uid`, by place: the name of the link below /proc/PID, such as "fd/3"."""
+    """The files of one process of user `uid`, by *place*: the name of the link below /proc/PID, such as "fd/3"."""
 
     uid: int
     files: dict[str, OpenedFile]
 
 
 def list_files(pids: Mapping[int, int], served_jail: int | None = None) -> dict[str, bytes]:
-    """The image for a frozen family.  Raises OSError, MosixError.
+    """Build the image that lists the files of a frozen tree.  Raises OSError, MosixError.
 
-    `pids`: as the processes know them -> on this machine; `served_jail`: the init process of their jail, if the root of
-    that is home's file server.
+    `pids`: maps each PID in the tree's own namespace to the PID on this machine.  `served_jail`: the init process of
+    the tree's jail, if that jail's root comes from home's file server.
     """
     listed = {}
     for inner, pid in pids.items():
@@ -66,9 +69,9 @@ def list_files(pids: Mapping[int, int], served_jail: int | None = None) -> dict[
 
 
 def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None) -> None:
-    """Raise MosixError unless the copies at the gate have the listed files.  Arguments as for `list_files`.
+    """Raise MosixError unless the restored copies have the listed files.  Arguments as for `list_files`.
 
-    Images that an earlier release has dumped have no list.  Also raises OSError, KeyError, ValueError.
+    Images dumped by an earlier release have no list, and pass.  Also raises OSError, KeyError, ValueError.
     """
     if not (images_dir / IMAGE).exists():
         return
@@ -77,19 +80,19 @@ def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | No
         doubtful = {}
         for place, found in _find_places(listed.files, copies).items():
             if found is None and place.startswith(_SENT):
-                continue  # it waits in a socket that stays at home
+                continue  # in flight in a socket that stays at home
             if found is None:
-                raise _another(listed.files[place])
+                raise _mismatch_error(listed.files[place])
             if not _is_same_inode(listed.files[place], copies[found]):
                 doubtful[place] = found
         copies = _with_paths(pids[inner], {found: copies[found] for found in doubtful.values()})
         for place, found in doubtful.items():
             if not is_same_file(listed.files[place], copies[found], listed.uid):
-                raise _another(listed.files[place])
+                raise _mismatch_error(listed.files[place])
 
 
 def is_same_file(original: OpenedFile, copy: OpenedFile, uid: int) -> bool:
-    """Whether `copy` is `original`, or what rightly takes its place in a process of user `uid` on another node."""
+    """Whether `copy` is `original`, or a legitimate substitute for it in a process of user `uid` on another node."""
     if stat.S_IFMT(original.mode) != stat.S_IFMT(copy.mode):
         return False
     if _is_same_inode(original, copy):
@@ -99,15 +102,18 @@ def is_same_file(original: OpenedFile, copy: OpenedFile, uid: int) -> bool:
         return not copy.path.startswith(b"/") or copy.path.endswith(_DELETED) or copy.is_served or is_alike
     if stat.S_ISCHR(copy.mode):  # a terminal is relayed through another
         return original.path.startswith(b"/dev/") and copy.path.startswith(b"/dev/")
-    if copy.path.endswith((_DELETED, _GHOST)):  # made anew; CRIU removes such a directory only after the gate
+    if copy.path.endswith((_DELETED, _GHOST)):  # recreated; CRIU removes such a directory only after the barrier
         return original.path.endswith(_DELETED) and (copy.is_served or copy.uid in (original.uid, uid))
-    if (original.path + b"/").startswith(_OF_EACH_NODE) and not original.path.startswith(b"/dev/shm/"):
+    if (original.path + b"/").startswith(_NODE_LOCAL) and not original.path.startswith(b"/dev/shm/"):
         return original.path == copy.path
     return (original.is_hosts or copy.is_hosts) and original.path == copy.path and is_alike
 
 
 def _is_same_inode(original: OpenedFile, copy: OpenedFile) -> bool:
-    """A number means one file only within a file system; the file server opens with the user's rights anyway."""
+    """Compare inode numbers, and mode and owner too, as a number is unique only within one file system.
+
+    For a served file the number is enough: the file server opens it with the user's rights anyway.
+    """
     return original.inode == copy.inode and (_is_alike(original, copy) or copy.is_served)
 
 
@@ -119,13 +125,13 @@ def _has_path(file: OpenedFile) -> bool:
     return file.path.startswith(b"/") and not file.path.startswith(_NOT_BY_PATH)
 
 
-def _another(original: OpenedFile) -> MosixError:
+def _mismatch_error(original: OpenedFile) -> MosixError:
     path = os.fsdecode(original.path.removesuffix(_DELETED))
     return MosixError("name-changed", f"its copy got another file for {path}, which {NAME_CHANGED}")
 
 
 def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
-    """The files of a process that does not run, by place, without their paths.  Never waits for a file server."""
+    """The files of a stopped process by place, without their paths.  Never waits for a file server."""
     served_device = None if served_jail is None else quiet_stat(f"/proc/{served_jail}/root").st_dev
 
     def file(link: str, path: bytes = b"") -> OpenedFile:
@@ -150,7 +156,7 @@ def _with_paths(pid: int, files: dict[str, OpenedFile]) -> dict[str, OpenedFile]
 
 
 def _find_places(wanted: Iterable[str], present: Collection[str]) -> dict[str, str | None]:
-    """The copy's place for each of the original's.  The kernel may have joined neighbouring mappings."""
+    """Match each place of the original to one of the copy.  The kernel may have merged adjacent mappings."""
     mappings = {_addresses(place): place for place in present if place.startswith(_MAPPED)}
 
     def find(place: str) -> str | None:

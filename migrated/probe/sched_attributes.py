@@ -1,8 +1,8 @@
-"""How the kernel runs a thread, which no image holds: processors, policy, I/O priority, timer slack, personality.
-With the first thread: how the process fares when memory is short or it dumps core, and whether it is stopped.
+"""Thread attributes that a move carries itself: CPU affinity, policy, I/O priority, timer slack, personality.
 
-Plain values by thread id, only where they are not what every process begins with.  Nothing here fails: a node that
-cannot grant one of them gives what it has.
+The main thread's entry also has the process's OOM score adjustment, core dump filter and stop state.  Entries are kept
+by thread id, and only for threads that differ from the defaults.  Nothing here fails: a node skips a setting that it
+cannot apply.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from migrated.linux import syscalls
 from migrated.linux.procfs import innermost_id
 from migrated.probe.status import ProcessVanished, is_stop_told, personality_of, stat_fields
 
-_USUAL_SLACK_NS = 50_000
-_USUAL_CORE = 0x33
+_DEFAULT_SLACK_NS = 50_000
+_DEFAULT_CORE_FILTER = 0x33
 READ_IMPLIES_EXEC = 0x0400000
-"""A personality that ends with execve(2), also that of who restores a process."""
+"""A personality flag that execve(2) clears, so a restored process cannot inherit it through CRIU."""
 
 
 class Attributes(msgspec.Struct, omit_defaults=True):
-    """Of one thread; 0 and nothing stand for the usual.  `oom_score_adj`, `coredump_filter`: see proc(5)."""
+    """The attributes of one thread; 0 or empty means the default.  `oom_score_adj`, `coredump_filter`: see proc(5)."""
 
     processors: list[int] = []
     policy: int = 0
     io_priority: int = 0
     timer_slack_ns: int = 0
-    personality: int = 0  # nobody can give it to another thread: see shim/guest_frozen.py
+    personality: int = 0  # only the thread itself can set it; the guest shim injects that call
     oom_score_adj: int = 0
-    coredump_filter: int = _USUAL_CORE
-    is_stopped: bool = False  # of a main thread, as the next
+    coredump_filter: int = _DEFAULT_CORE_FILTER
+    is_stopped: bool = False  # this and the next: main thread only
     is_stop_told: bool = False
 
 
@@ -47,7 +47,7 @@ class Settings(msgspec.Struct, omit_defaults=True):
 
 
 def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
-    """What is unusual about the threads of these processes, by the thread's id as it sees it itself."""
+    """The attributes of these processes' threads that differ from the defaults, by id in their own PID namespace."""
     everywhere = set(range(os.cpu_count() or 1))
     found = {}
     for pid in pids:
@@ -60,7 +60,7 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
                     processors=[] if allowed >= everywhere else sorted(allowed),
                     policy=os.sched_getscheduler(tid),
                     io_priority=syscalls.io_priority(tid),
-                    timer_slack_ns=0 if slack_ns == _USUAL_SLACK_NS else slack_ns,
+                    timer_slack_ns=0 if slack_ns == _DEFAULT_SLACK_NS else slack_ns,
                     personality=personality_of(tid),
                     is_stopped=tid == pid and stat[0] == "T",
                     is_stop_told=tid == pid and is_stop_told(stat),
@@ -74,21 +74,21 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
 
 
 def differ_from(personality: int, threads: Mapping[int, Attributes]) -> bool:
-    """Whether one of them has a personality that it does not inherit with this one from who restores it."""
+    """Whether a thread needs a personality other than the one it inherits from a restore run with `personality`."""
     return any(one.personality not in (0, personality & ~READ_IMPLIES_EXEC) for one in threads.values())
 
 
 def write_attributes(wanted: Mapping[int, Attributes]) -> None:
-    """Give these new threads what they had, as far as this node can.  The caller is root."""
+    """Apply the attributes to newly restored threads, as far as this node can.  The caller is root."""
     for tid, one in wanted.items():
-        _change(tid, Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj), one)  # these are in the images
+        _change(tid, Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj), one)  # CRIU restores these two
 
 
 def follow_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
-    """Give the threads of these processes what their bodies have now.  The caller is root.
+    """Give the threads of these processes the current attributes of their bodies.  The caller is root.
 
-    `processors`: how many the bodies' node has.  Whoever runs on those that it had to itself there of its own, has not
-    been given others.
+    `processors`: the host's number of processors.  A thread keeps its affinity at home if its body's affinity is merely
+    that one restricted to the host's processors.
     """
     present = read_attributes(pids)
     for tid in present.keys() | bodies.keys():
@@ -111,7 +111,7 @@ def _change(tid: int, present: Attributes, wanted: Attributes) -> None:
             syscalls.set_io_priority(tid, wanted.io_priority)
     if wanted.timer_slack_ns != present.timer_slack_ns:
         with contextlib.suppress(OSError):
-            Path(f"/proc/{tid}/timerslack_ns").write_text(str(wanted.timer_slack_ns or _USUAL_SLACK_NS))
+            Path(f"/proc/{tid}/timerslack_ns").write_text(str(wanted.timer_slack_ns or _DEFAULT_SLACK_NS))
     if wanted.oom_score_adj != present.oom_score_adj:
         with contextlib.suppress(OSError):
             Path(f"/proc/{tid}/oom_score_adj").write_text(str(wanted.oom_score_adj))

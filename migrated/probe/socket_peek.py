@@ -1,6 +1,6 @@
-"""A look at all that waits in a unix socket, which keeps it.
+"""Reads everything that is queued in a unix socket without removing it (MSG_PEEK).
 
-The kernel shows an empty packet only to the first who looks in this way (__skb_try_recv_from_queue).
+The kernel shows an empty packet only to the first reader that peeks this way (__skb_try_recv_from_queue).
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from migrated.probe.socket_state import polled
 PEEK_OFFSET = 42
 """SO_PEEK_OFF of asm-generic/socket.h."""
 PACKET_BYTES = 4 << 20
-"""More than any packet has; the kernel tells the length of the first one only."""
+"""A buffer size larger than any packet.  The kernel reports the length of the first packet only."""
 
 
 class SocketQueue(NamedTuple):
-    """`parts`: packets, or pieces of a stream; `has_descriptors`: some are passed with them."""
+    """A socket's queued data.  `parts`: packets, or pieces of a stream.  `has_descriptors`: some carry descriptors."""
 
     parts: list[bytes]
     has_descriptors: bool
 
 
 def look_into(sock: socket.socket) -> SocketQueue:
-    """Its holders must stand still.  Never blocks.  Raises OSError."""
-    parts, told = [], 0
+    """Peek at the whole queue.  The processes that hold the socket must be stopped.  Never blocks.  Raises OSError."""
+    parts, all_flags = [], 0
     has_ended = sock.type != socket.SOCK_DGRAM and polled(sock, select.POLLRDHUP) & select.POLLRDHUP
     left_bytes = int.from_bytes(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)), sys.byteorder)
     before = sock.getsockopt(socket.SOL_SOCKET, PEEK_OFFSET)
@@ -42,8 +42,8 @@ def look_into(sock: socket.socket) -> SocketQueue:
                 if not data and has_ended and (left_bytes <= 0 or sock.type == socket.SOCK_STREAM):
                     break
                 parts.append(data)
-                told |= flags
+                all_flags |= flags
                 left_bytes -= len(data)
     finally:
         sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, before)
-    return SocketQueue(parts, bool(told & socket.MSG_CTRUNC))
+    return SocketQueue(parts, bool(all_flags & socket.MSG_CTRUNC))

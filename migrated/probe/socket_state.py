@@ -1,6 +1,6 @@
-"""What a TCP or UDP socket of a process is, asked of the socket itself through a copy of its descriptor.
+"""Inspects a socket of another process through a duplicate of its descriptor.
 
-Reads its names and state only; the copy is closed again at once.
+Reads only the socket's addresses and state, and closes the duplicate at once.
 """
 
 from __future__ import annotations
@@ -22,27 +22,27 @@ from migrated.probe.fds import socket_links
 CONNECTING, CLOSED, LISTENING = 2, 7, 10
 """States of a TCP socket (include/net/tcp_states.h)."""
 REFUSED = 64
-"""Stands for the state of a TCP socket that is closed since a connection was refused, when nobody has asked yet."""
+"""Our own state number for a TCP socket whose connection was refused and whose error has not been read yet."""
 CALLS = "is making a connection"
 BEGINS = "is about to listen at a unix socket"
-"""Reasons against a move that may soon be gone."""
-_NOWHERE = ("", 0)
+"""Refusal reasons for transient states."""
+_NO_ADDRESS = ("", 0)
 _ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT = 120, 152
 """tcpi_bytes_acked, tcpi_data_segs_in and _out in struct tcp_info (include/uapi/linux/tcp.h)."""
 
 
 UNIX = 256
-"""More than any protocol's number; with the type of the socket added it stands for one."""
+"""Our own protocol number for unix sockets, to which the socket type is added.  Higher than those of TCP and UDP."""
 
 
 NETLINK = 512
-"""Stands for a netlink socket about interfaces and addresses (rtnetlink(7)); getaddrinfo(3) has one for a moment."""
+"""Our own protocol number for an rtnetlink(7) socket.  getaddrinfo(3) briefly opens one."""
 
 
 class OpenSocket(msgspec.Struct, frozen=True, array_like=True):
     """A TCP (protocol 6), UDP (17), unix (see UNIX) or netlink socket.
 
-    `remote` is ("", 0) without a peer, `local` has port 0 without a name.
+    `remote` is ("", 0) if it has no peer; `local` has port 0 if it is not bound.
     """
 
     protocol: int
@@ -53,12 +53,12 @@ class OpenSocket(msgspec.Struct, frozen=True, array_like=True):
 
 
 def copy_socket(pid: int, fd: int) -> socket.socket:
-    """Our own descriptor for a socket of `pid`.  Raises OSError."""
+    """Duplicate socket `fd` of process `pid`.  Raises OSError."""
     return socket.socket(fileno=copy_descriptor(pid, fd))
 
 
 def find_socket(inode: int) -> socket.socket | None:
-    """Our own descriptor for a socket that some process here has; None when nobody has it.  Looks at all of them."""
+    """Duplicate the socket with this inode from any process that holds it; None if none does.  Scans all processes."""
     link = f"socket:[{inode}]"
     for pid in (os.getpid(), *(int(name) for name in os.listdir("/proc") if name.isdigit())):
         with contextlib.suppress(OSError):  # gone meanwhile
@@ -68,7 +68,7 @@ def find_socket(inode: int) -> socket.socket | None:
 
 
 def sockets_of(family: Iterable[int], protocol: int) -> Iterator[socket.socket]:
-    """Each TCP or UDP socket of these processes, as our own until the next one."""
+    """Yield a duplicate of each TCP or UDP socket of these processes.  Each is closed before the next is yielded."""
     holders = {link: (pid, number) for pid in family for link, number in socket_links(pid).items()}
     for pid, number in holders.values():
         with copy_socket(pid, number) as sock:
@@ -77,13 +77,11 @@ def sockets_of(family: Iterable[int], protocol: int) -> Iterator[socket.socket]:
 
 
 def describe(sock: socket.socket) -> OpenSocket | None:
-    """What it is; None for anything but TCP and UDP, and what travels: unix sockets as they were made, which nobody
-    knows, and netlink sockets.  Raises OSError.
-    """
+    """Describe a TCP, UDP, rtnetlink, or unbound and unconnected unix socket; None for any other.  Raises OSError."""
     if sock.family == socket.AF_UNIX and not sock.getsockname() and not _has_peer(sock):
-        return OpenSocket(UNIX + sock.type, sock.family, 0, _NOWHERE, _NOWHERE)
+        return OpenSocket(UNIX + sock.type, sock.family, 0, _NO_ADDRESS, _NO_ADDRESS)
     if sock.family == socket.AF_NETLINK and sock.proto == socket.NETLINK_ROUTE:
-        return OpenSocket(NETLINK, sock.family, 0, _NOWHERE, _NOWHERE)
+        return OpenSocket(NETLINK, sock.family, 0, _NO_ADDRESS, _NO_ADDRESS)
     if sock.family not in (socket.AF_INET, socket.AF_INET6) or sock.proto not in (TCP, UDP):
         return None
     state = 0
@@ -94,24 +92,24 @@ def describe(sock: socket.socket) -> OpenSocket | None:
     try:
         remote = sock.getpeername()[:2]
     except OSError:
-        remote = _NOWHERE
+        remote = _NO_ADDRESS
     return OpenSocket(sock.proto, sock.family, state, sock.getsockname()[:2], remote)
 
 
 def tcp_state(sock: socket.socket) -> int:
-    """One of the states above, or another of include/net/tcp_states.h.  Raises OSError when it is no TCP socket."""
+    """The socket's state, as in include/net/tcp_states.h.  Raises OSError if it is not a TCP socket."""
     return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
 
 
 def polled(sock: socket.socket, wanted: int) -> int:
-    """Which of these events of poll(2) there are now; errors and a hang-up are told unasked."""
+    """Which of the `wanted` poll(2) events are pending now.  Errors and a hang-up are always reported."""
     poll = select.poll()
     poll.register(sock, wanted)
     return next((event for _, event in poll.poll(0)), 0)
 
 
 def was_connected(sock: socket.socket) -> bool:
-    """Whether a closed TCP socket was ever connected: something was acknowledged or said.  Raises OSError."""
+    """Whether a closed TCP socket was ever connected, judged by its traffic counters.  Raises OSError."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _DATA_SEGMENTS_AT + 8)
     return any(info[at : at + 8] != bytes(8) for at in (_ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT))
 
@@ -132,13 +130,15 @@ def quiet_sockets(pid: int, links: dict[str, int]) -> dict[str, OpenSocket]:
             found = describe(sock)
             if found is None:
                 continue
-            # The kernel counts a call that was refused as unsent.
-            if found.state == REFUSED or not (_holds(sock, termios.FIONREAD) or _holds(sock, termios.TIOCOUTQ)):
+            # The kernel counts the SYN of a refused connection as unsent.
+            if found.state == REFUSED or not (
+                _has_queued(sock, termios.FIONREAD) or _has_queued(sock, termios.TIOCOUTQ)
+            ):
                 quiet[link] = found
     return quiet
 
 
-def _holds(sock: socket.socket, queue: int) -> bool:
+def _has_queued(sock: socket.socket, queue: int) -> bool:
     try:
         return fcntl.ioctl(sock, queue, b"\0" * 4) != b"\0" * 4
     except OSError:
@@ -149,12 +149,12 @@ def unix_reasons(pid: int, fd: int) -> list[str]:
     """Why a process with this connected unix socket cannot move."""
     try:
         with copy_socket(pid, fd) as sock:
-            tells_senders = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED)
+            passes_credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED)
     except PermissionError:
         return ["socket"]
     except OSError:
         return []  # closed meanwhile
-    return [f"descriptor {fd} is a socket that tells who has sent something"] if tells_senders else []
+    return [f"descriptor {fd} is a socket that tells who has sent something"] if passes_credentials else []
 
 
 def socket_reasons(pid: int, fd: int) -> list[str]:
@@ -174,7 +174,7 @@ def socket_reasons(pid: int, fd: int) -> list[str]:
 
 
 def _kind(sock: socket.socket) -> str:
-    """What a person calls a socket that `describe` does not know."""
+    """The name, for messages, of a kind of socket that `describe` does not support."""
     if sock.family == socket.AF_UNIX:
         return "datagram socket with a name"
     if sock.family in (socket.AF_INET, socket.AF_INET6):

@@ -1,6 +1,6 @@
-"""Whether a network namespace has any TCP or UDP socket with a port: a question of microseconds, where sock_diag(7)
-walks the tables of the whole machine.
+"""A fast check of whether a network namespace has any TCP or UDP socket with a port.
 
+It takes microseconds, whereas sock_diag(7) walks the tables of the whole machine.
 Source of the format: net/ipv4/proc.c, net/ipv6/proc.c; `inuse` is counted for each namespace.
 """
 
@@ -15,7 +15,7 @@ _IN_USE = re.compile(rb"^(?:TCP|UDP)6?: inuse [1-9]", re.MULTILINE)
 
 
 class SocketCounts:
-    """Of the namespace in which it is made.  Raises OSError then; `close` when done."""
+    """The socket counters of the network namespace in which the object is created.  Raises OSError; needs `close`."""
 
     def __init__(self) -> None:
         paths = [f"/proc/thread-self/net/{name}" for name in _FILES]
@@ -23,10 +23,10 @@ class SocketCounts:
 
     @property
     def are_there_any(self) -> bool:
-        """Whether somebody listens, is connected, or may get a datagram."""
+        """Whether any socket is listening, connected, or able to receive a datagram."""
         return any(_IN_USE.search(os.pread(file, _BYTES, 0)) for file in self._files)
 
     def close(self) -> None:
-        """Let go of the namespace."""
+        """Close the files, which releases the namespace."""
         for file in self._files:
             os.close(file)

@@ -48,7 +48,7 @@ WORDS_IN_CALL: Final = 9
 
 
 class ProcessVanished(MosixError):
-    """The process ended while it was looked at."""
+    """The process ended while it was being inspected."""
 
     def __init__(self, pid: int) -> None:
         super().__init__("no-such-process", f"No such process ({pid}).", 255)
@@ -87,7 +87,7 @@ class ProcessFacts(msgspec.Struct, frozen=True):
 
     @property
     def file_ids(self) -> tuple[int, int]:
-        """User and group whose rights on files it has or can take back; root's when it may become root."""
+        """The user and group whose file access rights the process has or can regain; root's if it can become root."""
         return (0, 0) if 0 in self.uids else (self.uids[3], self.gids[3])
 
     @property
@@ -109,7 +109,7 @@ class SyscallState(NamedTuple):
 
     @property
     def is_running(self) -> bool:
-        """Whether it is on a processor, so that nothing else is known."""
+        """Whether the thread is running, in which case nothing else is known."""
         return not self.registers
 
     @property
@@ -124,12 +124,12 @@ class SyscallState(NamedTuple):
 
     @property
     def stack_pointer(self) -> int:
-        """Of a thread that is not running."""
+        """The stack pointer.  The thread must not be running."""
         return int(self.registers[-2], 16)
 
     @property
     def instruction_pointer(self) -> int:
-        """Of a thread that is not running."""
+        """The instruction pointer.  The thread must not be running."""
         return int(self.registers[-1], 16)
 
 
@@ -167,7 +167,7 @@ def read_facts(pid: int) -> ProcessFacts:
 
 
 def state_of(pid: int) -> str:
-    """The letter that ps shows for its state; "X" when it is gone."""
+    """The state letter that ps shows for the process; "X" if it is gone."""
     try:
         return stat_fields(pid)[0]
     except ProcessVanished:
@@ -175,12 +175,12 @@ def state_of(pid: int) -> str:
 
 
 def parent_of(pid: int) -> int:
-    """PID of its parent.  Raises ProcessVanished."""
+    """The PID of the process's parent.  Raises ProcessVanished."""
     return int(stat_fields(pid)[1])
 
 
 def is_computing(pid: int) -> bool:
-    """Whether it has one thread, which uses the processor or wants to, and so waits for nothing."""
+    """Whether the process has a single thread, and that thread is running or runnable."""
     try:
         fields = stat_fields(pid)
     except ProcessVanished:
@@ -197,7 +197,7 @@ def namespaces(pid: int | str) -> dict[str, int]:
 
 
 def read_of_threads(pid: int, name: str) -> Iterator[str]:
-    """The file `name` in /proc of each thread of the process; nothing of those that have ended."""
+    """The content of the /proc file `name` for each thread of the process, skipping threads that have ended."""
     with contextlib.suppress(OSError):
         for tid in os.listdir(f"/proc/{pid}/task"):
             with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{tid}/{name}", "rb", buffering=0) as file:
@@ -205,7 +205,7 @@ def read_of_threads(pid: int, name: str) -> Iterator[str]:
 
 
 def companions(pid: int) -> list[int]:
-    """As `children`, in any order; none when it has ended."""
+    """Like `children`, but unsorted, and empty if the process has ended."""
     return [int(word) for listed in read_of_threads(pid, "children") for word in listed.split()]
 
 
@@ -232,7 +232,7 @@ def descendants(pid: int) -> list[int]:
 
 
 def layout_of(pid: int) -> tuple[str, ...]:
-    """Where code, stack and arguments lie: chosen anew by every exec, and kept by a fork.  Raises ProcessVanished."""
+    """Addresses of code, stack and arguments, which an exec picks anew and a fork keeps.  Raises ProcessVanished."""
     fields = stat_fields(pid)
     return fields[23], fields[25], fields[45]
 
@@ -246,7 +246,7 @@ def personality_of(pid: int) -> int:
 
 
 def is_32_bit(pid: int) -> bool:
-    """In the auxiliary vector of such a program two small numbers stand where others have one.  Raises OSError."""
+    """Whether the process runs a 32-bit program, judged by the word size of its auxiliary vector.  Raises OSError."""
     return bool(int.from_bytes(read_auxv(pid)[:8], "little") >> 32)
 
 
@@ -297,7 +297,7 @@ def read_rlimits(pid: int, numbers: Iterable[int] = range(len(_LIMITS))) -> dict
 
 
 def read_lines(path: str) -> list[str]:
-    """Of a file in /proc that has names of files in it, with any bytes but that of a new line.  Raises OSError."""
+    """The lines of a /proc file that contains paths, which may hold any byte except a newline.  Raises OSError."""
     return os.fsdecode(Path(path).read_bytes()).split("\n")[:-1]
 
 
@@ -307,9 +307,9 @@ def boot_id() -> str:
 
 
 def stat_fields(pid: int) -> list[str]:
-    """What follows the name in /proc/PID/stat: index 0 is the state.  Raises ProcessVanished.
+    """The fields after the name in /proc/PID/stat: index 0 is the state.  Raises ProcessVanished.
 
-    Shims ask several times a second for as long as a process is away.
+    Must stay cheap: shims call it several times a second for as long as a process is away.
     """
     try:
         return read_stat_line(pid)[1]
@@ -327,7 +327,8 @@ def _kilobytes(text: str) -> int:
 
 
 def is_stop_told(stat: list[str]) -> bool:
-    """Whether a process with these `stat_fields` is stopped, and its parent has waited for that: until then its exit
-    code is the signal.
+    """Whether a process with these `stat_fields` is stopped and wait(2) has reported that to its parent.
+
+    Until then, its exit code field holds the stop signal.
     """
     return stat[0] == "T" and stat[EXIT_CODE] == "0"

@@ -1,10 +1,10 @@
-"""System V objects that a process uses, or seems to use.
+"""Finds the System V IPC objects that a process tree uses, or seems to use.
 
-They belong to the IPC namespace of home.  Semaphores and message queues are known to a process by number only, so that
-the kernel cannot say who uses them: what can be known is which user made them and when, and which process used them
-last.  Numbers are inherited by a fork; so whoever is left of the same program, and stays, may know them, too.  Shared
-memory is seen in the mappings, and how many mappings it has.
-Reads only.  Source of the columns: proc_sysvipc(5).
+The objects belong to home's IPC namespace.  A process refers to semaphores and message queues only by id, so the kernel
+cannot list their users.  It records only which user created an object and when, and which process used it last.  A fork
+inherits the ids, so any process forked from the same program that stays at home may know them too. Shared memory shows
+in a process's mappings, and the kernel counts a segment's attachments.
+Read-only.  Source of the columns: proc_sysvipc(5).
 """
 
 from __future__ import annotations
@@ -25,15 +25,17 @@ from migrated.probe.maps import maps_lines
 from migrated.probe.status import ProcessFacts, ProcessVanished, layout_of, read_facts
 
 KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
-"""Tables of proc_sysvipc(5), and what an id is called there."""
+"""The tables of proc_sysvipc(5), and the name of the id column in each."""
 
 _GETPID = 11
 _SEMAPHORES_MAX = 256
 
 
 class Numbered(msgspec.Struct, frozen=True):
-    """Ids of the semaphores and queues of a family.  `certain`: it used them last, and they go with it; `likely`: who
-    used them last is gone, so that it gets a copy of them.
+    """The ids of a tree's semaphore sets or message queues.
+
+    `certain`: the tree used them last, so they move with it.  `likely`: their last user has ended, so the tree gets a
+    copy.  `reasons`: why other objects keep the tree at home.
     """
 
     certain: list[int] = []
@@ -42,32 +44,32 @@ class Numbered(msgspec.Struct, frozen=True):
 
     @property
     def all(self) -> list[int]:
-        """Those that the family needs where it is."""
+        """The ids of all objects that the tree needs on its host."""
         return self.certain + self.likely
 
 
 def own_semaphores(family: Collection[ProcessFacts]) -> Numbered:
-    """Sets of semaphores of a family, its root first, and why it must stay for some."""
+    """The semaphore sets of a tree, and the refusal reasons that they cause.  The root must come first in `family`."""
     rows = _table("sem")
     users = {row["semid"]: _last_users(row["semid"], row["nsems"]) for row in rows}
     return _own(family, rows, "semid", users, "System V semaphores")
 
 
 def own_queues(family: Collection[ProcessFacts]) -> Numbered:
-    """The same for message queues."""
+    """Like `own_semaphores`, for message queues."""
     rows = _table("msg")
     users = {row["msqid"]: {row["lspid"], row["lrpid"]} for row in rows}
     return _own(family, rows, "msqid", users, "System V message queue")
 
 
 def _own(
-    family: Collection[ProcessFacts], rows: list[dict[str, int]], name: str, users: dict[int, set[int]], what: str
+    tree: Collection[ProcessFacts], rows: list[dict[str, int]], name: str, users: dict[int, set[int]], what: str
 ) -> Numbered:
     found = Numbered([], [], [])
     if not rows:
         return found
-    members = {one.pid for one in family}
-    root = next(iter(family))
+    members = {one.pid for one in tree}
+    root = next(iter(tree))
     relatives = _of_the_same_program(members)
     began_s = int(min(_started_s(one) for one in (root, *relatives.values())))
     for row in rows:
@@ -84,15 +86,15 @@ def _own(
     return found
 
 
-def _of_the_same_program(family: set[int]) -> dict[int, ProcessFacts]:
-    """Who else has come by forks from the program that one of `family` runs: its memory is laid out the same."""
+def _of_the_same_program(tree: set[int]) -> dict[int, ProcessFacts]:
+    """The processes outside the tree that were forked from the same program, recognised by their memory layout."""
     layouts = set()
-    for pid in family:
+    for pid in tree:
         with contextlib.suppress(ProcessVanished):
             layouts.add(layout_of(pid))
     found = {}
     for name in os.listdir("/proc"):
-        if name.isdigit() and int(name) not in family:
+        if name.isdigit() and int(name) not in tree:
             with contextlib.suppress(ProcessVanished):
                 if layout_of(int(name)) in layouts:
                     found[int(name)] = read_facts(int(name))
@@ -100,7 +102,7 @@ def _of_the_same_program(family: set[int]) -> dict[int, ProcessFacts]:
 
 
 def attached_segments(pids: Iterable[int]) -> Counter[int]:
-    """Ids of the shared memory that these processes have attached, and how many mappings of theirs show it."""
+    """The ids of the shared memory segments that these processes have attached, with the number of mappings of each."""
     found: Counter[int] = Counter()
     for pid in pids:
         with contextlib.suppress(OSError):
@@ -109,31 +111,31 @@ def attached_segments(pids: Iterable[int]) -> Counter[int]:
 
 
 def shared_memory_reasons(family: Collection[int]) -> list[str]:
-    """Why the shared memory of a family cannot go with it; empty when nobody else has it, or can find it by a key."""
+    """Refusal reasons for a tree's shared memory; empty unless a segment has a key or is attached outside the tree."""
     own = attached_segments(family)
     shared = (row for row in _table("shm") if row["shmid"] in own) if own else ()
     return ["monkey"] if any(row["nattch"] > own[row["shmid"]] or row["key"] for row in shared) else []
 
 
 def has_objects(pid: int | None = None) -> bool:
-    """Whether there is any System V object in the namespace of `pid`, or in our own.  Blocks for a fork; OSError."""
+    """Whether the IPC namespace of `pid`, by default ours, has any System V object.  May fork.  Raises OSError."""
     return any(objects(kind, pid) for kind in KINDS)
 
 
 def would_lose_objects(bodies: Sequence[int]) -> bool:
-    """Whether originals that take the place of these processes might lack something.  Blocks for a fork; OSError.
+    """Whether restoring these bodies in place might lose System V state.  May fork.  Raises OSError.
 
-    In our own namespace the objects stay.  What is attached does not, nor what is to be undone on a semaphore, of which
-    the kernel tells nobody.
+    Objects in our own namespace survive.  Attachments do not, nor do semaphore undo values, which the kernel does not
+    report.
     """
-    if not _is_with_us(bodies[0]):
+    if not _in_our_namespace(bodies[0]):
         return has_objects(bodies[0])
     return bool(attached_segments(bodies) or _table("sem"))
 
 
 def objects(kind: str, pid: int | None = None) -> list[int]:
-    """Ids of all objects of one of KINDS in the namespace of `pid`, or in our own.  Blocks for a fork; OSError."""
-    if pid is None or _is_with_us(pid):
+    """The ids of all objects of one of KINDS in the namespace of `pid`, by default ours.  May fork.  Raises OSError."""
+    if pid is None or _in_our_namespace(pid):
         return [row[KINDS[kind]] for row in _table(kind)]
     namespace = os.open(f"/proc/{pid}/ns/ipc", os.O_RDONLY | os.O_CLOEXEC)
     reader, writer = os.pipe()
@@ -148,14 +150,14 @@ def objects(kind: str, pid: int | None = None) -> list[int]:
     os.close(namespace)
     os.close(writer)
     with open(reader) as answer:
-        told = answer.read().split()
+        words = answer.read().split()
     os.waitpid(child, 0)
-    if told[-1:] != ["."]:
+    if words[-1:] != ["."]:
         raise OSError(errno.EIO, f"the System V objects of process {pid} are not known")
-    return [int(word) for word in told[:-1]]
+    return [int(word) for word in words[:-1]]
 
 
-def _is_with_us(pid: int) -> bool:
+def _in_our_namespace(pid: int) -> bool:
     return os.stat(f"/proc/{pid}/ns/ipc").st_ino == os.stat("/proc/self/ns/ipc").st_ino
 
 

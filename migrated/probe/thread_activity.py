@@ -1,6 +1,6 @@
-"""Which processes have done something since they were looked at last: a thread that has not run waits where it waited.
+"""Detects whether threads have run since the last poll.  A thread that has not run is still in the same wait.
 
-Reads /proc/PID/task/TID/schedstat, which asks nobody and so never blocks.
+Reads /proc/PID/task/TID/schedstat, which never blocks.
 Source of the format: Documentation/scheduler/sched-stats.rst.
 """
 
@@ -14,13 +14,13 @@ from migrated.probe.status import is_computing, read_schedstat
 
 
 class Activity:
-    """Remembers how long each thread had run."""
+    """Remembers each thread's run time from one poll to the next."""
 
     def __init__(self) -> None:
         self._ran: dict[str, tuple[int, ...]] = {}
 
     def has_come_to_rest(self, pids: Iterable[int]) -> bool:
-        """Whether a thread of these processes may have begun to wait for something since this was asked last."""
+        """Whether a thread of these processes may have entered a new wait since the previous call."""
         before, self._ran = self._ran, {}
         for pid in pids:
             if not is_computing(pid):
@@ -30,7 +30,7 @@ class Activity:
 
 
 def _time_run(pid: int, thread: str) -> tuple[int, ...]:
-    """Empty where the kernel does not tell."""
+    """The thread's schedstat counters; empty if the kernel does not provide them."""
     with contextlib.suppress(OSError):
         counts = read_schedstat(f"{pid}/task/{thread}")
         return counts if any(counts) else ()

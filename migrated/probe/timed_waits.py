@@ -1,9 +1,10 @@
-"""Threads that wait for a time, and how much of it is left when they are stopped for a move.
+"""Finds threads in a system call with a timeout, and how much of the timeout is left when they are stopped.
 
-The kernel keeps to itself when such a call ends, so the next kernel would begin with all of its time again.  How long a
-thread has waited is the difference between two readings of its processor's clock: when it last ran, and now.  So this
-must be read while it still waits (`read_waits`): whatever stops it makes it run.  Once it is stopped, `put_down` writes
-the time left where the copy shall find it, in stack memory that is nobody's.  The thread itself is not changed.
+The kernel does not expose the deadline of such a call, so the next kernel would restart it with the full timeout. The
+time waited so far is the difference between two readings of the clock of the thread's processor: when the thread last
+ran, and now.  Stopping a thread makes it run, so `read_waits` must be called before the stop.  After the stop,
+`write_time_left` stores the remaining time in unused stack memory, where the restored copy will find it. The thread
+itself is not changed.
 Source: /proc/PID/sched (se.exec_start), /proc/PID/syscall; the red zone of the System V ABI for x86-64.
 """
 
@@ -21,18 +22,18 @@ from migrated.probe.status import ProcessVanished, read_syscall
 
 Register = Literal["rdi", "rdx", "r10"]
 RESTARTED: Final = 219
-"""restart_syscall: what a call is called after its thread was stopped and went on."""
+"""restart_syscall: the number that a call shows after its thread was stopped and continued."""
 _MILLISECONDS: Final[dict[int, Register]] = {7: "rdx", 232: "r10", 281: "r10"}
-"""poll, epoll_wait, epoll_pwait: the argument is the time."""
+"""poll, epoll_wait, epoll_pwait: the register that holds the timeout in milliseconds."""
 _TIMESPECS: Final[dict[int, Register]] = {35: "rdi", 128: "rdx", 202: "r10", 230: "rdx", 441: "r10"}
-"""nanosleep, rt_sigtimedwait, futex, clock_nanosleep, epoll_pwait2: it points to the time."""
-_RESTS: Final = {35: "rsi", 230: "r10"}
-"""Where a sleep that is interrupted leaves the rest of its time."""
-_GO_ON: Final = (7, 35, 202, 230)
+"""nanosleep, rt_sigtimedwait, futex, clock_nanosleep, epoll_pwait2: the register that points to the timeout."""
+_REMAINDERS: Final = {35: "rsi", 230: "r10"}
+"""The register that points to where an interrupted sleep stores its remaining time."""
+_RESTARTABLE: Final = (7, 35, 202, 230)
 _ARGUMENTS: Final = ("rdi", "rsi", "rdx", "r10", "r8", "r9")
 _TIMER_ABSTIME, _FUTEX_COMMAND = 1, 0x7F
 _TIMESPEC: Final = struct.Struct("=qq")
-_BELOW_STACK: Final = 128 + 64  # the red zone, and room for one
+_BELOW_STACK: Final = 128 + 64  # the red zone, and room for a timespec
 _CODE_BYTES: Final = 48
 _SECOND: Final = 10**9
 _TRIES: Final = 10
@@ -40,12 +41,12 @@ _PROCESSOR: Final = 36  # field 39 of proc_pid_stat(5), counted from the state
 
 
 class Wait(NamedTuple):
-    """A thread of `pid` in call number `call`: `register` of its copy must be `value`.
+    """A thread of `pid` that waits in system call `call`.  In the restored copy, `register` must be set to `value`.
 
-    `own_tid` is how it counts itself; `left_ns` is written at `value`, None when the value itself is the time.
-    `tid`, `place`: the thread here, and the arguments of the call, its stack pointer and the instruction after it, as
-    proc_pid_syscall(5) has them; `asked_ns`: for how long it was to wait at most; `over_ns`: when that is over
-    (monotonic), None for never.
+    `own_tid`: the thread's id in its own PID namespace; `tid`: its id in ours.
+    `left_ns`: the remaining time to write at address `value`; None if `value` is itself the timeout.
+    `place`: the call's arguments, stack pointer and instruction pointer, as in proc_pid_syscall(5).
+    `asked_ns`: the full timeout.  `over_ns`: the deadline on the monotonic clock; None if there is none.
     """
 
     pid: int
@@ -61,26 +62,26 @@ class Wait(NamedTuple):
 
     @property
     def lasts(self) -> bool:
-        """Whether the thread, which is stopped, is still in this very call: what lies below its stack was free then."""
+        """Whether the stopped thread is still in this same call, so that the memory below its stack is still unused."""
         if self.over_ns is not None and time.monotonic_ns() >= self.over_ns:
             return False
         if read_syscall(f"{self.pid}/task/{self.tid}").registers != self.place:
             return False
-        # Whoever waits for something in a loop does it at the same place each time, but perhaps not for as long.
+        # A wait in a loop has the same registers each time, but perhaps another timeout.
         return (
             self.left_ns is None
             or _time_ns(self.pid, int(self.place[_ARGUMENTS.index(self.register)], 16)) == self.asked_ns
         )
 
     def from_now(self) -> Wait:
-        """The same with the time that is left by now."""
+        """A copy with the remaining time brought up to date."""
         if self.over_ns is None:
             return self
         left_ns = max(0, self.over_ns - time.monotonic_ns())
         return self._replace(value=-(-left_ns // 10**6)) if self.left_ns is None else self._replace(left_ns=left_ns)
 
     def write_time(self) -> None:
-        """Put `left_ns`, if any, in its place.  Raises OSError."""
+        """Write `left_ns`, if any, to address `value` in the process.  Raises OSError."""
         if self.left_ns is not None:
             with open(f"/proc/{self.pid}/mem", "r+b", buffering=0) as memory:
                 memory.seek(self.value)
@@ -88,7 +89,7 @@ class Wait(NamedTuple):
 
 
 def read_waits(pids: Iterable[int]) -> list[Wait]:
-    """The threads of these processes that wait for a relative time; who cannot be read is left out.  Never blocks."""
+    """The threads of these processes that wait with a relative timeout, except unreadable ones.  Never blocks."""
     clocks: dict[int, int | None] = {}
     found = []
     for pid in pids:
@@ -100,19 +101,19 @@ def read_waits(pids: Iterable[int]) -> list[Wait]:
 
 
 def put_down(waits: Iterable[Wait]) -> list[Wait]:
-    """Write the times left into the stopped processes; returns the waits whose copies can use them."""
+    """Write the remaining times into the stopped processes.  Returns the waits that are still valid."""
     done = []
     for wait in waits:
         with contextlib.suppress(OSError):
             if not wait.lasts:
-                continue  # it went on before it was stopped
+                continue  # the call returned before the thread was stopped
             wait.write_time()
             done.append(wait)
     return done
 
 
 def _read_undisturbed(pid: int, tid: int, clocks: dict[int, int | None]) -> list[Wait]:
-    """A thread that runs in the middle of the reading leaves something else where its time was."""
+    """Read a thread's wait, and retry if the thread ran meanwhile: it may have overwritten its timeout."""
     path = f"/proc/{pid}/task/{tid}/sched"
     for _ in range(_TRIES):
         slept_at = _ran_at_ns(_read(path))
@@ -135,18 +136,18 @@ def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None])
     stack, after = state.stack_pointer, state.instruction_pointer
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         if call == RESTARTED:
-            call = _called_by(os.pread(memory.fileno(), _CODE_BYTES, after - _CODE_BYTES))
+            call = _original_call(os.pread(memory.fileno(), _CODE_BYTES, after - _CODE_BYTES))
         if call in _MILLISECONDS:
             register = _MILLISECONDS[call]
             time_ns = (values[register] & 0xFFFF_FFFF) * 10**6
-            if time_ns >= (1 << 31) * 10**6:  # for ever, but to be begun again like the others
+            if time_ns >= (1 << 31) * 10**6:  # no timeout, but it must be restarted like the others
                 return [
                     Wait(pid, innermost_id(task), call, register, values[register], None, tid, place, time_ns, None)
                 ]
         elif call in _TIMESPECS and _needs_time_left(call, values):
             register = _TIMESPECS[call]
             time_ns = _time_ns(pid, values[register])
-        elif call in _TIMESPECS and state.number == RESTARTED:  # only its number is needed
+        elif call in _TIMESPECS and state.number == RESTARTED:  # only the original call number is needed
             return [Wait(pid, innermost_id(task), call, "rdi", values["rdi"], None, tid, place, 0, None)]
         else:
             return []
@@ -160,38 +161,38 @@ def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None])
 
 
 def _time_ns(pid: int, address: int) -> int:
-    """The struct timespec there."""
+    """Read the struct timespec at `address` in the process, as nanoseconds."""
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         seconds, rest = _TIMESPEC.unpack(os.pread(memory.fileno(), _TIMESPEC.size, address))
     return int(seconds * _SECOND + rest)
 
 
 def own_number(task: str) -> int:
-    """A thread id as the thread itself knows it."""
+    """The id, in its own PID namespace, of the thread with the /proc directory `task`."""
     return innermost_id(task.removeprefix("/proc/"))
 
 
 def _needs_time_left(call: int, values: Mapping[str, int]) -> bool:
-    """Not without a relative time, nor when the kernel writes the rest over that itself, as for sleep(3)."""
+    """Whether the call has a relative timeout that the kernel does not update itself, as it does for sleep(3)."""
     address = values[_TIMESPECS[call]]
-    is_overwritten = call in _RESTS and values[_RESTS[call]] == address
+    is_overwritten = call in _REMAINDERS and values[_REMAINDERS[call]] == address
     return bool(address) and not is_overwritten and not _is_absolute(call, values["rsi"])
 
 
 def _is_absolute(call: int, second: int) -> bool:
-    """`second`: the second argument.  Of the futex calls only a plain wait (command 0) has a relative time."""
+    """Whether the timeout is absolute, by the call's `second` argument.  Only futex command 0 is relative."""
     return (call == 230 and bool(second & _TIMER_ABSTIME)) or (call == 202 and bool(second & _FUTEX_COMMAND))
 
 
-def _called_by(code: bytes) -> int:
-    """The call for which `code`, which ends with its `syscall`, loads EAX; RESTARTED when that is none of _GO_ON."""
-    found = {code.rfind(b"\xb8" + struct.pack("=I", call)): call for call in _GO_ON}
+def _original_call(code: bytes) -> int:
+    """The call number that `code`, which ends in `syscall`, loads into EAX; RESTARTED unless it is in _RESTARTABLE."""
+    found = {code.rfind(b"\xb8" + struct.pack("=I", call)): call for call in _RESTARTABLE}
     last = max(found)
     return found[last] if last >= 0 and code.endswith(b"\x0f\x05") else RESTARTED
 
 
 def _waited_ns(task: str, slept_at: int, clocks: dict[int, int | None]) -> int:
-    """Since the thread last ran; 0 when its processor's clock cannot be read."""
+    """The time since the thread last ran; 0 if its processor's clock cannot be read."""
     processor = int(read_stat_line(task)[1][_PROCESSOR])
     if processor not in clocks:
         clocks[processor] = _clock_ns(processor)
@@ -200,7 +201,7 @@ def _waited_ns(task: str, slept_at: int, clocks: dict[int, int | None]) -> int:
 
 
 def _clock_ns(processor: int) -> int | None:
-    """Each processor has a clock of its own, which only a thread that runs there can read."""
+    """Read a processor's scheduler clock.  Only a thread that runs on that processor can do so."""
     allowed = os.sched_getaffinity(0)
     try:
         os.sched_setaffinity(0, {processor})

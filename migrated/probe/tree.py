@@ -13,9 +13,9 @@ PIPES = ("pipe", "fifo")
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """What is known of a process that somebody wants to move, and of its living descendants, its `members`.
+    """The survey of a process and of its living descendants, the `members`.
 
-    `zombies`: descendants that have ended and were not waited for yet.
+    `zombies`: descendants that have ended and have not been reaped yet.
     """
 
     facts: ProcessFacts
@@ -26,13 +26,15 @@ class Survey(msgspec.Struct, frozen=True):
 
     @property
     def everyone(self) -> list[Survey]:
-        """The process and its members."""
+        """The surveys of the root and of all its living descendants."""
         return [self, *self.members]
 
     @property
     def relayed(self) -> list[tuple[int, Descriptor]]:
-        """Descriptors that stay at home and are relayed, each with a PID that holds it: one per end of a pipe or FIFO,
-        terminal and unix socket, those of the process itself first, lowest number first.
+        """The descriptors that stay at home and are relayed, each with the PID of a process that holds it.
+
+        There is one per end of a pipe or FIFO, per terminal and per unix socket.  The root's come first, lowest number
+        first.
         """
         chosen: dict[str, tuple[int, Descriptor]] = {}
         everything = [entry for one in self.everyone for entry in one.descriptors]
@@ -49,12 +51,12 @@ class Survey(msgspec.Struct, frozen=True):
 
     @property
     def inner_pipes(self) -> set[str]:
-        """Keys of pipes and FIFOs both of whose ends the family itself holds: they travel with it."""
+        """Keys of the pipes and FIFOs of which the tree holds both ends.  They move with it."""
         return inner_pipes([entry for one in self.everyone for entry in one.descriptors])
 
     @property
     def parted_pipes(self) -> dict[int, int]:
-        """Inode -> the number of its writing end, of each pipe whose ends are relayed one by one."""
+        """For each pipe whose ends are relayed separately: its inode number -> the id of its write end."""
         return {entry.inode: entry.pipe_id for _, entry in self.relayed if entry.pipe_id != entry.inode}
 
     @property
@@ -71,5 +73,5 @@ def inner_pipes(descriptors: list[Descriptor]) -> set[str]:
 
 
 def inner_terminals(descriptors: list[Descriptor]) -> set[str]:
-    """Paths of the pseudo terminals of which the table holds the master: they are made anew at the other node."""
+    """Paths of the pseudo terminals whose master is among `descriptors`.  They are recreated on the other node."""
     return {entry.terminal for entry in descriptors if entry.kind == "master"}

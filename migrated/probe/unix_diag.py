@@ -1,6 +1,6 @@
-"""Which unix sockets are connected with one another, asked of the kernel by sock_diag(7).
+"""Lists unix sockets and their peers through sock_diag(7).
 
-Sees the network namespace of the caller only.  Never sends anything to a socket.
+Sees one network namespace, by default the caller's.  Never sends anything to a listed socket.
 Source of the layouts: include/uapi/linux/unix_diag.h and sock_diag.h.
 """
 
@@ -30,16 +30,19 @@ _SOCKET = struct.Struct("=BBBBIII")
 _BUFFER_BYTES = 1 << 16
 _TIMEOUT_S = scaled(5.0)
 OPEN_FILE = 0x89E0
-"""SIOCUNIXFILE of linux/un.h: a descriptor of the file to which a socket is bound."""
+"""SIOCUNIXFILE of linux/un.h, the ioctl that opens the file to which a socket is bound."""
 ESTABLISHED, LISTENS = 1, 10
 """States of a socket (include/net/tcp_states.h)."""
 
 
 class UnixSocket(msgspec.Struct, frozen=True):
-    """One socket: its type as the socket module has it, its state, its peer's inode (0 when there is none, or none that
-    a process holds), and what waits there: bytes to be read or connections to be accepted.  `name`: where it is bound,
-    b"" nowhere; `shutdown`: 1 when it receives no more, 2 when it sends no more, or both; `file`: the lower half of the
-    inode number of its name, 0 if that is no file.
+    """One unix socket.
+
+    `peer`: the peer's inode; 0 if there is no peer, or no process holds it.
+    `waiting`: the number of bytes to be read, or of connections to be accepted.
+    `name`: the address to which it is bound, or b"".
+    `shutdown`: 1 if it no longer receives, 2 if it no longer sends, 3 for both.
+    `file`: the lower 32 bits of the inode number of its socket file; 0 if it has none.
     """
 
     inode: int
@@ -53,23 +56,24 @@ class UnixSocket(msgspec.Struct, frozen=True):
 
     @property
     def listens(self) -> bool:
-        """Whether others may call it."""
+        """Whether it is listening."""
         return self.state == LISTENS
 
     @property
     def is_begun(self) -> bool:
-        """Whether it has a name and will listen, as it is not for datagrams, and does not yet."""
+        """Whether it is a connection-oriented socket that is bound, but neither listening nor connected yet."""
         return bool(self.name) and self.type != socket.SOCK_DGRAM and not (self.listens or self.is_connected)
 
     @property
     def is_connected(self) -> bool:
-        """Whether what is sent through it has one place to go to, or had."""
+        """Whether it has, or had, a peer."""
         return self.state == ESTABLISHED or self.peer != 0
 
 
 def unix_sockets(asking: socket.socket | None = None) -> dict[int, UnixSocket]:
-    """All unix sockets by inode.  `asking`: a socket for sock_diag, opened in their namespace; None: the present one's.
-    Raises OSError.
+    """All unix sockets by inode.  Raises OSError.
+
+    `asking`: a sock_diag socket opened in the network namespace to list; None for the current namespace.
     """
     if asking is None:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as own:
@@ -80,7 +84,7 @@ def unix_sockets(asking: socket.socket | None = None) -> dict[int, UnixSocket]:
 
 
 def place_of(pid: int, found: UnixSocket) -> tuple[str, bytes]:
-    """The directory from which `pid` has bound it, and its name; ("", b"") when others have that name now."""
+    """The working directory of `pid` and the socket's name; ("", b"") if that name no longer leads to the socket."""
     if found.name.startswith(b"\0"):
         return "", found.name
     with contextlib.suppress(OSError):
@@ -93,9 +97,9 @@ def place_of(pid: int, found: UnixSocket) -> tuple[str, bytes]:
 
 
 def dump(asking: socket.socket, request: bytes, wanted: int = _SOCK_DIAG_BY_FAMILY) -> list[bytes]:
-    """The kernel's answers to one request for everything of a kind: sockets, unless `wanted` says another.
+    """Send a netlink dump request and return the payloads of the replies.  Raises OSError.
 
-    Raises OSError.
+    `wanted`: the request's message type; the default lists sockets.
     """
     head = _HEADER.pack(_HEADER.size + len(request), wanted, _NLM_F_REQUEST_DUMP, 1, 0)
     asking.sendto(head + request, (0, 0))
@@ -120,14 +124,14 @@ def messages(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def parse_socket(payload: bytes) -> UnixSocket:
-    """What one unix_diag_msg tells."""
+    """Parse one unix_diag_msg."""
     _, kind, state, _, inode, _, _ = _SOCKET.unpack_from(payload)
-    told = attributes(payload[_SOCKET.size :])
+    values = attributes(payload[_SOCKET.size :])
 
     def number(attribute: int) -> int:
-        return int.from_bytes(told.get(attribute, b"")[:4], sys.byteorder)
+        return int.from_bytes(values.get(attribute, b"")[:4], sys.byteorder)
 
-    name = told.get(_NAME, b"")
+    name = values.get(_NAME, b"")
     return UnixSocket(
         inode,
         kind,
@@ -141,7 +145,7 @@ def parse_socket(payload: bytes) -> UnixSocket:
 
 
 def attributes(data: bytes) -> dict[int, bytes]:
-    """The attributes at the end of a netlink message, by their kind."""
+    """Parse the attributes at the end of a netlink message, by type."""
     found = {}
     while len(data) >= 4:
         length, kind = struct.unpack_from("=HH", data)

@@ -1,4 +1,4 @@
-"""What is in a jail is counted, and cannot take all of its host."""
+"""A jail's cgroups account for its processes and keep them from exhausting the host."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ pytestmark = pytest.mark.root
 
 @pytest.fixture(autouse=True)
 def _without_systemd(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Under systemd only a shim has a place for these groups."""
+    """Pretend that there is no systemd, under which only a shim may create these groups."""
     monkeypatch.setattr(systemd_scopes, "has_systemd", lambda: False)
 
 
 def in_jail(limits: GuestLimits) -> int:
-    """Have a process join and start children until it may not; returns how many it could, at most 20."""
+    """Fork a process that joins the jail's groups and forks until that fails.  Returns its children, at most 20."""
     child = os.fork()
     if child == 0:
         born: list[int] = []

@@ -1,4 +1,4 @@
-"""Options that a program has set travel from one socket to another."""
+"""Options that a program has set are copied from one socket to another."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from migrated.linux.socket_options import read_options, set_options
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
-def test_options_travel(family: int, kind: int) -> None:
+def test_options_are_copied(family: int, kind: int) -> None:
     with socket.socket(family, kind) as one, socket.socket(family, kind) as other:
         one.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 5))

@@ -1,4 +1,4 @@
-"""Looks that are taken several times a second for as long as a process is away: cheap ones, that miss nothing."""
+"""The cheap checks that are polled several times a second while a process is away miss nothing."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.io.migrated.survey.test_check import program
 
 
 def in_a_network_of_its_own(work: Callable[[], None]) -> None:
-    """In a thread, which alone changes its namespace, and ends with it."""
+    """Run `work` in a temporary thread that has its own network namespace."""
     with ThreadPoolExecutor(1) as alone:
         alone.submit(syscalls.unshare, syscalls.CLONE_NEWNET).result()
         alone.submit(work).result()
@@ -27,7 +27,7 @@ def in_a_network_of_its_own(work: Callable[[], None]) -> None:
 
 @pytest.mark.root
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
-def test_a_namespace_tells_whether_anybody_can_be_reached_in_it(family: socket.AddressFamily) -> None:
+def test_socket_counts_show_whether_a_namespace_has_a_socket_with_a_port(family: socket.AddressFamily) -> None:
     def look() -> None:
         counts = SocketCounts()
         assert not counts.are_there_any
@@ -45,7 +45,7 @@ def test_a_namespace_tells_whether_anybody_can_be_reached_in_it(family: socket.A
     in_a_network_of_its_own(look)
 
 
-def test_who_has_not_run_since_the_last_look_has_not_come_to_rest_anew() -> None:
+def test_a_thread_that_has_not_run_since_the_last_poll_is_in_no_new_wait() -> None:
     with program("pass") as pid:
         activity = Activity()
         wait_for(lambda: activity.has_come_to_rest([pid]), "it to rest")
@@ -55,12 +55,12 @@ def test_who_has_not_run_since_the_last_look_has_not_come_to_rest_anew() -> None
             wait_for(lambda: activity.has_come_to_rest([pid, other]), "the other to rest")
 
 
-def test_who_computes_does_not_rest() -> None:
+def test_a_computing_process_is_not_waiting() -> None:
     with program("child = os.fork()\nwhile child == 0: pass", at_end="os.kill(child, 9); os.wait()") as pid:
         assert not Activity().has_come_to_rest(children(pid))
 
 
-def test_everybody_waits_for_the_same_beat() -> None:
+def test_all_pollers_wake_at_the_same_tick() -> None:
     first_s = next_beat_s(10.0)
     assert 10.0 < first_s <= 10.0 + BEAT_S + 1e-9
     assert {next_beat_s(first_s + late_s / 100) for late_s in range(1, 20)} == {next_beat_s(first_s + 0.01)}
@@ -69,7 +69,7 @@ def test_everybody_waits_for_the_same_beat() -> None:
     assert any(slow_s == pytest.approx(first_s + beats * BEAT_S) for beats in range(5))
 
 
-def test_the_beat_comes() -> None:
+def test_waiting_for_the_next_tick_returns() -> None:
     async def wait() -> float:
         loop = asyncio.get_running_loop()
         due_s = next_beat_s(loop.time())

@@ -1,4 +1,4 @@
-"""What threads that sleep have left to wait, asked of the kernel."""
+"""The remaining timeout of a sleeping thread is read correctly."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CALLS = {
 
 
 def left_s(pid: int, wait: Wait) -> float:
-    """As its copy would find it."""
+    """The remaining time in seconds, as the restored copy would find it."""
     if wait.left_ns is None:
         return wait.value / 1e3
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
@@ -49,7 +49,7 @@ def stop(pid: int) -> None:
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_what_a_thread_has_waited_is_not_waited_again(call: str) -> None:
+def test_time_already_waited_is_subtracted(call: str) -> None:
     code = f"import ctypes\nlibc = ctypes.CDLL(None)\n{CALLS[call]}\n"
     with subprocess.Popen([sys.executable, "-c", code]) as process:
         try:
@@ -65,12 +65,12 @@ def test_what_a_thread_has_waited_is_not_waited_again(call: str) -> None:
             assert WAITED_S - SLACK_S <= before_s - after_s <= waited_s + SLACK_S
             os.kill(process.pid, signal.SIGCONT)
             if call != "epoll":  # a stop ends it
-                assert only_wait(process.pid).call == first.call  # though the kernel calls it by another name now
+                assert only_wait(process.pid).call == first.call  # although the kernel now shows restart_syscall
         finally:
             process.kill()
 
 
-def test_a_wait_without_end_is_begun_again_without_end() -> None:
+def test_a_wait_without_timeout_is_restarted_without_timeout() -> None:
     code = "import ctypes; ctypes.CDLL(None).poll(None, 0, -1)"
     with subprocess.Popen([sys.executable, "-c", code]) as process:
         try:
@@ -83,7 +83,7 @@ def test_a_wait_without_end_is_begun_again_without_end() -> None:
             process.kill()
 
 
-def test_nothing_is_written_into_the_stack_of_who_has_gone_on() -> None:
+def test_nothing_is_written_to_the_stack_after_the_call_has_returned() -> None:
     # The second call, from deeper down, has its frames where the first one had none.
     code = """
 import ctypes
@@ -107,8 +107,8 @@ libc.qsort(ctypes.create_string_buffer(64), 2, 32, COMPARE(lambda a, b: libc.usl
             process.kill()
 
 
-def test_a_thread_that_wakes_up_in_the_middle_does_not_get_another_time() -> None:
-    """What it does next may use the memory in which its time was."""
+def test_a_thread_that_wakes_during_the_read_gets_no_wrong_timeout() -> None:
+    """A thread that wakes up may reuse the memory that held its timeout."""
     code = """
 import ctypes
 sleep, time = ctypes.CDLL(None).nanosleep, (ctypes.c_long * 2)()
@@ -128,7 +128,7 @@ while True:
             process.kill()
 
 
-def test_another_wait_at_the_same_place_keeps_its_own_time() -> None:
+def test_a_later_wait_with_the_same_registers_keeps_its_own_timeout() -> None:
     code = """
 import ctypes, sys
 libc, time = ctypes.CDLL(None), (ctypes.c_long * 2)(100, 0)

@@ -1,4 +1,4 @@
-"""The commit protocol's table: who may run, and what ends a fault, in every state."""
+"""The commit protocol's table: which copy may run in each state, and how a fault is recovered from."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_before_the_decision_everything_is_undone() -> None:
         assert advance(state, State.LOCAL) is State.LOCAL
 
 
-def test_the_decision_is_between_the_two_runners() -> None:
+def test_no_copy_runs_just_before_the_commit_and_the_guest_runs_after_it() -> None:
     assert runner(State.READY) is Runner.NOBODY
     assert runner(State.COMMITTED) is Runner.GUEST
     assert runner(State.HOME) is Runner.ORIGINAL

@@ -1,4 +1,4 @@
-"""Which nodes may exchange processes, and what is said when they may not."""
+"""Which nodes may exchange processes, and the message when they may not."""
 
 import typing
 from pathlib import Path

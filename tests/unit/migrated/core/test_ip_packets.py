@@ -1,4 +1,4 @@
-"""IP packets between a body and its home: read, answered, made."""
+"""Parsing, answering and building the IP packets between a body and its home."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PAIRS = [(("10.0.0.1", 40000), ("192.0.2.7", 80)), (("fd00::1", 40000), ("2001:d
 
 
 def first_segment(source: Address, target: Address) -> bytes:
-    """As a kernel would send it, but for its checksum: what `refusal` answers."""
+    """A SYN as a kernel would send it, except for its checksum."""
     bare = datagram(source, target, b"\0" * 12)
     start = HEADER_BYTES + (20 if "." in source[0] else 40)
     protocol = HEADER_BYTES + (9 if "." in source[0] else 6)
@@ -39,13 +39,13 @@ def first_segment(source: Address, target: Address) -> bytes:
     return bare[:protocol] + bytes([TCP]) + bare[protocol + 1 : start] + header
 
 
-def sums_up(data: bytes) -> bool:
+def has_valid_checksum(data: bytes) -> bool:
     total = sum(struct.unpack(f"!{len(data) // 2}H", data))
     return total % 0xFFFF == 0
 
 
 @pytest.mark.parametrize(("source", "target"), PAIRS)
-def test_a_datagram_says_what_it_was_given(source: Address, target: Address) -> None:
+def test_a_built_datagram_parses_back(source: Address, target: Address) -> None:
     frame = datagram(source, target, b"hello")
     packet = parse(frame)
     assert packet is not None
@@ -53,11 +53,11 @@ def test_a_datagram_says_what_it_was_given(source: Address, target: Address) -> 
     assert payload(packet, frame) == b"hello"
     assert not packet.opens
     if "." in source[0]:
-        assert sums_up(frame[HEADER_BYTES : HEADER_BYTES + 20])
+        assert has_valid_checksum(frame[HEADER_BYTES : HEADER_BYTES + 20])
 
 
 @pytest.mark.parametrize(("source", "target"), PAIRS)
-def test_a_refusal_goes_back_and_names_the_segment(source: Address, target: Address) -> None:
+def test_a_reset_goes_to_the_sender_and_acknowledges_the_syn(source: Address, target: Address) -> None:
     frame = first_segment(source, target)
     packet = parse(frame)
     assert packet is not None
@@ -75,7 +75,7 @@ def test_unreachable_quotes_the_packet_with_a_right_checksum() -> None:
     assert packet is not None
     message = unreachable(packet, frame, 1)[HEADER_BYTES + 20 :]
     assert message[:2] == b"\x03\x01"
-    assert sums_up(message)
+    assert has_valid_checksum(message)
     assert message[8:] == frame[HEADER_BYTES:]
 
 
@@ -92,17 +92,17 @@ def test_a_fragment_is_left_out() -> None:
 
 
 @pytest.mark.parametrize(("source", "target"), PAIRS)
-def test_a_complete_datagram_needs_no_kernel_to_sum_it_up(source: Address, target: Address) -> None:
+def test_a_finished_datagram_has_a_valid_checksum(source: Address, target: Address) -> None:
     frame = datagram(source, target, b"hello!")
     packet = complete(frame)
     start = 20 if "." in source[0] else 40
     addresses = packet[12:20] if start == 20 else packet[8:40]
     segment = packet[start:]
     assert len(packet) == len(frame) - HEADER_BYTES
-    assert sums_up(addresses + struct.pack("!HH", UDP, len(segment)) + segment)
+    assert has_valid_checksum(addresses + struct.pack("!HH", UDP, len(segment)) + segment)
 
 
-def test_only_what_goes_to_the_loopback_address_of_ipv6_takes_the_other_way() -> None:
+def test_ipv6_loopback_frames_are_recognised() -> None:
     inside = datagram(("::1", 1), ("::1", 2), b"x")
     assert is_loopback_6(inside)
     assert not is_loopback_6(datagram(("fd00::1", 1), ("fd00::2", 2), b"x"))
@@ -113,7 +113,7 @@ def test_only_what_goes_to_the_loopback_address_of_ipv6_takes_the_other_way() ->
     ("source", "target", "group"),
     [("10.0.0.1", "239.1.2.3", True), ("10.0.0.1", "240.0.0.1", False), ("fd00::1", "ff05::7", True)],
 )
-def test_groups_are_told_from_others(source: str, target: str, group: bool) -> None:
+def test_multicast_destinations_are_recognised(source: str, target: str, group: bool) -> None:
     assert (group_of(datagram((source, 1), (target, 2), b"x")) is not None) == group
 
 
@@ -125,7 +125,7 @@ def test_an_ethernet_header_moves_where_the_checksum_begins() -> None:
 
 
 @pytest.mark.parametrize(("source", "target"), PAIRS)
-def test_who_has_said_all_is_told_that_it_was_heard(source: Address, target: Address) -> None:
+def test_a_fin_is_acknowledged(source: Address, target: Address) -> None:
     said = first_segment(source, target)
     said = said[:-7] + bytes([FIN]) + said[-6:] + b"last words"
     packet = parse(said)

@@ -1,4 +1,4 @@
-"""Names of files come through MessagePack whatever bytes they have."""
+"""File names survive MessagePack encoding whatever bytes they contain."""
 
 from __future__ import annotations
 
@@ -39,6 +39,6 @@ def test_a_record_of_unicode_is_plain_messagepack() -> None:
 
 
 @given(st.binary())
-def test_noise_raises_only_what_is_promised(noise: bytes) -> None:
+def test_random_bytes_raise_only_the_documented_errors(noise: bytes) -> None:
     with contextlib.suppress(msgspec.MsgspecError, ValueError):
         assert isinstance(decode(b"\xc1" + noise, DECODER), Record)

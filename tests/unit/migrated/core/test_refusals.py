@@ -10,7 +10,7 @@ def test_few_are_all_shown_and_many_are_counted() -> None:
     assert listed([str(number) for number in range(1000)]) == "0, 1, 2, 3, and 996 more"
 
 
-def test_the_words_of_openmosix_become_sentences() -> None:
+def test_openmosix_keywords_become_sentences() -> None:
     assert listed(["rt_sched", "its child process 7: direct_io", "seccomp filter"]) == (
         "it has a real-time scheduling policy, its child process 7: it has a device open, seccomp filter"
     )

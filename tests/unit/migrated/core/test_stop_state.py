@@ -1,4 +1,4 @@
-"""A deputy stands still when somebody stops it, or when its body does, and no longer than that."""
+"""A deputy and its body stop and continue together."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ import signal
 from migrated.core.stop_state import Halt
 
 
-def test_it_follows_its_body() -> None:
+def test_the_deputy_stops_with_its_body() -> None:
     halt = Halt()
     assert halt.body(stopped=True)
-    assert halt.seen(stopped=False) == signal.SIGTSTP  # told to stop, and not there
+    assert halt.seen(stopped=False) == signal.SIGTSTP  # the deputy was sent a stop, but still runs
     assert halt.seen(stopped=True) == 0
     assert not halt.body(stopped=False)
     assert halt.seen(stopped=True) == signal.SIGCONT
     assert halt.seen(stopped=False) == 0
 
 
-def test_its_body_follows_it() -> None:
+def test_the_body_stops_with_its_deputy() -> None:
     halt = Halt()
     assert halt.seen(stopped=True) == signal.SIGSTOP
     assert not halt.body(stopped=True)
@@ -27,14 +27,14 @@ def test_its_body_follows_it() -> None:
     assert halt.body(stopped=True)
 
 
-def test_one_that_was_stopped_at_home_does_not_go_on_with_its_body() -> None:
+def test_a_deputy_stopped_at_home_does_not_continue_with_its_body() -> None:
     halt = Halt()
     assert halt.seen(stopped=True) == signal.SIGSTOP
     assert not halt.body(stopped=False)
     assert halt.seen(stopped=True) == 0
 
 
-def test_it_goes_on_with_a_body_that_has_followed_it() -> None:
+def test_the_deputy_continues_with_a_body_that_stopped_after_it() -> None:
     halt = Halt()
     assert halt.seen(stopped=True) == signal.SIGSTOP
     assert not halt.body(stopped=True)

@@ -1,4 +1,4 @@
-"""The entry points of a vdso, and where home's goes when a process returns in place."""
+"""The entry points of a vdso, and where home's vdso is placed in a restore in place."""
 
 import ctypes
 import os

@@ -1,4 +1,4 @@
-"""Registers of another processor are brought into the shape of this one's."""
+"""Registers saved on another processor are converted to this processor's layout."""
 
 import struct
 

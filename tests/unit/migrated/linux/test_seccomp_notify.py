@@ -1,4 +1,4 @@
-"""The filter holds up the calls that it is about, and no others, whoever is in the family."""
+"""The seccomp filter intercepts the intended system calls and no others, for a process tree of any size."""
 
 import mmap
 import os
@@ -32,7 +32,7 @@ WRITE = 1
 
 
 def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86_64, more: tuple[int, ...] = ()) -> int:
-    """What the kernel would do with a call: loads, masks, comparisons and returns are all that the filter has."""
+    """Interpret the filter for one call, as the kernel would.  It uses only loads, masks, comparisons and returns."""
     data = struct.pack("=iIQ6Q", number, architecture, 0, *(first, *more, 0, 0, 0, 0, 0)[:6])
     loaded, at = 0, 0
     while True:
@@ -51,7 +51,7 @@ def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86
 
 @pytest.mark.parametrize("members", [[40], [40, 41, 42], list(range(40, 340))])
 @pytest.mark.parametrize("stats", [False, True])
-def test_what_is_held_up(members: list[int], stats: bool) -> None:
+def test_which_calls_are_intercepted(members: list[int], stats: bool) -> None:
     program = filter_program(members, range(1000, 2000), stats=stats)
     assert is_jails(program)
     assert [verdict(program, number, 40) for number in (QUEUE, FSTATFS, BIND, LISTEN)] == [NOTIFY] * 4
@@ -66,7 +66,7 @@ def test_what_is_held_up(members: list[int], stats: bool) -> None:
     assert {verdict(program, number, 1, I386) for number in (KILL, LISTEN, STAT)} == {ALLOW}
 
 
-def test_calls_that_may_recall_are_held_only_with_the_arguments_that_matter() -> None:
+def test_calls_that_may_recall_are_intercepted_only_with_the_relevant_arguments() -> None:
     program = filter_program([40], range(1000, 2000), stats=False)
     shared_validate = 3
     for flags in (mmap.MAP_SHARED, shared_validate | mmap.MAP_POPULATE):
