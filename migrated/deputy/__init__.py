@@ -1,1 +1,1 @@
-"""The stub that keeps a migrated process's identity at home: its creation, its channel and calls made in it."""
+"""The deputy, which keeps a migrated process's identity at home: its creation, its channel and injected calls."""

@@ -1,6 +1,6 @@
-/* The deputy: what a hollowed process runs while its body is away. Position independent, no data, no libc.
+/* The code that a deputy runs while its body is away. Position independent, no data, no libc.
    Rebuilt by build_blob() in tests/unit/migrated/inplace/test_plans.py; the bytes are committed in blob.py.
-   Layout fixed by blob.ld: run() at 0, park right after it is found by its symbol. */
+   Layout fixed by blob.ld: the offsets of run() and park are taken from their symbols. */
 typedef unsigned long ulong;
 
 static inline long call6(long number, long a, long b, long c, long d, long e, long f)
@@ -23,7 +23,7 @@ struct action { ulong handler, flags, restorer, mask; };
 struct watch { int fd; short events, revents; };
 struct command { int op, argument; char directory[120]; };
 
-/* Take a signal with its default action: end, or stop and come back here after SIGCONT. */
+/* Raise a signal with its default action: terminate, or stop and return after SIGCONT. */
 static void take(int signo)
 {
 	struct action standard = {0, 0, 0, 0};
@@ -50,7 +50,7 @@ __attribute__((noreturn, section(".text.run"))) void run(long channel, long sign
 		watches[1].events = POLLIN;
 		watches[0].revents = watches[1].revents = 0;
 		CALL(POLL, watches, 2, -1, 0);
-		/* A full channel keeps one signal here and the others queued in the kernel: none is lost. */
+		/* If the channel is full, one signal waits in `info` and the rest in the kernel: none is lost. */
 		for (;;) {
 			if (!unsent)
 				unsent = CALL(READ, signals, info, SIGNAL_BYTES, 0) == SIGNAL_BYTES;
@@ -65,7 +65,7 @@ __attribute__((noreturn, section(".text.run"))) void run(long channel, long sign
 		if (command.op == OP_EXIT)
 			CALL(EXIT_GROUP, command.argument, 0, 0, 0);
 		if (command.op == OP_DIE) {
-			/* The body has dumped core: only who does so, too, has a wait status that says it. The file is no use. */
+			/* If the body dumped core, so must the deputy, for its wait status to say so. The file is not used. */
 			dumps = length > 8 && CALL(CHDIR, command.directory, 0, 0, 0) == 0;
 			ulong limit[2] = {dumps * CORE_BYTES, dumps * CORE_BYTES};
 			CALL(SETRLIMIT, 4, limit, 0, 0); /* RLIMIT_CORE */
@@ -73,7 +73,7 @@ __attribute__((noreturn, section(".text.run"))) void run(long channel, long sign
 			take(command.argument);
 			CALL(EXIT_GROUP, 128 + command.argument, 0, 0, 0);
 		}
-		/* Who let us go on after the last ping came first: the stop is that of a body which does not know yet. */
+		/* A SIGCONT since the last ping wins: the body stopped before that signal reached it. */
 		if (command.op == OP_STOP && !continued)
 			take(command.argument);
 		if (command.op == OP_PING) {

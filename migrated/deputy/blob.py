@@ -1,7 +1,7 @@
-"""The deputy's machine code: blob.c compiled with COMPILE by GCC 12.2.0, as bytes.
+"""The deputy's machine code: blob.c, compiled with COMPILE by GCC 12.2.0.
 
-Position independent; fits one page with room. `make` is not needed to use it: the bytes are committed, and a test
-compiles blob.c again where a compiler is there.
+It is position independent and smaller than a page. The bytes are committed, so no compiler is needed; a test recompiles
+blob.c if one is available.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The home shim's end of the channel to a deputy: signals come in, orders go out.
+"""The home shim's end of the socket pair to a deputy: it receives the deputy's signals and sends it commands.
 
-Both ends live in the deputy, so the channel can be opened at any time, also after a restart of the shim. Any
-process of the same user can write into it: every message is checked and what is malformed is dropped. Never blocks.
+The deputy holds both ends, so the channel can be opened at any time, even by a restarted shim. Any process of the same
+user can write to it, so every message is checked and malformed ones are dropped. Sending and receiving never block.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ _SIGNAL_BYTES = 128
 _PONG_BYTES = 8
 _SIGNO_MAX = 64
 _OP_EXIT, _OP_DIE, _OP_STOP, _OP_PING = 1, 2, 3, 4
-# One call of receive() takes at most so many messages, so that a flood cannot hold the shim.
+# One call of receive() reads at most this many messages, so that a flood cannot stall the shim.
 _BATCH = 1024
-_HURRY_S = 0.5
-_SAME_MOMENT_S = 0.02
+_FETCH_TIMEOUT_S = 0.5
+_GROUP_SIGNAL_WINDOW_S = 0.02
 
 
 class ForwardedSignal(msgspec.Struct, frozen=True):
@@ -66,14 +66,14 @@ class DeputyChannel:
         self._socket = sock
         self.pid = pid
         self._pongs = 0
-        self._kept: list[ForwardedSignal] = []
+        self._buffered: list[ForwardedSignal] = []
         self.malformed = 0
         self.ended = False
-        """The deputy is gone: the descriptor stays readable, and nothing more comes."""
+        """Whether the deputy has exited. The descriptor then stays readable, but no more messages arrive."""
 
     @classmethod
     def open(cls, pid: int, hollow: Hollow) -> DeputyChannel:
-        """Take the shim's end out of the deputy. Raises ProcessGone, OSError (EBADF: it is no deputy)."""
+        """Copy the shim's end of the channel out of the deputy. Raises ProcessGone, OSError (EBADF: not a deputy)."""
         try:
             pidfd = os.pidfd_open(pid)
         except ProcessLookupError as error:
@@ -92,8 +92,10 @@ class DeputyChannel:
 
     @classmethod
     def open_first(cls, pid: int, hollow: Hollow) -> DeputyChannel:
-        """As `open`, before the body can do anything here.  What was pending has reached this end then: of most signals
-        the kernel keeps only one, so that it would swallow the next, which may be an answer to the body.
+        """Open the channel of a new deputy and fetch its pending signals, before the body can have an effect.
+
+        The kernel queues only one instance of a standard signal, so a stale one would absorb the next, which may be a
+        reply to the body.
         """
         channel = cls.open(pid, hollow)
         if hollow.pending:
@@ -101,13 +103,13 @@ class DeputyChannel:
         return channel
 
     def fileno(self) -> int:
-        """Descriptor that becomes readable when signals wait; read until receive() returns nothing."""
+        """Return the descriptor that is readable when signals have arrived. Call `receive` until it returns nothing."""
         return self._socket.fileno()
 
     def receive(self) -> list[ForwardedSignal]:
         """The signals that have arrived, oldest first. Malformed messages are counted and dropped."""
-        kept, self._kept = self._kept, []
-        return kept + self._read()
+        buffered, self._buffered = self._buffered, []
+        return buffered + self._read()
 
     def _read(self) -> list[ForwardedSignal]:
         found: list[ForwardedSignal] = []
@@ -128,83 +130,86 @@ class DeputyChannel:
         return found
 
     def exit(self, code: int) -> None:
-        """Have the original end with exit status `code` (0-255)."""
+        """Make the deputy exit with status `code` (0-255)."""
         if not 0 <= code <= 255:
             raise ValueError(f"exit status {code} is not in 0-255")
-        self._order(_OP_EXIT, code)
+        self._send_command(_OP_EXIT, code)
 
     def die(self, signo: int, core_directory: str = "") -> None:
-        """Have the original die of the signal.  If it can leave a core in the directory, its parent hears of one."""
-        self._order(_OP_DIE, _checked(signo), f"{core_directory}\0".encode() if core_directory else b"")
+        """Make the deputy die of `signo`. If it can dump core in `core_directory`, its wait status reports a core."""
+        self._send_command(_OP_DIE, _checked(signo), f"{core_directory}\0".encode() if core_directory else b"")
 
     def stop(self, signo: int) -> None:
-        """Have the original stop by the signal's default action, so that its parent is told."""
-        self._order(_OP_STOP, _checked(signo))
+        """Make the deputy stop by the default action of `signo`, so that its parent is notified."""
+        self._send_command(_OP_STOP, _checked(signo))
 
     def hand_over(self, fd: int) -> None:
-        """Put a copy of our descriptor `fd` into the channel; whoever holds the deputy has it taken out there."""
+        """Send a copy of the descriptor `fd` into the channel, for an injected recvmsg in the deputy to receive."""
         socket.send_fds(self._socket, [b"\0"], [fd], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
     def ping(self, timeout_s: float = scaled(5.0)) -> bool:
-        """Have the deputy answer; blocks up to `timeout_s`. Signals met on the way are kept for receive().
+        """Ping the deputy and wait up to `timeout_s`; return False if it does not reply (it is stopped or gone).
 
-        Returns False when no answer came: the deputy is stopped or gone.
+        Signals that arrive meanwhile are buffered for `receive`.
         """
         before = self._pongs
-        self._order(_OP_PING, 0)
+        self._send_command(_OP_PING, 0)
         deadline = time.monotonic() + timeout_s
         while self._pongs == before:
             left = deadline - time.monotonic()
             if left <= 0 or not readable([self._socket], left):
                 return False
-            self._kept += self._read()
+            self._buffered += self._read()
         return True
 
     def fetch(self) -> bool:
-        """Have the deputy pass on all that has reached it; False when it is stopped or gone.  Blocks for a moment; what
-        came is kept for receive(), without the descriptor becoming readable for it.
+        """Make the deputy forward all signals it has received; return False if it is stopped or gone.
+
+        Blocks briefly. The signals are buffered for `receive` and do not make the descriptor readable.
         """
-        # It looks for signals, then for orders: one that came in between is passed on before the second answer.
-        with contextlib.suppress(OSError):  # it has ended
-            return state_of(self.pid) != "T" and self.ping(_HURRY_S) and self.ping(_HURRY_S)
+        # The deputy reads signals, then commands: a signal that arrives in between precedes the second reply.
+        with contextlib.suppress(OSError):  # it has exited
+            return state_of(self.pid) != "T" and self.ping(_FETCH_TIMEOUT_S) and self.ping(_FETCH_TIMEOUT_S)
         return False
 
     def has(self, signo: int) -> bool:
-        """Whether this signal has reached the deputy and was not received yet.  Like `fetch`."""
-        return self.fetch() and any(kept.signo == signo for kept in self._kept)
+        """Call `fetch`, and return whether `signo` is among the buffered signals."""
+        return self.fetch() and any(buffered.signo == signo for buffered in self._buffered)
 
     def drop(self, signo: int) -> None:
-        """Take out the first of these signals that `has` has found."""
-        found = next((kept for kept in self._kept if kept.signo == signo), None)
+        """Remove the first buffered signal with this number, if any."""
+        found = next((buffered for buffered in self._buffered if buffered.signo == signo), None)
         if found is not None:
-            self._kept.remove(found)
+            self._buffered.remove(found)
 
     def close(self) -> None:
         """Close this end; the deputy keeps its own."""
         self._socket.close()
 
-    def _order(self, operation: int, argument: int, more: bytes = b"") -> None:
+    def _send_command(self, operation: int, argument: int, more: bytes = b"") -> None:
         self._socket.send(struct.pack("=ii", operation, argument) + more, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 
 def late_signals(pid: int, hollow: Hollow) -> list[bytes]:
-    """The siginfo of what a deputy has forwarded and nobody has read, but for a SIGCONT by which we let it follow its
-    body.  Raises as DeputyChannel.open does.
+    """Return the siginfo of each signal that the deputy has forwarded and the shim has not read.
+
+    A SIGCONT that the shim itself sent, to continue the deputy along with its body, is left out. Raises as
+    DeputyChannel.open does.
     """
     with contextlib.closing(DeputyChannel.open(pid, hollow)) as channel:
         return [one.raw for one in channel.receive() if (one.signo, one.sender_pid) != (signal.SIGCONT, os.getpid())]
 
 
 def take_from_all(channels: list[DeputyChannel], signo: int) -> bool:
-    """Whether all of these deputies have a signal that waits to be received: it is taken from each then.
+    """If every one of these deputies has received `signo`, remove it from each channel and return True.
 
-    Blocks for a moment; what was met on the way can be received without a descriptor becoming readable for it.
+    Blocks briefly. Other signals are buffered for `receive` and do not make a descriptor readable.
     """
-    deadline = time.monotonic() + _SAME_MOMENT_S  # whoever sends it to a group may be at the first of them still
+    deadline = time.monotonic() + _GROUP_SIGNAL_WINDOW_S  # a signal to a group reaches its members one by one
     while not all(channel.has(signo) for channel in channels):
         if time.monotonic() > deadline:
             return False
-        time.sleep(_SAME_MOMENT_S / 20)
+        time.sleep(_GROUP_SIGNAL_WINDOW_S / 20)
     for channel in channels:
         channel.drop(signo)
     return True

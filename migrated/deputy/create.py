@@ -1,8 +1,7 @@
-"""Hollowing: the original process becomes the deputy of its body.
+"""Turn a frozen process into the deputy of its body.
 
-Owns everything up to the moment the memory is dropped, and the way back from there: each step registers how it is
-undone, so that a failure leaves the process running as if nothing had been tried. Never raises once the memory is
-being dropped, because then only the deputy is left.
+Every step before the memory is dropped registers how to undo it, so a failure leaves the process as it was. Once
+dropping has begun there is no way back, and only ProcessGone is raised.
 """
 
 from __future__ import annotations
@@ -34,28 +33,28 @@ _SFD_NONBLOCK, _SFD_CLOEXEC = 0o4000, 0o2000000
 _PROT_RX, _PROT_RW = 5, 3
 _MAP_PRIVATE_ANONYMOUS, _MAP_GROWSDOWN, _MAP_NORESERVE = 0x22, 0x100, 0x4000
 _MADV_DONTNEED, _MADV_REMOVE, _MADV_DONTNEED_LOCKED = 4, 9, 24
-# The channel stays below the usual limit, at 8 bytes of the kernel's for each number.  A body that gets as far cannot
-# come home in place.
+# The deputy's descriptors stay below the usual limit, since the kernel's table takes 8 bytes per number.  A body that
+# uses the same numbers cannot be restored in place.
 _FD_CEILING = 1024
 _OWN_FDS = 3
 START_TICKS = 19
-"""Field 22 of proc_pid_stat(5), counted as read_stat does."""
+"""Index of the start time (field 22 of proc_pid_stat(5)) in the result of `read_stat`."""
 _ARGUMENTS_START, _ARGUMENTS_END = 45, 46
 _STACK_ROOM = 64
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
-# Where the two pages are asked for; the kernel takes another place when it is taken.
+# Preferred address of the deputy's pages; the kernel picks another if it is in use.
 _CODE_HINT = 0x7FFE_0000_0000
 
 
 class Hollow(msgspec.Struct, frozen=True):
-    """What must be remembered of a deputy; JSON-able, survives the shim.
+    """The record of one deputy. It is stored as JSON and outlives the shim.
 
-    Descriptors are numbers in the deputy, addresses are in the deputy. `threads`: parked thread ids.
-    `pending`: signal numbers queued when it was hollowed (their siginfo codes in `pending_codes`).
-    `arguments`: start and end of the process's own command line.  `was_stopped`: by a signal, when it was hollowed.
-    `death_signal`: what it is sent when its parent ends.
+    Descriptor numbers and addresses are those in the deputy. `threads`: IDs of the parked threads. `pending`,
+    `pending_codes`: numbers and siginfo codes of the signals that were pending when it became a deputy. `was_stopped`:
+    a signal had stopped it at that time. `arguments`: start and end of its original command line. `death_signal`: the
+    signal it receives when its parent exits.
     """
 
     pid: int
@@ -95,7 +94,7 @@ class Hollow(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_json(cls, record: dict[str, Any]) -> Hollow:
-        """The record again. Raises msgspec.ValidationError."""
+        """Rebuild the record from the result of `to_json`. Raises msgspec.ValidationError."""
         return msgspec.convert(record, cls)
 
 
@@ -107,11 +106,11 @@ def _no_fault(step: str) -> None:
 
 
 def hollow(pid: int, freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault) -> Hollow:
-    """Make the frozen process `pid` a deputy and release the freezer; blocks some 10 ms.
+    """Turn the frozen process `pid` into a deputy and release the freezer. Blocks for about 10 ms.
 
-    Raises HollowFailed with the process unharmed: frozen as before, because a copy of it may run elsewhere; or, with
-    `thaw_on_failure`, running and out of the freezer. Raises ProcessGone with the freezer released.
-    `fault` is called with the name of each step before it; a test lets it raise.
+    Raises DeputyCreationFailed with the process unharmed. It is then still frozen, because its body may be running
+    elsewhere; with `thaw_on_failure` it is running and out of the freezer. Raises ProcessGone with the freezer
+    released. `fault` is called with the name of each step before that step, so that a test can make it fail.
     """
     return hollow_family([pid], freezer, thaw_on_failure=thaw_on_failure, fault=fault)[pid]
 
@@ -119,12 +118,12 @@ def hollow(pid: int, freezer: Freezer, *, thaw_on_failure: bool = False, fault: 
 def hollow_family(
     pids: Sequence[int], freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault
 ) -> dict[int, Hollow]:
-    """The same for all of a family in one freezer, the root first: all of them become deputies, or none does.
+    """Like `make_deputy` for a process tree in one freezer, root first: all become deputies, or none does.
 
-    Members that have been killed meanwhile are left out; ProcessGone is for the root.
+    Descendants that have been killed meanwhile are left out; ProcessGone is raised only for the root.
     """
     try:
-        return _hollow(pids, freezer, fault)
+        return _convert_tree(pids, freezer, fault)
     except HollowFailed:
         if thaw_on_failure:
             _release_quietly(freezer)
@@ -134,40 +133,40 @@ def hollow_family(
         raise
 
 
-def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Hollow]:
+def _convert_tree(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Hollow]:
     root = pids[0]
     try:
         for pid in pids:
             _refuse_unsuitable(pid, root)
-        family = seize_family(pids, freezer)
+        tree = seize_family(pids, freezer)
     except ProcessGone:
         raise
     except (OSError, MosixError) as error:
         raise HollowFailed(root, str(error)) from error
-    everyone = [tracee for tracees in family.values() for tracee in tracees]
+    all_threads = [tracee for tracees in tree.values() for tracee in tracees]
     try:
         with contextlib.ExitStack() as undo:
             records: dict[int, Hollow] = {}
-            for pid, tracees in family.items():
-                with _unless_member(pid, root):
+            for pid, tracees in tree.items():
+                with _ignore_dead_descendant(pid, root):
                     records[pid] = _prepare(pid, tracees, undo, fault)
             undo.pop_all()
     except BaseException as error:
-        # Frozen before it is let go, so that it does not run an instruction.
+        # Freeze before detaching, so that no thread runs an instruction.
         freezer.refreeze()
-        release_all(everyone)
+        release_all(all_threads)
         if isinstance(error, ProcessGone) or not isinstance(error, Exception):
             raise
         raise HollowFailed(root, str(error)) from error
-    # To leave a group the kernel lets them wait for some 10 ms, about as long as it takes to drop their memory.
+    # Leaving a cgroup takes about 10 ms, as long as dropping the memory does, so do both at once.
     leaving = threading.Thread(target=_release_quietly, args=(freezer,), name="leave the freezer")
-    with contextlib.suppress(RuntimeError):  # no thread is to be had: an error here would let the original run
+    with contextlib.suppress(RuntimeError):  # cannot start a thread; raising would let the original run
         leaving.start()
     try:
-        for pid, tracees in family.items():
+        for pid, tracees in tree.items():
             try:
                 if pid in records:
-                    if pid != root and records[pid].death_signal:  # its body has that from the body of its parent
+                    if pid != root and records[pid].death_signal:  # the body gets this signal on the host
                         _quietly(tracees[0].call, Call.PRCTL, _PR_SET_PDEATHSIG, 0)
                     become_deputy(pid, tracees, records[pid])
                     continue
@@ -176,7 +175,7 @@ def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Ho
                     raise
             release_all(tracees)
     except BaseException:
-        release_all(everyone)
+        release_all(all_threads)
         raise
     finally:
         if leaving.is_alive():
@@ -186,8 +185,8 @@ def _hollow(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Ho
 
 
 @contextlib.contextmanager
-def _unless_member(pid: int, root: int) -> Iterator[None]:
-    """The death of a member is seen by whoever looks after it; only the root's is the end of the move."""
+def _ignore_dead_descendant(pid: int, root: int) -> Iterator[None]:
+    """Ignore the death of a descendant, which supervision notices later. Only the root's death ends the move."""
     try:
         yield
     except ProcessGone:
@@ -201,7 +200,7 @@ def _release_quietly(freezer: Freezer) -> None:
 
 
 def _refuse_unsuitable(pid: int, root: int) -> None:
-    with _unless_member(pid, root):
+    with _ignore_dead_descendant(pid, root):
         status = read_status(pid)
         if status.get("Seccomp", "0") != "0":
             raise HollowFailed(pid, "its system calls are restricted by seccomp")
@@ -210,7 +209,7 @@ def _refuse_unsuitable(pid: int, root: int) -> None:
 
 
 def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault: Fault) -> Hollow:
-    """Everything that can fail. `undo` is left able to take all of it back."""
+    """Do all steps that can fail, and register on `undo` how to revert each."""
     main = tracees[0]
     fault("prepare")
     pending = [info for shared in (True, False) for info in main.pending(shared)]
@@ -252,8 +251,10 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
 
 
 def _map_pages(main: Tracee, undo: contextlib.ExitStack) -> tuple[int, int]:
-    """Addresses of code and stack.  The copy runs already, so nothing may be asked for that the process could be denied
-    although CRIU has got its own pages: none that is writable and executable (PR_SET_MDWE), none within RLIMIT_DATA.
+    """Map the deputy's code and stack pages, and return their addresses.
+
+    The body is already running, so this must succeed wherever CRIU could map its own pages. Hence no page is both
+    writable and executable (PR_SET_MDWE), and none needs room within RLIMIT_DATA.
     """
 
     def page(hint: int, protection: int, flags: int) -> int:
@@ -261,7 +262,7 @@ def _map_pages(main: Tracee, undo: contextlib.ExitStack) -> tuple[int, int]:
         undo.callback(_quietly, main.call, Call.MUNMAP, address, PAGE_BYTES)
         return address
 
-    code = page(_CODE_HINT, _PROT_RX, _MAP_NORESERVE)  # the flag keeps it from being merged with other code of ours
+    code = page(_CODE_HINT, _PROT_RX, _MAP_NORESERVE)  # the flag prevents merging with other injected code
     try:
         return code, page(code + 2 * PAGE_BYTES, _PROT_RW, 0)
     except InjectedCallFailed:
@@ -282,7 +283,7 @@ def open_channel(main: Tracee, scratch: int, undo: contextlib.ExitStack) -> list
     for fd in low:
         try:
             high.append(main.call(Call.FCNTL, fd, _F_DUPFD_CLOEXEC, base))
-        except InjectedCallFailed:  # those that it has to spare are lower ones
+        except InjectedCallFailed:  # no free number at or above `base`
             high.append(main.call(Call.FCNTL, fd, _F_DUPFD_CLOEXEC, 0))
         undo.callback(_quietly, main.call, Call.CLOSE, high[-1])
     for fd in low:
@@ -299,42 +300,45 @@ def _descriptors(pid: int) -> list[int]:
 
 
 def _quietly(action: Callable[..., Any], *arguments: Any) -> None:
-    """Undo as much as can be undone: one failure must not keep the others from being undone."""
+    """Call `action` and ignore its failure, so that the remaining steps still run."""
     with contextlib.suppress(OSError, MosixError):
         action(*arguments)
 
 
 def become_deputy(pid: int, tracees: list[Tracee], record: Hollow) -> None:
-    """The point of no return: nothing here raises but ProcessGone."""
+    """Disarm the timers, drop the memory and start the deputy's code. Irreversible; raises only ProcessGone."""
     main = tracees[0]
     zeros = record.stack + PAGE_BYTES // 2
     for which in range(3):
         _quietly(main.call, Call.SETITIMER, which, zeros, 0)
-    for timer in read_timers(pid):  # disarmed, not deleted: see posix_timers
+    for timer in read_timers(pid):  # disarmed, not deleted: see ptrace/posix_timers.py
         _quietly(main.call, Call.TIMER_SETTIME, int(timer["ID"]), 0, zeros, 0)
     for tracee in tracees[1:]:
-        _quietly(_forget_own_signals, tracee, record.stack)
-    # Children that are deputies as well end here without being waited for: their bodies' parent waits for those.
+        _quietly(_discard_thread_signals, tracee, record.stack)
+    # Ignore SIGCHLD so that child deputies are reaped automatically: the body waits for its children on the host.
     _quietly(main.write, record.stack, struct.pack("4Q", _SIG_IGN, 0, 0, 0))
     _quietly(main.call, Call.RT_SIGACTION, signal.SIGCHLD, record.stack, 0, 8)
     for mapping in read_mappings(pid):
         if mapping.is_shared_anonymous or mapping.name.startswith("/SYSV"):
-            # Nobody outside the family has it, and here it would stay.
+            # Only this tree uses the shared memory, and MADV_DONTNEED would not free it.
             _quietly(main.call, Call.MADVISE, mapping.start, mapping.end - mapping.start, _MADV_REMOVE)
     for start, end in _droppable(pid, record.own_ranges):
         _drop(main, start, end)
     run_as_deputy(tracees, record)
 
 
-def _forget_own_signals(thread: Tracee, scratch: int) -> None:
-    """The body has what waits for this thread alone.  A parked one reads nothing, and would have it again at home."""
+def _discard_thread_signals(thread: Tracee, scratch: int) -> None:
+    """Discard the signals pending for this thread alone.
+
+    The body has them too. A parked thread does not consume them, so they would be delivered again after the return.
+    """
     for info in thread.pending(shared=False):
-        thread.write(scratch, struct.pack("3Q", 1 << (signal_number(info) - 1), 0, 0))  # the set, and no time to wait
+        thread.write(scratch, struct.pack("3Q", 1 << (signal_number(info) - 1), 0, 0))  # signal set, zero timeout
         thread.call(Call.RT_SIGTIMEDWAIT, scratch, 0, scratch + 8, 8)
 
 
 def run_as_deputy(tracees: list[Tracee], record: Hollow) -> None:
-    """Let the prepared threads go, into the deputy's code.  Raises ProcessGone."""
+    """Point the prepared threads at the deputy's code and detach from them. Raises ProcessGone."""
     main = tracees[0]
     for tracee in tracees[1:]:
         with contextlib.suppress(ProcessGone):
@@ -354,7 +358,7 @@ def _entry(tracee: Tracee, address: int) -> Registers:
 
 
 def _droppable(pid: int, own: tuple[tuple[int, int], ...]) -> list[tuple[int, int]]:
-    """Ranges whose pages are dropped: all but the kernel's, ours, and argv and environ, which ps shows."""
+    """Return the ranges to drop: all but the kernel's mappings, the deputy's pages, and argv and environ (for ps)."""
     first, last = argument_range(pid)
     keep = (first & -PAGE_BYTES, -(-last // PAGE_BYTES) * PAGE_BYTES)
     ranges: list[tuple[int, int]] = []
@@ -369,11 +373,11 @@ def _droppable(pid: int, own: tuple[tuple[int, int], ...]) -> list[tuple[int, in
 
 
 def _drop(main: Tracee, start: int, end: int) -> None:
-    """Drop the pages; pages of shared mappings stay with the file or the others who share them."""
+    """Drop the pages of a range. The contents of shared mappings remain in their file or shared memory object."""
     try:
         main.call(Call.MADVISE, start, end - start, _MADV_DONTNEED)
     except OSError:
-        # Locked or huge pages among them (EINVAL): one mapping at a time, locked ones in the way made for them.
+        # The range has locked or huge pages (EINVAL): go mapping by mapping, with MADV_DONTNEED_LOCKED if needed.
         for mapping in read_mappings(main.tid):
             low, high = max(start, mapping.start), min(end, mapping.end)
             if low >= high:

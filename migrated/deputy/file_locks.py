@@ -1,4 +1,4 @@
-"""The locks on files that an original holds, and their changes while its body is away."""
+"""Read the file locks of a process, and take or release locks in a deputy on behalf of its body."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from migrated.probe.fdinfo import descriptor_locks
 from migrated.ptrace.tracee import Tracee
 
 _COMMANDS: Final = {POSIX: (fcntl.F_GETLK, fcntl.F_SETLK), OPEN_FILE: (OFD_GETLK, OFD_SETLK)}
-_FLOCK_WORDS: Final = {READ: fcntl.LOCK_SH, WRITE: fcntl.LOCK_EX, NONE: fcntl.LOCK_UN}
+_FLOCK_OPERATIONS: Final = {READ: fcntl.LOCK_SH, WRITE: fcntl.LOCK_EX, NONE: fcntl.LOCK_UN}
 _STRUCT_BYTES = 32
 
 
 def read_file_locks(pid: int) -> Iterator[FileLock]:
-    """The locks that the descriptors of the process stand for; none of one that has ended."""
+    """Yield the locks held through the descriptors of a process; nothing if it has exited."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for number in os.listdir(f"/proc/{pid}/fdinfo"):
             with contextlib.suppress(FileNotFoundError):
@@ -41,24 +41,28 @@ def read_file_locks(pid: int) -> Iterator[FileLock]:
 
 
 def change_lock(hollow: Hollow, wanted: FileLock) -> None:
-    """Have the deputy take, convert or give back a lock.  Blocks for a millisecond, never for the lock: raises OSError
-    EAGAIN instead.  Raises ProcessGone.
+    """Make the deputy take, convert or release a lock. Blocks for about a millisecond.
+
+    Never waits for the lock: raises OSError with EAGAIN instead. Raises ProcessGone.
     """
 
     order(hollow.pid, hollow, lambda tracee: set_lock(tracee, hollow.stack, wanted))
 
 
 def set_lock(tracee: Tracee, scratch: int, wanted: FileLock) -> None:
-    """The same for a prepared thread; `scratch`: memory of its own that may be written over."""
+    """Like `change_lock` for a thread that is already prepared. `scratch`: address of scratch memory in it."""
     if wanted.kind == FLOCK:
-        tracee.call(Call.FLOCK, wanted.fd, _FLOCK_WORDS[wanted.type] | fcntl.LOCK_NB)
+        tracee.call(Call.FLOCK, wanted.fd, _FLOCK_OPERATIONS[wanted.type] | fcntl.LOCK_NB)
         return
     tracee.write(scratch, to_kernel(wanted.type, wanted.start, wanted.end))
     tracee.call(Call.FCNTL, wanted.fd, _COMMANDS[wanted.kind][1], scratch)
 
 
 def lock_in_the_way(hollow: Hollow, wanted: FileLock) -> FileLock:
-    """What keeps the deputy from a record lock (type NONE: nothing).  Raises OSError, ProcessGone."""
+    """Return the lock that conflicts with the record lock `wanted` (type NONE if there is none).
+
+    The test is made in the deputy. Raises OSError, ProcessGone.
+    """
 
     def test(tracee: Tracee) -> FileLock:
         tracee.write(hollow.stack, to_kernel(wanted.type, wanted.start, wanted.end))

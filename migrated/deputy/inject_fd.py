@@ -1,4 +1,4 @@
-"""Putting a descriptor of ours into a held deputy."""
+"""Inject a descriptor of the calling process into a deputy that is stopped by ptrace."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _CONTROL_BYTES = 24
 
 
 def take_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int) -> int:
-    """Have `pid`, whose prepared thread is `main`, know our `fd`; its number there.  Raises OSError, ProcessGone."""
+    """Copy `fd` into the deputy `pid` and return its number there.
+
+    `main`: the deputy's prepared main thread. Raises OSError, ProcessGone.
+    """
     scratch, control = hollow.stack, hollow.stack + 128
     channel = DeputyChannel.open(pid, hollow)
     try:
@@ -30,9 +33,9 @@ def take_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int) -> int:
 
 
 def put_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int, numbers: Mapping[int, int]) -> None:
-    """The same, by these numbers, with O_CLOEXEC or 0 for each."""
+    """Copy `fd` into the deputy at each of `numbers`, which maps a descriptor number to O_CLOEXEC or 0."""
     arrived = take_descriptor(main, pid, hollow, fd)
-    # What has arrived may have a number that is wanted.
+    # The received descriptor may occupy one of the wanted numbers, so move it above them first.
     spare = main.call(Call.FCNTL, arrived, fcntl.F_DUPFD, max(numbers) + 1)
     main.call(Call.CLOSE, arrived)
     for number, flags in numbers.items():

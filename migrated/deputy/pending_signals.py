@@ -1,8 +1,8 @@
-"""Signals are delivered once: what is in the image is not forwarded again.
+"""Keep a signal that was pending at the dump from being delivered twice. Pure.
 
-A signal that was pending when the image was taken is restored with the body and is also still queued in the
-original, where the deputy reads it. This filter drops it there. Timers that expire in the frozen original are the
-body's own, which has its own copy of the timer: dropped too. Pure bookkeeping.
+Such a signal is restored with the body, but is also still queued in the original process, where the deputy reads and
+forwards it. This filter drops that duplicate. It also drops signals from timers that expired in the frozen original,
+since the body has its own copies of the timers.
 """
 
 from __future__ import annotations
@@ -11,23 +11,25 @@ from collections import Counter
 from collections.abc import Iterable
 
 STOPS = frozenset({19, 20, 21, 22})
-"""SIGSTOP, SIGTSTP, SIGTTIN and SIGTTOU on x86-64: a SIGCONT takes back those that wait."""
+"""SIGSTOP, SIGTSTP, SIGTTIN and SIGTTOU on x86-64. A SIGCONT discards them while they are pending."""
 _SI_TIMER, _SI_KERNEL = -2, 0x80
 _ITIMER_SIGNALS = frozenset({14, 26, 27})  # SIGALRM, SIGVTALRM, SIGPROF on x86-64
 
 
 class PendingFilter:
-    """Decides signal by signal, in the order in which the deputy forwards them."""
+    """Filter for the signals that a deputy forwards; it must see them in order of arrival."""
 
     def __init__(self, in_image: Iterable[int], at_hollowing: Iterable[tuple[int, int]] = ()) -> None:
-        """`in_image`: signal numbers pending in the image; `at_hollowing`: (signal number, siginfo code) of those
-        queued when the original was hollowed.
+        """Set up the signals to drop.
+
+        `in_image`: numbers of the signals pending in the image. `at_hollowing`: (number, siginfo code) of those pending
+        when the process became a deputy.
         """
         self._drop = Counter(in_image)
         self._timers = Counter(signo for signo, code in at_hollowing if is_timer(signo, code))
 
     def forget_stops(self) -> None:
-        """The process is stopped: such signals of the image will never be forwarded."""
+        """Stop expecting duplicates of stop signals: the deputy of a stopped process never forwards them."""
         for signo in STOPS:
             del self._drop[signo]
 

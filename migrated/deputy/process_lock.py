@@ -1,8 +1,9 @@
-"""The claim of a home shim and its children on one process: nobody else touches it while the claim is held.
+"""The per-process lock, which gives one home shim and its children exclusive control of a process.
 
-A locked file in the shim's directory on a tmpfs.  The lock is shared by every child that can act on the process or on
-home's files, so that it is free only when all of them are dead.  Its one byte says whether anything of the copy had an
-effect at home: after that the original is history and must never run again.  Survives the shim's death, not a reboot.
+It is an flock on a file in the shim's directory on a tmpfs. Every child that can act on the process or on home's files
+inherits it, so it becomes free only when all of them have exited. The file's single byte records whether the body has
+had an effect at home; after that the original must never resume from its old state. The file survives the death of the
+shim, but not a reboot.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _POLL_S = 0.02
 
 
 class Claimed(MosixError):
-    """Another shim, or what is left of one, has the process."""
+    """Another shim, or a surviving child of one, holds the lock of the process."""
 
     def __init__(self, pid: int) -> None:
         super().__init__("busy", f"Process {pid} is being moved already.", 255)
@@ -29,7 +30,7 @@ class Claimed(MosixError):
 
 
 class Claim:
-    """A held claim."""
+    """A per-process lock that is held."""
 
     def __init__(self, path: Path, fd: int) -> None:
         self._path = path
@@ -38,11 +39,14 @@ class Claim:
 
     @classmethod
     def take(cls, directory: Path, pid: int, timeout_s: float = 0.0) -> Claim:
-        """Claim the process of `directory` (made when missing), waiting up to `timeout_s`.  Raises Claimed, OSError."""
+        """Take the lock in `directory` (created if missing), waiting up to `timeout_s`.
+
+        Raises ProcessLocked, OSError.
+        """
         path = directory / _NAME
         deadline = time.monotonic() + timeout_s
         while True:
-            with contextlib.suppress(FileExistsError):  # that is also said when it has just gone
+            with contextlib.suppress(FileExistsError):  # exist_ok would still raise if it is removed concurrently
                 directory.mkdir(mode=0o700, parents=True)
             try:
                 fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
@@ -63,21 +67,22 @@ class Claim:
 
     @property
     def had_effect(self) -> bool:
-        """Whether the copy has had an effect at home."""
+        """Whether the body has had an effect at home."""
         return self._memory[0] != 0
 
     def effect(self) -> None:
-        """The copy is about to have an effect at home.  Also called in children."""
+        """Record that the body is about to have an effect at home. Children of the shim call this too."""
         if not self._memory.closed:
             self._memory[0] = 1
 
     def forget_effects(self) -> None:
-        """A new copy: nothing of it has had an effect yet."""
+        """Clear the record of effects, for a new body."""
         self._memory[0] = 0
 
     def release(self) -> None:
-        """Give it up and remove the file, and its directory when that is empty.  Children that still hold it keep their
-        lock on nothing.
+        """Release the lock and remove its file, and the directory too if it is empty.
+
+        Children that still hold the lock are left with an unlinked file, which blocks nothing.
         """
         with contextlib.suppress(OSError):
             self._path.unlink()
@@ -87,7 +92,7 @@ class Claim:
 
 
 def is_free(directory: Path) -> bool:
-    """Whether nobody holds the claim of `directory`."""
+    """Whether no process holds the lock in `directory`."""
     try:
         fd = os.open(directory / _NAME, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
     except FileNotFoundError:
@@ -102,7 +107,7 @@ def is_free(directory: Path) -> bool:
 
 
 def _is_at(path: Path, fd: int) -> bool:
-    """Whether `path` still is the file of `fd`: its last holder removes it."""
+    """Whether `path` still names the file open at `fd`; the previous holder unlinks it on release."""
     try:
         there, ours = path.stat(), os.fstat(fd)
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""What a deputy must do at home because its body has done it: close descriptors, reap a child, hand on a terminal."""
+"""Inject system calls into a deputy to mirror its body: close descriptors, reap a child, set the foreground group."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _Result = TypeVar("_Result")
 
 
 def close_descriptors(pid: int, hollow: Hollow, numbers: Iterable[int]) -> None:
-    """Have the deputy close `numbers`; those that are closed already are skipped.  Blocks for a millisecond.
+    """Make the deputy close the descriptors `numbers`, skipping closed ones. Blocks for about a millisecond.
 
-    Never raises: a deputy that has ended has closed everything, one that is being traced keeps them open.
+    Never raises: a deputy that has exited has closed everything, and one with another tracer keeps them open.
     """
     wanted = [number for number in numbers if number not in hollow.own_fds]
 
@@ -30,26 +30,29 @@ def close_descriptors(pid: int, hollow: Hollow, numbers: Iterable[int]) -> None:
             with contextlib.suppress(MosixError, OSError):
                 tracee.call(Call.CLOSE, number)
 
-    _have(pid, hollow, close)
+    _try_in_deputy(pid, hollow, close)
 
 
 def reap_child(pid: int, hollow: Hollow, child: int) -> None:
-    """Have the deputy `pid` wait for its child that has ended.  Blocks for a millisecond; never raises."""
-    _have(pid, hollow, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG | WAIT_ALL, 0))
+    """Make the deputy `pid` reap its exited child `child`. Blocks for about a millisecond; never raises."""
+    _try_in_deputy(pid, hollow, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG | WAIT_ALL, 0))
 
 
 def give_foreground(pid: int, hollow: Hollow, number: int, group: int) -> None:
-    """Have the deputy `pid` put `group` into the foreground of the terminal behind its descriptor `number`.  Blocks for
-    a millisecond; never raises.
+    """Make `group` the foreground process group of the terminal at the deputy's descriptor `number`.
+
+    Blocks for about a millisecond; never raises.
     """
-    _have(pid, hollow, lambda tracee: set_foreground(tracee, number, group))
+    _try_in_deputy(pid, hollow, lambda tracee: set_foreground(tracee, number, group))
 
 
 def order(pid: int, hollow: Hollow, action: Callable[[Tracee], _Result]) -> _Result:
-    """Hold the deputy for `action`, which has it make system calls.  Blocks for a millisecond; raises ProcessGone,
-    TimeoutError, OSError (somebody traces it), and what `action` raises.
+    """Stop and prepare the deputy, call `action` to inject system calls, and let the deputy continue.
+
+    Blocks for about a millisecond. Raises ProcessGone, TimeoutError, OSError (it has another tracer), and whatever
+    `action` raises.
     """
-    if int(read_stat(pid)[START_TICKS]) != hollow.start_ticks:  # its orphans outlive it, and another has its PID
+    if int(read_stat(pid)[START_TICKS]) != hollow.start_ticks:  # the deputy has exited and its PID was reused
         raise ProcessGone(pid)
     tracee = Tracee(pid)
     try:
@@ -63,6 +66,6 @@ def order(pid: int, hollow: Hollow, action: Callable[[Tracee], _Result]) -> _Res
         tracee.detach(stop=bool(tracee.swallowed))
 
 
-def _have(pid: int, hollow: Hollow, action: Callable[[Tracee], object]) -> None:
+def _try_in_deputy(pid: int, deputy: Hollow, action: Callable[[Tracee], object]) -> None:
     with contextlib.suppress(OSError, MosixError, TimeoutError):
-        order(pid, hollow, action)
+        order(pid, deputy, action)

@@ -1,8 +1,8 @@
-"""A process that is stopped by a signal is so at its next place, too, and its parent hears of that only once.
+"""Keep a process that was stopped by a signal stopped after a move, without notifying its parent twice.
 
-No kernel can be given a stopped process: it is stopped again there.  That is done while it and its parent are held, and
-the parent is made to take back the SIGCHLD, and the report that it had already.  All threads given here are prepared.
-Source: "Group-stop" in ptrace(2), waitid(2).
+A process cannot be created in the stopped state, so it is stopped again after the restore, while it and its parent are
+traced. Calls injected into the parent then consume the extra SIGCHLD, and the wait status if the parent had already
+collected it. All threads passed to this module must be prepared. Source: "Group-stop" in ptrace(2), waitid(2).
 """
 
 from __future__ import annotations
@@ -23,8 +23,10 @@ _SENDER = struct.Struct("=16xi")  # si_pid
 
 
 class Stop(NamedTuple):
-    """How a body stands.  `signo`: what has stopped it, 0 when it runs; `is_told`: its parent has waited for that;
-    `is_followed`: if its deputy is stopped, then for the body's sake.
+    """The job-control state of a body.
+
+    `signo`: the signal that stopped it, or 0 if it is running. `is_told`: its parent has collected the stop with
+    wait(2). `is_followed`: if the deputy is stopped, that is only to mirror the body.
     """
 
     signo: int
@@ -33,50 +35,52 @@ class Stop(NamedTuple):
 
 
 def stop_copy(threads: Sequence[Tracee], pid: int, parent: Tracee, *, is_told: bool) -> None:
-    """Have a restored process take the signal by which CRIU stops it.  `pid`: as its parent knows it.
+    """Deliver the pending stop signal that CRIU queued for a restored process.
 
-    Raises OSError, ProcessGone, TimeoutError.
+    `pid`: the PID as its parent sees it. Raises OSError, ProcessGone, TimeoutError.
     """
     if signo := next((signo for signo in map(signal_number, threads[0].pending(shared=True)) if signo in STOPS), 0):
-        with _unheard(parent):
+        with _without_sigchld(parent):
             _stop(threads, signo)
         if is_told:
-            _take_report(parent, pid, os.WSTOPPED)
+            _discard_wait_status(parent, pid, os.WSTOPPED)
 
 
 def follow_stop(threads: Sequence[Tracee], parent: Tracee | None, body: Stop) -> None:
-    """Have a refilled process stand as its body does, unless somebody has just let it go on.  `parent`: None when that
-    has stayed at home, and hears of it as of any stop.  Raises OSError, ProcessGone, TimeoutError.
+    """Stop or continue a process restored in place to match its body, unless it has just been sent SIGCONT.
+
+    `parent`: None if the parent stayed at home; it is then notified as of any other stop. Raises OSError, ProcessGone,
+    TimeoutError.
     """
     main = threads[0]
     if body.signo or main.stop_signal:
         senders = [_SENDER.unpack_from(one)[0] for one in main.pending(True) if signal_number(one) == signal.SIGCONT]
         if senders and senders != [os.getpid()]:
             return
-        is_news = parent is not None and not body.is_told
-        with _unheard(parent):
-            if main.stop_signal and (is_news if body.signo else body.is_followed):
+        must_notify = parent is not None and not body.is_told
+        with _without_sigchld(parent):
+            if main.stop_signal and (must_notify if body.signo else body.is_followed):
                 os.kill(main.tid, signal.SIGCONT)
                 _take_signal(main, signal.SIGCONT)
-            # Who wants the terminal asks for it again, and may have it by now.
-            asks_again = body.signo in (signal.SIGTTIN, signal.SIGTTOU) and parent is None
-            if body.signo and not main.stop_signal and not asks_again:
+            # A process stopped for terminal access retries the access, and may be in the foreground by now.
+            retries_tty = body.signo in (signal.SIGTTIN, signal.SIGTTOU) and parent is None
+            if body.signo and not main.stop_signal and not retries_tty:
                 _stop(threads, body.signo)
-    if parent is not None:  # the deputy has stopped and gone on with its body, and nobody has waited for that here
-        _take_report(parent, main.tid, os.WCONTINUED | (os.WSTOPPED if body.is_told else 0))
+    if parent is not None:  # discard the wait statuses left from the deputy mirroring its body's stops
+        _discard_wait_status(parent, main.tid, os.WCONTINUED | (os.WSTOPPED if body.is_told else 0))
 
 
 def _stop(threads: Sequence[Tracee], signo: int) -> None:
     threads[0].obey(signo)
-    if not threads[0].stop_signal:  # in an orphaned group only this one stops
+    if not threads[0].stop_signal:  # only SIGSTOP stops a process in an orphaned group
         threads[0].obey(signal.SIGSTOP)
     for thread in threads[1:]:
-        thread.call(Call.GETPID)  # the parent is told when the last of them has noticed
+        thread.call(Call.GETPID)  # the parent is notified once every thread has entered the group-stop
 
 
 @contextlib.contextmanager
-def _unheard(parent: Tracee | None) -> Iterator[None]:
-    """A SIGCHLD that waits for it already stays, and no second one is queued."""
+def _without_sigchld(parent: Tracee | None) -> Iterator[None]:
+    """Discard the SIGCHLD that the block causes in `parent`. A SIGCHLD that was already pending stays."""
     has_none = parent is not None and signal.SIGCHLD not in map(signal_number, parent.pending(shared=True))
     yield
     if parent is not None and has_none:
@@ -84,9 +88,9 @@ def _unheard(parent: Tracee | None) -> Iterator[None]:
 
 
 def _take_signal(thread: Tracee, signo: int) -> None:
-    """Take it out if it waits.  The top of the stack is borrowed for that."""
+    """Dequeue `signo` if it is pending. Uses the top of the thread's stack as scratch memory, and restores it."""
     assert thread.saved is not None
-    wanted = struct.pack("3Q", 1 << (signo - 1), 0, 0)  # the set, and no time to wait
+    wanted = struct.pack("3Q", 1 << (signo - 1), 0, 0)  # signal set, zero timeout
     at = thread.saved.rsp - len(wanted)
     kept = thread.read(at, len(wanted))
     thread.write(at, wanted)
@@ -97,6 +101,6 @@ def _take_signal(thread: Tracee, signo: int) -> None:
         thread.write(at, kept)
 
 
-def _take_report(parent: Tracee, pid: int, which: int) -> None:
-    with contextlib.suppress(InjectedCallFailed):  # it has been killed, or is another's child here
+def _discard_wait_status(parent: Tracee, pid: int, which: int) -> None:
+    with contextlib.suppress(InjectedCallFailed):  # it has been killed, or has another parent here
         parent.call(Call.WAITID, os.P_PID, pid, 0, which | os.WNOHANG | WAIT_ALL, 0)

@@ -1,6 +1,6 @@
-"""The difference of two address spaces, as steps that turn one into the other.
+"""Compute the steps that turn one address space layout into another.
 
-Pure: works on lists of mappings. Contents are not its business, only what is mapped where and how.
+Pure: works on lists of mappings, and ignores their contents.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ Step = Unmap | Protect | Map | Grow
 
 
 def layout_steps(present: list[Mapping], wanted: list[Mapping]) -> list[Step]:
-    """Steps that make `present` look like `wanted`, in the order in which they can be done.
+    """Return the steps that turn the mappings `present` into `wanted`, in execution order.
 
-    The kernel's own mappings are left alone. [heap] is taken as it is: brk comes first.  A mapping that does not have
-    its whole range yet is made anew in one piece: mremap(2) refuses one that was put together.
+    The kernel's own mappings are left alone, and the caller must have set brk already. A mapping that is only partly
+    present is recreated in one piece, because mremap(2) refuses a range that spans several mappings.
     """
     edges = sorted({edge for mapping in (*present, *wanted) for edge in (mapping.start, mapping.end)})
     old, new = _Cursor(present), _Cursor(wanted)
@@ -63,30 +63,30 @@ def layout_steps(present: list[Mapping], wanted: list[Mapping]) -> list[Step]:
     for start, end in itertools.pairwise(edges):
         if start < mapped_to:
             continue
-        was, becomes = old.at(start), new.at(start)
-        if (was is not None and was.is_special) or (becomes is not None and becomes.is_special):
+        before, after = old.at(start), new.at(start)
+        if (before is not None and before.is_special) or (after is not None and after.is_special):
             continue
-        if becomes is None:
-            if was is not None:
+        if after is None:
+            if before is not None:
                 steps.append(Unmap(start, end))
-        elif was is not None and _backing(was, start) == _backing(becomes, start):
-            if was.protection != becomes.protection:
-                steps.append(Protect(start, end, becomes.protection))
-        elif was is None and becomes.name == "[stack]":
+        elif before is not None and _backing(before, start) == _backing(after, start):
+            if before.protection != after.protection:
+                steps.append(Protect(start, end, after.protection))
+        elif before is None and after.name == "[stack]":
             steps.append(Grow(start, end))
         else:
-            if becomes.name != "[heap]" and not becomes.is_shared_anonymous:
-                start, end = becomes.start, becomes.end
+            if after.name != "[heap]" and not after.is_shared_anonymous:
+                start, end = after.start, after.end
                 while steps and steps[-1].start >= start:
                     steps.pop()
                 mapped_to = end
-            path, offset, is_shared = ("", 0, True) if becomes.is_shared_anonymous else _backing(becomes, start)
-            steps.append(Map(start, end, becomes.protection, path, offset, is_shared))
+            path, offset, is_shared = ("", 0, True) if after.is_shared_anonymous else _backing(after, start)
+            steps.append(Map(start, end, after.protection, path, offset, is_shared))
     return _merged(steps)
 
 
 def layout_reasons(present: list[Mapping], wanted: list[Mapping]) -> list[str]:
-    """Why the difference cannot be carried over; empty when it can."""
+    """Return the reasons why the layout `wanted` cannot be restored in place; empty if it can."""
     reasons = []
     ours = {(m.name, m.start, m.end) for m in present if m.is_special}
     theirs = {(m.name, m.start, m.end) for m in wanted if m.is_special}
@@ -101,10 +101,10 @@ def layout_reasons(present: list[Mapping], wanted: list[Mapping]) -> list[str]:
 
 
 def sharing_reasons(layouts: list[tuple[list[Mapping], list[Mapping]]]) -> list[str]:
-    """Why the memory that the processes of a family share among themselves cannot be shared again; empty when it can.
+    """Return the reasons why memory shared within a process tree cannot be shared again at home; empty if it can.
 
-    `layouts`: present and wanted mappings of each.  What is mapped at its old place is the old memory; new memory can
-    be made for one mapping only.
+    `layouts`: the present and wanted mappings of each process. A shared mapping at its old address reuses the old
+    memory. New shared memory can be created only if a single mapping uses it.
     """
     counts = Counter(mapping.inode for _, wanted in layouts for mapping in wanted if mapping.is_shared_anonymous)
     partners: dict[int, int] = {}
@@ -135,7 +135,7 @@ def _backing(mapping: Mapping, address: int) -> tuple[str, int, bool]:
 
 
 class _Cursor:
-    """Finds the mapping at rising addresses."""
+    """Looks up the mapping at an address; addresses must be queried in ascending order."""
 
     def __init__(self, mappings: list[Mapping]) -> None:
         self._mappings = mappings
@@ -157,5 +157,5 @@ def _merged(steps: list[Step]) -> list[Step]:
             merged[-1] = Unmap(last.start, step.end)
         else:
             merged.append(step)
-    # What goes away makes room for what comes.
+    # Unmap first, to make room for the new mappings.
     return sorted(merged, key=lambda step: not isinstance(step, Unmap))

@@ -1,6 +1,6 @@
-"""What a process has shut itself off from: it must not find that open again because it has come home.
+"""Detect restrictions that a body has put on itself, such as namespaces or chroot, which a return must not lift.
 
-Compared with its parent, from which it had everything.  Reads only.
+The process is compared with its parent, from which it inherited these settings. Changes nothing.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _NAMESPACES = {"user": "user", "mnt": "mount", "net": "network", "uts": "UTS", "
 
 
 def read_confinement(pid: int) -> list[str]:
-    """In words for a person; empty for next to every process.  Raises ProcessGone."""
+    """Describe each restriction for the user; the list is empty for almost every process. Raises ProcessGone."""
     parent = int(read_stat(pid)[1])
     try:
         found = [

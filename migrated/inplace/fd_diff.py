@@ -1,6 +1,6 @@
-"""Which descriptors of the deputy stay, and which must be closed, opened or copied to be the body's.
+"""Plan which descriptors of a deputy to keep, close, open or duplicate so that they match the body's.
 
-Pure. What is a pipe, socket or terminal at home stayed at home: the body has relay ends of it.
+Pure. Pipes, sockets and terminals stayed open at home; the body has relay ends in their place.
 """
 
 from __future__ import annotations
@@ -16,16 +16,19 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.resources.anonfd.kinds import can_make, can_set, is_far_below
 
 _AS_OPENED = os.O_ACCMODE | os.O_PATH | os.O_SYNC
-"""The flags that an open file keeps."""
+"""The flags that cannot be changed after open(2)."""
 _PATH_KINDS = frozenset({"file", "directory", "device"})
-# The offset in a directory is home's own: MFS hands it through.
+# A directory offset from the body is valid at home, because MFS passes offsets through unchanged.
 SEEKABLE_KINDS = frozenset({"file", "directory"})
 
 
 class DescriptorPlan(msgspec.Struct):
-    """What to do, in this order: copies (from, to), closes, opens, then twins (from, to), then offsets.  `events`:
-    those for events that stay, but must be set anew; `marks`: those that stay, but differ in O_CLOEXEC.  All copies are
-    of what is there before the first of them.
+    """The changes to make to a deputy's descriptors.
+
+    They are applied in this order: `copies` (from, to), `closes`, `opens`, `twins` (from, to), `seeks`. The sources of
+    `copies` are descriptors as they were before the first copy; those of `twins` are the body's numbers. `events`:
+    event descriptors that stay but need new settings. `marks`: descriptors that stay but differ in O_CLOEXEC.
+    `reasons`: why the plan cannot be carried out, if so.
     """
 
     copies: list[tuple[int, int]]
@@ -39,7 +42,7 @@ class DescriptorPlan(msgspec.Struct):
 
     @property
     def replaced(self) -> set[int]:
-        """The numbers at which something else will be, or nothing."""
+        """The descriptor numbers that the plan closes or replaces."""
         return {*self.closes, *(to for _, to in (*self.copies, *self.twins)), *(entry.fd for entry in self.opens)}
 
 
@@ -49,37 +52,40 @@ def plan_descriptors(
     relays: Mapping[str, int] | None = None,
     given: Collection[int] = (),
 ) -> DescriptorPlan:
-    """Compare. `home`: without the deputy's own; `relays`: the body's link of a relay -> its descriptor at home;
-    None: a descriptor of the same kind at the same number is taken for its relay.  `given`: those of the body that
-    somebody else sees to.
+    """Compare the descriptors at home with the body's, and return the plan that makes them match.
+
+    `home` excludes the deputy's own descriptors. `relays`: /proc link of a relay end in the body -> descriptor at home;
+    if None, relays are matched by number and kind. `given`: descriptors of the body that the caller provides.
     """
     plan = DescriptorPlan([], [], [], [], [], [])
-    ours = {entry.fd: entry for entry in home}
+    at_home = {entry.fd: entry for entry in home}
     wanted = {entry.fd for entry in body}
-    plan.closes = sorted(fd for fd in ours if fd not in wanted)
+    plan.closes = sorted(fd for fd in at_home if fd not in wanted)
     sources: dict[int, int | None] = {}
     for entry in (one for one in body if one.fd not in given):
         if entry.twin != entry.fd and entry.twin in sources:
-            _follow_twin(plan, ours, entry, sources[entry.twin])
+            _plan_duplicate(plan, at_home, entry, sources[entry.twin])
         elif entry.kind in _PATH_KINDS:
-            sources[entry.fd] = _place_file(plan, ours, entry)
+            sources[entry.fd] = _plan_file(plan, at_home, entry)
         elif entry.kind == "anonymous":
-            sources[entry.fd] = _place_events(plan, ours.get(entry.fd), entry, wanted)
+            sources[entry.fd] = _plan_event_fd(plan, at_home.get(entry.fd), entry, wanted)
         else:
-            sources[entry.fd] = _place_relay(plan, ours, entry, relays)
-    staying = ours.keys() - plan.replaced - set(given)
-    plan.marks = [one.fd for one in body if one.fd in staying and (one.flags ^ ours[one.fd].flags) & os.O_CLOEXEC]
+            sources[entry.fd] = _plan_relay(plan, at_home, entry, relays)
+    staying = at_home.keys() - plan.replaced - set(given)
+    plan.marks = [one.fd for one in body if one.fd in staying and (one.flags ^ at_home[one.fd].flags) & os.O_CLOEXEC]
     return plan
 
 
 def loses_lock(home: list[OpenFile], body: list[OpenFile], locks: Iterable[FileLock]) -> bool:
-    """Whether the process at home would lose one of its locks with the descriptors that the body has closed or opened
-    anew: a record lock with any descriptor of the file, others with the last one of the open file.
+    """Whether closing the descriptors that the body has closed or replaced would release a lock held at home.
+
+    A POSIX record lock ends when any descriptor of the file is closed; other locks end with the last descriptor of the
+    open file description.
     """
     stays = {entry.fd: any(entry.fd == other.fd and entry.inode == other.inode for other in body) for entry in home}
-    ours = {entry.fd: entry for entry in home}
+    at_home = {entry.fd: entry for entry in home}
     for lock in locks:
-        own = ours[lock.fd]
+        own = at_home[lock.fd]
         if lock.kind == POSIX:
             if not all(stays[entry.fd] for entry in home if entry.inode == own.inode):
                 return True
@@ -89,29 +95,32 @@ def loses_lock(home: list[OpenFile], body: list[OpenFile], locks: Iterable[FileL
 
 
 def follow_renames(home: list[OpenFile], body: list[OpenFile], inode_at: Callable[[str], int | None]) -> None:
-    """Give the body's files that home has renamed or deleted the names they have at home now.
+    """Update the paths of the body's files that have been renamed or deleted at home.
 
-    `inode_at`: inode number behind a path at home, None when nothing is there.
+    `inode_at` returns the inode number of a path at home, or None if it does not exist.
     """
-    ours = {entry.fd: entry for entry in home}
+    at_home = {entry.fd: entry for entry in home}
     for entry in body:
-        own = ours.get(entry.fd)
+        own = at_home.get(entry.fd)
         if own is None or own.link == entry.link or own.kind != entry.kind or own.inode != entry.inode:
             continue
         if entry.kind in SEEKABLE_KINDS and inode_at(entry.link) != entry.inode:
             entry.link = own.link
 
 
-def _follow_twin(plan: DescriptorPlan, ours: dict[int, OpenFile], entry: OpenFile, source: int | None) -> None:
-    """`source`: the home descriptor that the twin stays or was copied from; None: it is opened anew."""
-    own = ours.get(entry.fd)
-    if source is not None and own is not None and own.twin == ours[source].twin:
+def _plan_duplicate(plan: DescriptorPlan, at_home: dict[int, OpenFile], entry: OpenFile, source: int | None) -> None:
+    """Plan `entry` as a duplicate of its twin, a lower descriptor, unless it already is one at home.
+
+    `source`: the descriptor at home that provides the twin, or None if the twin is newly opened.
+    """
+    own = at_home.get(entry.fd)
+    if source is not None and own is not None and own.twin == at_home[source].twin:
         return
     plan.twins.append((entry.twin, entry.fd))
 
 
-def _place_file(plan: DescriptorPlan, ours: dict[int, OpenFile], entry: OpenFile) -> int | None:
-    own = ours.get(entry.fd)
+def _plan_file(plan: DescriptorPlan, at_home: dict[int, OpenFile], entry: OpenFile) -> int | None:
+    own = at_home.get(entry.fd)
     if (
         own is None
         or own.link != entry.link
@@ -130,7 +139,7 @@ def _place_file(plan: DescriptorPlan, ours: dict[int, OpenFile], entry: OpenFile
 
 
 def _is_copy(own: OpenFile, entry: OpenFile) -> bool:
-    """Whether the body had a copy of a file without a name, to which it may have written."""
+    """Whether the body had its own copy of a deleted file, which it may have changed."""
     return entry.kind == "file" and entry.link.endswith(DELETED) and own.inode != entry.inode
 
 
@@ -138,8 +147,8 @@ def _mode(entry: OpenFile) -> int:
     return entry.flags & os.O_ACCMODE
 
 
-def _place_events(plan: DescriptorPlan, own: OpenFile | None, entry: OpenFile, body: set[int]) -> int | None:
-    """`body`: its descriptors."""
+def _plan_event_fd(plan: DescriptorPlan, own: OpenFile | None, entry: OpenFile, body: set[int]) -> int | None:
+    """Plan an event descriptor; return its number if the one at home is kept. `body`: all the body's numbers."""
     is_there = own is not None and own.link == entry.link and not entry.is_parted
     if own is not None and is_there and own.details == entry.details:
         return entry.fd
@@ -153,17 +162,17 @@ def _place_events(plan: DescriptorPlan, own: OpenFile | None, entry: OpenFile, b
     return None
 
 
-def _place_relay(
-    plan: DescriptorPlan, ours: dict[int, OpenFile], entry: OpenFile, relays: Mapping[str, int] | None
+def _plan_relay(
+    plan: DescriptorPlan, at_home: dict[int, OpenFile], entry: OpenFile, relays: Mapping[str, int] | None
 ) -> int | None:
     number = relays.get(entry.link) if relays is not None else entry.fd
-    own = ours.get(number) if number is not None else None
-    same = ours.get(entry.fd)
+    own = at_home.get(number) if number is not None else None
+    same = at_home.get(entry.fd)
     if own is not None and same is not None and same.link == own.link and _mode(same) == _mode(entry):
         own = same  # the two ends of a pipe have one link
     if own is None or own.kind != entry.kind:
         plan.reasons.append(f"it opened a {entry.kind} while away (descriptor {entry.fd})")
         return None
-    if own.fd != entry.fd and (ours.get(entry.fd) is None or ours[entry.fd].twin != own.twin):
+    if own.fd != entry.fd and (at_home.get(entry.fd) is None or at_home[entry.fd].twin != own.twin):
         plan.copies.append((own.fd, entry.fd))
     return own.fd

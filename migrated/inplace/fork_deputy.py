@@ -1,7 +1,7 @@
-"""A deputy for a child that was born away, so that its family can come home in place.
+"""Create a deputy for a child that was forked on the host, so that its process tree can be restored in place.
 
-The deputy of its parent forks it, with the child's own PID: it is what the child would have left behind, had it been
-born just before the family left.  It ends with that parent until it is refilled, so none is left over when we die.
+The parent's deputy forks it with the child's PID, which gives the same result as if the child had existed when the tree
+left. Until it is restored it dies with its parent, so none is left behind if the shim dies.
 """
 
 from __future__ import annotations
@@ -28,21 +28,22 @@ from migrated.ptrace.tracee import Tracee
 from omprotocol.timeouts import scaled
 
 WITH_STATE = frozenset({"file", "directory", "anonymous"})
-"""Kinds of descriptors that it does not inherit: which of them are its parent's only the bodies can tell."""
+"""Kinds of descriptor that a new deputy closes: only the bodies show which of them it shares with its parent."""
 _CLONE_PTRACE, _PR_SET_PDEATHSIG = 0x2000, 1
-_NUMBER_TIMEOUT_S, _PAUSE_S = 0.3, 0.005
-"""Others make processes too: whoever gets the wanted number first is mostly short-lived."""
+_PID_TIMEOUT_S, _PAUSE_S = 0.3, 0.005
+"""How long to retry, and the pause between tries: another process may take the PID, but is usually short-lived."""
 _END_TIMEOUT_S = scaled(10.0)
 
 
 def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:
-    """The new deputy, running; `body`: where its body stands.  Blocks for some ms.
+    """Fork a deputy with PID `pid` from the deputy `parent`, start it and return its record.
 
-    Raises RefillFailed, ProcessGone, OSError, TimeoutError; there is none then.
+    `body`: the group, session and exit signal of the child on the host. Blocks for a few milliseconds. Raises
+    InPlaceRestoreFailed, ProcessGone, OSError or TimeoutError, and then leaves no new process behind.
     """
     child = _fork(parent, pid, body.exit_signal)
     try:
-        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, parent.pid))  # the hurry has reset it
+        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, parent.pid))  # reset by the fork
         child.prepare(parent.site)
         child.call(Call.PRCTL, _PR_SET_PDEATHSIG, signal.SIGKILL)
         for entry in read_open_files(pid):
@@ -51,7 +52,7 @@ def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:
         deputy_fd, shim_fd, signal_fd = open_channel(child, parent.stack, contextlib.ExitStack())
         if reasons := place_reasons(pid, body):
             raise RefillFailed(pid, reasons[0])
-        if body.group == pid or _has_group(body.group):  # else its founder is yet to do that
+        if body.group == pid or _has_group(body.group):  # else the group's leader has yet to create it
             take_place(child, body)
         record = msgspec.structs.replace(
             parent,
@@ -66,13 +67,13 @@ def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:
         )
         run_as_deputy([child], record)
     except BaseException:
-        _end_held(parent, child)
+        _kill_traced(parent, child)
         raise
     return record
 
 
 def end(parent: Hollow, child: Hollow, pidfd: int) -> None:
-    """It is not needed after all: end it, unnoticed by its parent, who is a deputy.  Blocks for a moment."""
+    """Kill a new deputy that is no longer needed, and make its parent deputy reap it. Blocks briefly."""
     with contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(pidfd, signal.SIGKILL)
     readable([pidfd], _END_TIMEOUT_S)
@@ -81,11 +82,11 @@ def end(parent: Hollow, child: Hollow, pidfd: int) -> None:
 
 def _fork(parent: Hollow, pid: int, exit_signal: int) -> Tracee:
     def fork(deputy: Tracee) -> Tracee:
-        deputy.die_with_us()  # and so does the child, which has no code to run yet
+        deputy.die_with_us()  # inherited by the child, which has no code to run yet
         with hurried(deputy.tid), next_id(pid):
             return deputy.clone(_CLONE_PTRACE | exit_signal & 0xFF)
 
-    deadline = time.monotonic() + _NUMBER_TIMEOUT_S
+    deadline = time.monotonic() + _PID_TIMEOUT_S
     while time.monotonic() < deadline:
         if os.path.exists(f"/proc/{pid}"):
             time.sleep(_PAUSE_S)
@@ -93,11 +94,11 @@ def _fork(parent: Hollow, pid: int, exit_signal: int) -> Tracee:
         child = order(parent.pid, parent, fork)
         if child.tid == pid:
             return child
-        _end_held(parent, child)
+        _kill_traced(parent, child)
     raise RefillFailed(pid, f"process id {pid} is taken at home")
 
 
-def _end_held(parent: Hollow, child: Tracee) -> None:
+def _kill_traced(parent: Hollow, child: Tracee) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.kill(child.tid, signal.SIGKILL)
     child.detach()

@@ -1,7 +1,7 @@
-"""The children that a family has got while away, when it must come home in place: each gets a deputy first.
+"""Create deputies for all children that a process tree has forked on the host, before a restore in place.
 
-From then on they are refilled like the others.  Until that has succeeded their bodies are the processes, and these
-deputies are ended without a trace when it does not.
+They are then restored like the other deputies. Until that succeeds the bodies remain the real processes; if it fails,
+the new deputies are killed and reaped.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from migrated.ptrace.process_state import Kin
 
 
 class Newborns:
-    """Those of one homecoming; `give_up` or `close` must follow."""
+    """The deputies created for one restore in place. The caller must finish with `give_up` or `close`."""
 
     def __init__(self) -> None:
         self.hollows: dict[int, Hollow] = {}
-        """Their deputies by PID, parents first."""
+        """The new deputies by PID, parents first."""
         self.ancestors: dict[int, int] = {}
-        """By PID, the original whose pipes, sockets and terminals each has inherited."""
+        """PID of a new deputy -> PID of the original process whose pipes, sockets and terminals it has inherited."""
         self.groups: dict[int, int] = {}
         self._parents: dict[int, Hollow] = {}
         self._pidfds: dict[int, int] = {}
 
     def bear(self, pids: Iterable[int], kin: Mapping[int, Kin], originals: Mapping[int, Hollow]) -> None:
-        """Make the deputies of `pids`.  Blocks some ms for each.  Raises RefillFailed, ProcessGone."""
+        """Create the deputies of `pids`, in a few milliseconds each. Raises InPlaceRestoreFailed, ProcessGone."""
         waiting = sorted(pids)
         with contextlib.closing(HeldPids(waiting)) as held:
             while waiting:
@@ -42,29 +42,29 @@ class Newborns:
                 waiting.remove(pid)
                 held.release(pid)
                 try:
-                    self._bear(pid, kin, deputies[kin[pid].parent])
+                    self._create_one(pid, kin, deputies[kin[pid].parent])
                 except (OSError, TimeoutError) as error:
                     raise RefillFailed(pid, str(error)) from error
 
     def send(self, signals: Sequence[int], group: int) -> None:
-        """These were sent to the process group `group` before they were there."""
+        """Pass on `signals`, sent to the process group `group` before the new deputies existed, to those in it."""
         for pid in (pid for pid in self.hollows if self.groups[pid] == group):
             for signo in signals:
                 with contextlib.suppress(ProcessLookupError):
                     signal.pidfd_send_signal(self._pidfds[pid], signo)
 
     def give_up(self) -> None:
-        """End them; their parents are deputies again.  Blocks for a moment."""
+        """Kill and reap the new deputies. Their parents must be running as deputies. Blocks briefly."""
         for pid in reversed(self._pidfds):
             end(self._parents[pid], self.hollows[pid], self._pidfds[pid])
         self.close()
 
     def close(self) -> None:
-        """Let go of them.  Idempotent."""
+        """Close the pidfds and leave the processes alive. Idempotent."""
         while self._pidfds:
             os.close(self._pidfds.popitem()[1])
 
-    def _bear(self, pid: int, kin: Mapping[int, Kin], parent: Hollow) -> None:
+    def _create_one(self, pid: int, kin: Mapping[int, Kin], parent: Hollow) -> None:
         body = kin[pid]
         self.hollows[pid] = bear(parent, pid, body)
         self._parents[pid], self._pidfds[pid] = parent, os.pidfd_open(pid)

@@ -1,9 +1,9 @@
-"""A deputy whose body has begun another program by execve(2) becomes that program, without that call.
+"""Turn a deputy into the program that its body has started with execve(2), without calling execve.
 
-The call could end the deputy half way, and would give it the rights of a set-user-ID file with memory that its user
-has written.  So all that the kernel knows of a program is set piece by piece, by the deputy itself and with its own
-rights: where its parts lie, the auxiliary vector, the link `exe`.  At every step it can be a deputy again.
-Source: PR_SET_MM_MAP(2const); prctl_set_mm_map in kernel/sys.c.
+A real execve could kill the deputy halfway, and could combine the privileges of a set-user-ID file with memory that the
+user has written. Instead the deputy, with its own credentials, sets what the kernel records about a program: the memory
+layout, the auxiliary vector and the `exe` link. After any step it can become a deputy again. Source:
+PR_SET_MM_MAP(2const); prctl_set_mm_map in kernel/sys.c.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from migrated.ptrace.process_state import BodyState, Program
 from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
 
 _BOUNDS = (23, 24, 42, 43, 44, 25, 45, 46, 47, 48)
-"""Code, data, start of the heap and of the stack, arguments, environment: counted as read_stat does."""
+"""Indexes in the result of `read_stat`: code, data, start of heap and stack, arguments, environment."""
 _BEFORE_BREAK, _ARGUMENTS = 5, slice(6, 8)
 _PR_SET_MM, _PR_SET_MM_MAP = 35, 14
 _MAP = struct.Struct("=12QIi")  # struct prctl_mm_map
@@ -34,7 +34,10 @@ _CLONE_VM, _CLONE_NEWUSER = 0x100, 0x1000_0000
 
 
 def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
-    """That of a stopped process, which calls its file `path`.  Raises OSError, ProcessGone."""
+    """Describe the program of a stopped process; `path` is its executable as it sees it.
+
+    Raises OSError, ProcessGone.
+    """
     versions = {
         one.name: _version(f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}")
         for one in mappings
@@ -44,14 +47,14 @@ def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
 
 
 def is_other_program(hollow: Hollow, program: Program) -> bool:
-    """Whether the deputy is not, or no longer, laid out as this one.  Raises OSError, ProcessGone."""
+    """Whether the deputy's layout or auxiliary vector differs from `program`. Raises OSError, ProcessGone."""
     bounds = _bounds(hollow.pid)
-    bounds[_ARGUMENTS] = hollow.arguments  # it may show another line
+    bounds[_ARGUMENTS] = hollow.arguments  # the deputy may be showing its body's command line
     return bounds != program.bounds or read_auxv(hollow.pid) != program.vector
 
 
 def program_reasons(pid: int, program: Program) -> list[str]:
-    """Why the deputy `pid` cannot become this program; empty when it can."""
+    """Return the reasons why the deputy `pid` cannot become `program`; empty if it can."""
     if program.path.endswith(DELETED):
         return [f"it has begun {program.path} while away"]
     for name, version in program.versions.items():
@@ -64,7 +67,7 @@ def program_reasons(pid: int, program: Program) -> list[str]:
 
 
 def emptied(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping]:
-    """What `become_program` leaves of the mappings `present`: the kernel's own, beginning where they are `wanted`."""
+    """Return the mappings that `become_program` keeps: the kernel's own, moved to their address in `wanted`."""
     distance = _distance(present, wanted)
     return [
         Mapping(one.start + distance, one.end + distance, one.flags, one.offset, one.inode, one.name)
@@ -74,8 +77,10 @@ def emptied(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping]:
 
 
 def become_program(main: Tracee, hollow: Hollow, present: list[Mapping], state: BodyState) -> None:
-    """Leave the held deputy, whose mappings are `present`, nothing but its own pages, and make it the program of
-    `state` with an empty stack.  Raises OSError, ProcessGone, TimeoutError.
+    """Make the prepared deputy the program of `state`, with an empty stack.
+
+    Of `present`, its mappings without the deputy's own pages, only the kernel's remain. Raises OSError, ProcessGone,
+    TimeoutError.
     """
     for one in present:
         if not one.is_special:
@@ -87,10 +92,10 @@ def become_program(main: Tracee, hollow: Hollow, present: list[Mapping], state: 
     for one in state.mappings:
         if one.name == "[stack]":
             main.call(Call.MMAP, one.start, one.end - one.start, one.protection, _STACK, WORD, 0)
-    _tell_kernel(main, hollow.stack, state)
+    _set_mm_map(main, hollow.stack, state)
 
 
-def _tell_kernel(main: Tracee, scratch: int, state: BodyState) -> None:
+def _set_mm_map(main: Tracee, scratch: int, state: BodyState) -> None:
     program = state.program
     path = os.fsencode(program.path) + b"\0"
     if max(len(path), _MAP.size + len(program.vector)) > _SCRATCH_BYTES:
@@ -112,8 +117,10 @@ def _tell_kernel(main: Tracee, scratch: int, state: BodyState) -> None:
 
 
 def _call_as_capable(main: Tracee, arguments: tuple[int, ...]) -> None:
-    """To set `exe` takes a capability in the caller's own user namespace.  A child in a new one has that, and the same
-    memory: any user may do so, where the administrator allows these namespaces.  The child never runs.
+    """Make the prctl call from a temporary child that shares the deputy's memory and has a new user namespace.
+
+    Setting `exe` takes a capability in the caller's user namespace, which such a child has. Any user may create one if
+    the administrator allows unprivileged user namespaces. The child runs no code of its own.
     """
     child = main.clone(_CLONE_VM | _CLONE_NEWUSER)
     try:

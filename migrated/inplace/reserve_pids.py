@@ -1,8 +1,8 @@
-"""Keeping others from the PIDs that a deputy is to fork with.
+"""Keep other processes from taking the PIDs that new deputies need.
 
-A process without privileges gets a chosen number only while the kernel's counter stands before that, and whoever forks
-in this moment gets it instead, or the next ones, which are those of its siblings.  So the moment is made short, and all
-other wanted numbers are held meanwhile.  Source: set_tid in clone(2), sched(7).
+An unprivileged process can fork with a chosen PID only while the kernel's PID counter is set just below it. Any other
+fork in that window takes this PID or the following ones, which the siblings need. So the window is kept short, and the
+other wanted PIDs are reserved meanwhile. Source: set_tid in clone(2), sched(7).
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from migrated.linux.libc import syscall_holding_gil
 from migrated.ptrace.tracee import WAIT_ALL
 
 _SYS_CLONE3 = 435
-_SET_TID, _FIELDS = 8, 10  # of struct clone_args, which are words
+_SET_TID, _FIELDS = 8, 10  # index of set_tid, and size of struct clone_args, in 64-bit words
 
 
 class HeldPids:
-    """Those of `pids` that are free, each held by a child of ours that has ended; `close` must follow."""
+    """Reserves each free PID in `pids` with a zombie child of this process. The caller must call `close`."""
 
     def __init__(self, pids: Iterable[int]) -> None:
         self._held = {pid for pid in pids if _hold(pid)}
 
     def release(self, pid: int) -> None:
-        """Make this one free again.  Blocks for a moment."""
+        """Free a reserved PID by reaping its zombie. Blocks briefly."""
         if pid in self._held:
             self._held.remove(pid)
             os.waitpid(pid, WAIT_ALL)
@@ -39,9 +39,9 @@ class HeldPids:
 
 @contextlib.contextmanager
 def hurried(tid: int) -> Iterator[None]:
-    """The held thread does not wait for a processor meanwhile, where we may arrange that.  Raises OSError."""
+    """Give the thread real-time priority within the block, if permitted, so that it runs at once. Raises OSError."""
     policy, parameters = os.sched_getscheduler(tid), os.sched_getparam(tid)
-    with contextlib.suppress(PermissionError):  # then the moment is longer
+    with contextlib.suppress(PermissionError):  # the race window is then longer
         os.sched_setscheduler(tid, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
     try:
         yield

@@ -1,8 +1,8 @@
-"""Coming home in place: the deputy gets the body's memory and state and is the process again.
+"""Restore one process in place: write the body's memory and state into its deputy, which becomes the process again.
 
-Order: plan (looks only), begin (threads and layout), write_pages, put, finish. Up to the last lines of finish,
-abort() makes it a deputy again. While it is half made the kernel kills it if we die: it must not run then.
-Calls after begin() must come from the same thread.
+The steps are `plan` (read-only), `begin` (threads and memory layout), `write_pages`, `put` and `finish`. Until the last
+part of `finish`, `abort` turns the process back into a deputy. If the shim dies in between, the kernel kills the
+half-restored process. `begin` and all later calls must come from the same thread.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _SIG_IGN = 1
 
 
 class Refill:
-    """One homecoming of `pid`, the deputy described by `hollow`, with the body's `state`."""
+    """One restore in place of the body's `state` into the deputy `pid`."""
 
     def __init__(
         self,
@@ -76,23 +76,25 @@ class Refill:
         mapped: Table[str, int] | None = None,
         inherited: Table[int, tuple[int, int]] | None = None,
     ) -> None:
-        """`relays`: the body's link of each relay (as /proc/BODY/fd shows it) -> its descriptor at home; None: taken
-        by number and kind.  `gifts`: the body's number of what the original does not have yet -> our descriptor for it.
-        `file_server`: who has the body's files open at home.  `locks`: those that the body has taken while away.
-        `mapped`: our descriptors for what it has mapped and cannot open, by name.  `inherited`: by number, PID and
-        number of the same open file in a process that is restored earlier.
+        """Collect the inputs; the deputy is not touched yet.
+
+        `relays`: link of each relay end in /proc/BODY/fd -> descriptor at home; if None, relays are matched by number
+        and kind. `gifts`: descriptor number in the body -> descriptor of the shim to inject there. `file_server`: the
+        MFS file server that has the body's files open at home. `locks`: the locks that the body took while away.
+        `mapped`: path -> descriptor of the shim, for mapped files that the process cannot open. `inherited`: descriptor
+        number -> (PID, fd) of the same open file in a process that is restored earlier.
         """
         self.pid = pid
-        self._hollow = hollow
+        self._deputy = hollow
         self._state = state
         self._relays = relays
         links = {entry.fd: entry.link for entry in state.files}
         locked = {links[one.lock.fd]: one.fd for one in locks if one.lock.kind == FLOCK}
         self._locked = {entry.fd: locked[entry.link] for entry in state.files if entry.link in locked}
-        self._gifts = {**(gifts or {}), **self._locked}
+        self._injected = {**(gifts or {}), **self._locked}
         self._inherited = inherited or {}
-        self._sets: list[OpenFile] = []
-        self._records = [one for one in locks if one.lock.kind != FLOCK]
+        self._epoll_sets: list[OpenFile] = []
+        self._record_locks = [one for one in locks if one.lock.kind != FLOCK]
         self._to_close: list[int] = []
         self._file_server = file_server
         self._mapped = mapped or {}
@@ -100,29 +102,32 @@ class Refill:
         self._descriptors: DescriptorPlan | None = None
         self._layout = HomeLayout(state.mappings)
         self.is_other_program = False
-        """Whether the body has begun one; known from `plan` on."""
+        """Whether the body has started another program with execve(2). Set by `plan`."""
 
     def plan(self) -> list[str]:
-        """Why it is not possible, for people; empty when it is. Changes nothing. Raises ProcessGone."""
-        state, hollow = self._state, self._hollow
-        home = [entry for entry in read_open_files(self.pid) if entry.fd not in hollow.own_fds]
+        """Return the reasons, for the user, why the restore is impossible; empty if it is possible.
+
+        Does not change the process. Raises ProcessGone.
+        """
+        state, deputy = self._state, self._deputy
+        home = [entry for entry in read_open_files(self.pid) if entry.fd not in deputy.own_fds]
         follow_renames(home, state.files, self._inode_at)
-        self._sets = [entry for entry in home if entry.link == SET]
-        self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._gifts, *self._inherited})
+        self._epoll_sets = [entry for entry in home if entry.link == SET]
+        self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
         reasons = list(self._descriptors.reasons)
         if loses_lock(home, state.files, read_file_locks(self.pid)):
             reasons.append("it has closed a file at home that it has locked")
-        reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in hollow.own_fds]
+        reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in deputy.own_fds]
         if state.cwd.endswith(DELETED) and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
             reasons.append("it stands in a directory that it has removed while away")
-        self.is_other_program = is_other_program(hollow, state.program)
+        self.is_other_program = is_other_program(deputy, state.program)
         reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
         reasons += self._plan_vdso()
         reasons += layout_reasons(*self.layouts())
-        if without(self._layout.mappings, *hollow.own_ranges) != self._layout.mappings:
+        if without(self._layout.mappings, *deputy.own_ranges) != self._layout.mappings:
             reasons.append("its memory lies where the deputy is")
         with Path(f"/proc/{self.pid}/mem").open("rb", buffering=0) as memory:
-            memory.seek(hollow.code)
+            memory.seek(deputy.code)
             if memory.read(len(CODE)) != CODE:
                 reasons.append("it is no deputy")
         here = set(read_threads(self.pid))
@@ -139,7 +144,7 @@ class Refill:
         return reasons
 
     def _plan_vdso(self) -> list[str]:
-        state, present = self._state, self._present()
+        state, present = self._state, self._present_mappings()
         if not state.vdso:
             return [] if state.vdso_digest == vdso_digest_of(self.pid, present) else ["the other node's kernel differs"]
         try:
@@ -149,74 +154,79 @@ class Refill:
         return []
 
     def makes(self) -> list[tuple[int, str]]:
-        """Number and kind of each descriptor for events that must be made."""
+        """Return (number, /proc link) of each event descriptor that must be newly created."""
         opens = self._descriptors.opens if self._descriptors is not None else []
         return [(entry.fd, entry.link) for entry in opens if entry.kind == "anonymous"]
 
     def layouts(self) -> tuple[list[Mapping], list[Mapping]]:
         """The mappings that the deputy keeps, without its own pages, and those of the body."""
-        present, wanted = self._present(), self._layout.mappings
+        present, wanted = self._present_mappings(), self._layout.mappings
         return emptied(present, wanted) if self.is_other_program else present, wanted
 
     def begin(self) -> None:
-        """Hold the deputy and give it the body's threads and layout. Raises RefillFailed, ProcessGone; abort() then."""
+        """Seize the deputy and give it the body's threads and memory layout.
+
+        Raises InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
+        """
         if self._descriptors is None:
             raise RefillFailed(self.pid, "it was not planned")
-        with self._explained():
+        with self._as_restore_failure():
             self._tracees = seize_all(self.pid)
             for tracee in self._tracees:
                 tracee.die_with_us()
                 self._prepare(tracee)
             match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
             main = self._tracees[0]
-            show_own_arguments(main, self._hollow)
+            show_own_arguments(main, self._deputy)
             if self.is_other_program:
                 state = replace(self._state, mappings=self._layout.mappings)
-                become_program(main, self._hollow, self._present(), state)
+                become_program(main, self._deputy, self._present_mappings(), state)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise RefillFailed(self.pid, "its heap does not fit")
-            for step in layout_steps(self._present(), self._layout.mappings):
-                self._lay(main, step)
+            for step in layout_steps(self._present_mappings(), self._layout.mappings):
+                self._apply_step(main, step)
             main.write(self._layout.proxy_address, self._layout.proxy)
             set_guards(main, self._state.guards)
 
     @property
     def held(self) -> Tracee:
-        """Its main thread, from `begin` on."""
+        """The traced main thread; available after `begin`."""
         return self._tracees[0]
 
     @property
     def threads(self) -> Sequence[Tracee]:
-        """All of them, that one first."""
+        """All traced threads, the main thread first."""
         return self._tracees
 
     def write_pages(self, address: int, data: bytes) -> None:
-        """Put memory of the body in place. Raises RefillFailed for addresses that are not the process's."""
+        """Write pages of the body. Raises InPlaceRestoreFailed if the addresses are not the process's."""
         end = address + len(data)
-        if any(address < high and low < end for low, high in self._hollow.own_ranges):
+        if any(address < high and low < end for low, high in self._deputy.own_ranges):
             raise RefillFailed(self.pid, f"pages at {address:#x} are not its own")
-        with self._explained():
+        with self._as_restore_failure():
             put_pages(self._tracees[0], address, data)
 
     def put(self, fd: int, numbers: list[int]) -> None:
-        """Put our descriptor `fd` at the descriptors `numbers` of the process.  Raises RefillFailed."""
+        """Inject the shim's descriptor `fd` at each of `numbers` in the process. Raises InPlaceRestoreFailed."""
         flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in read_open_files(self.pid)}
-        leave_sets(self._tracees[0], self._sets, numbers)
+        leave_sets(self._tracees[0], self._epoll_sets, numbers)
         self._put(fd, {number: flags.get(number, 0) for number in numbers})
 
     def _put(self, fd: int, numbers: Table[int, int]) -> None:
-        """`numbers`: with O_CLOEXEC or 0 for each."""
-        with self._explained():
-            put_descriptor(self._tracees[0], self.pid, self._hollow, fd, numbers)
+        """Inject `fd` at each of `numbers`, which maps a descriptor number to O_CLOEXEC or 0."""
+        with self._as_restore_failure():
+            put_descriptor(self._tracees[0], self.pid, self._deputy, fd, numbers)
 
     def take_foreground(self, number: int, group: int) -> None:
-        """Put `group` into the foreground of the terminal behind descriptor `number`; the process leads its session."""
-        with self._explained():
+        """Make `group` the foreground group of the terminal at descriptor `number`; the process leads the session."""
+        with self._as_restore_failure():
             set_foreground(self._tracees[0], number, group)
 
     def finish(self) -> None:
-        """Give it the rest of the state and let it run; nothing of ours is left. Raises RefillFailed, ProcessGone;
-        abort() then, which works until the deputy's own descriptors are closed.
+        """Restore the remaining state, remove the deputy's code and descriptors, and let the process run.
+
+        Raises InPlaceRestoreFailed or ProcessGone. The caller must then call `abort`, which works as long as the
+        deputy's own descriptors are open.
         """
         self.restore()
         self.complete()
@@ -225,32 +235,32 @@ class Refill:
         self.let_go()
 
     def restore(self) -> None:
-        """First part of finish: all but signals, timers and registers."""
+        """Step 1 of `finish`: restore everything except signals, timers, record locks and general registers."""
         assert self._descriptors is not None
         threads = {thread.tid: thread for thread in self._state.threads}
-        with self._explained():
-            leave_sets(self._tracees[0], self._sets, {*self._descriptors.replaced, *self._gifts})
+        with self._as_restore_failure():
+            leave_sets(self._tracees[0], self._epoll_sets, {*self._descriptors.replaced, *self._injected})
             for tracee in self._tracees:
-                revive_thread(tracee, threads[tracee.tid], self._hollow.stack)
-            revive_process(self._tracees[0], self._state, self._descriptors, self._hollow.stack, self._reopen)
-            self._give()
+                revive_thread(tracee, threads[tracee.tid], self._deputy.stack)
+            revive_process(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
+            self._inject_descriptors()
             set_status_flags(self._tracees[0], self._state.files)
             lock_again(self._tracees[0], self._state.locked)
-            revive_rights(self._tracees, self._state, self._hollow.stack)
+            revive_rights(self._tracees, self._state, self._deputy.stack)
 
     def complete(self) -> None:
-        """Second part: what ticks or waits."""
+        """Step 2 of `finish`: restore event descriptors, timers and pending signals."""
         main = self._tracees[0]
-        with self._explained():
-            late = late_signals(self.pid, self._hollow)
+        with self._as_restore_failure():
+            late = late_signals(self.pid, self._deputy)
             assert self._descriptors is not None
             for entry in self._descriptors.events:
                 set_like(self.pid, entry)
-            join_sets(main, self.pid, self._state.files, self._hollow.stack)
-            start_timers(main, self._state, self._hollow.stack)
+            join_sets(main, self.pid, self._state.files, self._deputy.stack)
+            start_timers(main, self._state, self._deputy.stack)
             self._queue_signals(main, late)
 
-    def _give(self) -> None:
+    def _inject_descriptors(self) -> None:
         files = {entry.fd: entry for entry in self._state.files}
         for number, holder in self._inherited.items():
             if is_same_open_file(holder, (self.pid, number)):
@@ -258,8 +268,8 @@ class Refill:
             else:
                 self._to_close.append(number)
                 self._hand_over(copy_descriptor(*holder), files[number])
-        for fd in set(self._gifts.values()):
-            wanted = [files[number] for number, ours in self._gifts.items() if ours == fd]
+        for fd in set(self._injected.values()):
+            wanted = [files[number] for number, ours in self._injected.items() if ours == fd]
             if wanted[0].fd in self._locked:
                 os.lseek(fd, wanted[0].offset, os.SEEK_SET)
                 fcntl.fcntl(fd, fcntl.F_SETFL, wanted[0].flags)
@@ -267,12 +277,12 @@ class Refill:
             self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC for entry in wanted})
 
     def take_locks(self) -> None:
-        """Third part: the record locks."""
-        main, scratch = self._tracees[0], self._hollow.stack
+        """Step 3 of `finish`: take over the record locks that the body took while away."""
+        main, scratch = self._tracees[0], self._deputy.stack
         begun: list[TakenLock] = []
-        with self._explained():
+        with self._as_restore_failure():
             try:
-                for record in self._records:
+                for record in self._record_locks:
                     begun.append(record)
                     take_over(main, scratch, record)
             except BaseException:
@@ -281,48 +291,48 @@ class Refill:
                 raise
 
     def end_deputy(self) -> None:
-        """Fourth part: nothing of ours is left in it."""
+        """Step 4 of `finish`: remove the deputy's descriptors and pages, and set registers and signal masks."""
         main, threads = self._tracees[0], {thread.tid: thread for thread in self._state.threads}
-        with self._explained():
+        with self._as_restore_failure():
             main.move_site()
-            for fd in sorted(self._hollow.own_fds):
+            for fd in sorted(self._deputy.own_fds):
                 main.call(Call.CLOSE, fd)
-            for start, end in self._hollow.own_ranges:
+            for start, end in self._deputy.own_ranges:
                 main.call(Call.MUNMAP, start, end - start)
             for tracee in self._tracees:
                 tracee.set_registers(resumable(threads[tracee.tid]))
                 tracee.set_mask(threads[tracee.tid].mask)
 
     def let_go(self) -> None:
-        """Last part: it runs, as itself.  Never raises."""
+        """Step 5 of `finish`: detach, so that the process runs. Never raises."""
         tracees, self._tracees = self._tracees, []
         release_all(tracees)
 
     def forget_ended_children(self) -> None:
-        """Drop the SIGCHLD of children that have ended while it was held: the body had its own."""
-        main, scratch = self._tracees[0], self._hollow.stack
-        with self._explained():
+        """Discard the SIGCHLD from child deputies that exited during the restore; the body already got its own."""
+        main, scratch = self._tracees[0], self._deputy.stack
+        with self._as_restore_failure():
             for action in (struct.pack("4Q", _SIG_IGN, 0, 0, 0), self._state.actions.get(signal.SIGCHLD, bytes(32))):
                 main.write(scratch, action)
                 main.call(Call.RT_SIGACTION, signal.SIGCHLD, scratch, 0, 8)
 
     def abort(self) -> None:
-        """Make it a deputy again, before finish() has succeeded. Never raises; harmless when nothing was begun."""
+        """Turn the process back into a deputy, unless `finish` has succeeded. Never raises; harmless before `begin`."""
         tracees, self._tracees = self._tracees, []
         if not tracees:
             return
         with contextlib.suppress(OSError, MosixError):
-            for number in self._to_close:  # or a deputy would keep what its body gives back
+            for number in self._to_close:  # or the deputy would hold them open after the body closes them
                 tracees[0].call(Call.CLOSE, number)
             for tracee in tracees:
                 with contextlib.suppress(OSError):
                     tracee.unregister_rseq(tracee.rseq())
-            become_deputy(self.pid, tracees, self._hollow)
+            become_deputy(self.pid, tracees, self._deputy)
             return
         release_all(tracees)
 
     @contextlib.contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _as_restore_failure(self) -> Iterator[None]:
         try:
             yield
         except (OSError, TimeoutError) as error:
@@ -333,16 +343,16 @@ class Refill:
             return os.stat(f"/proc/{self.pid}/root{path}").st_ino
         return None
 
-    def _present(self) -> list[Mapping]:
-        return without(read_mappings(self.pid), *self._hollow.own_ranges)
+    def _present_mappings(self) -> list[Mapping]:
+        return without(read_mappings(self.pid), *self._deputy.own_ranges)
 
     def _prepare(self, tracee: Tracee) -> None:
-        tracee.prepare(self._hollow.site)
+        tracee.prepare(self._deputy.site)
         assert tracee.saved is not None
         # sigaltstack refuses while the stack pointer lies in the old alternative stack.
-        tracee.saved.rsp = self._hollow.stack + PAGE_BYTES
+        tracee.saved.rsp = self._deputy.stack + PAGE_BYTES
 
-    def _lay(self, main: Tracee, step: Step) -> None:
+    def _apply_step(self, main: Tracee, step: Step) -> None:
         size = step.end - step.start
         match step:
             case Unmap():
@@ -352,24 +362,25 @@ class Refill:
             case Grow():
                 main.write(step.start, b"\0")
             case Map(path=""):
-                main.call(Call.MMAP, step.start, size, step.protection, self._kind(step) | _MAP_ANONYMOUS, WORD, 0)
+                main.call(Call.MMAP, step.start, size, step.protection, self._map_flags(step) | _MAP_ANONYMOUS, WORD, 0)
             case Map():
                 writes = step.is_shared and (step.protection & _PROT_WRITE or self._state.wishes.may_write(step.start))
                 if step.path in self._mapped:
-                    fd = take_descriptor(main, self.pid, self._hollow, self._mapped[step.path])
+                    fd = take_descriptor(main, self.pid, self._deputy, self._mapped[step.path])
                 else:
-                    main.write(self._hollow.stack, os.fsencode(step.path) + b"\0")
-                    fd = main.call(Call.OPEN, self._hollow.stack, os.O_RDWR if writes else os.O_RDONLY, 0)
-                main.call(Call.MMAP, step.start, size, step.protection, self._kind(step), fd, step.offset)
+                    main.write(self._deputy.stack, os.fsencode(step.path) + b"\0")
+                    fd = main.call(Call.OPEN, self._deputy.stack, os.O_RDWR if writes else os.O_RDONLY, 0)
+                main.call(Call.MMAP, step.start, size, step.protection, self._map_flags(step), fd, step.offset)
                 main.call(Call.CLOSE, fd)
 
-    def _kind(self, step: Map) -> int:
+    def _map_flags(self, step: Map) -> int:
         sharing = _MAP_SHARED if step.is_shared else _MAP_PRIVATE
         return sharing | _MAP_FIXED | self._state.wishes.mapped_with(step.start)
 
     def _reopen(self, entry: OpenFile) -> bool:
-        """Put in place what the process itself cannot open: descriptors for events, and a file that the body has open
-        and the process may not; whether that is really so.
+        """Inject a descriptor that the process cannot open itself, and return whether that was possible.
+
+        This covers event descriptors, and files that the body has open but the process has no permission to open.
         """
         if entry.kind == "anonymous":
             self._hand_over(made(entry), entry)
@@ -384,7 +395,7 @@ class Refill:
         return True
 
     def _hand_over(self, fd: int, entry: OpenFile) -> None:
-        """Put our descriptor, which is closed, in the place of `entry`."""
+        """Inject the shim's descriptor `fd` at the number of `entry`, and close `fd`."""
         try:
             self._put(fd, {entry.fd: entry.flags & _O_CLOEXEC})
         finally:
@@ -392,7 +403,7 @@ class Refill:
 
     def _queue_signals(self, main: Tracee, late: list[bytes]) -> None:
         own = int(read_status(self.pid).get("NSpid", str(self.pid)).split()[-1])
-        scratch = self._hollow.stack
+        scratch = self._deputy.stack
         for info in (*self._state.pending, *late):
             main.write(scratch, info)
             main.call(Call.RT_SIGQUEUEINFO, own, struct.unpack_from("i", info)[0], scratch)
@@ -401,5 +412,5 @@ class Refill:
             for info in thread.pending:
                 main.write(scratch, info)
                 signo = struct.unpack_from("i", info)[0]
-                # Only a thread itself may say that it was sent by tgkill(2).
+                # The kernel accepts a siginfo with SI_TKILL only from the receiving thread itself.
                 threads[thread.tid].call(Call.RT_TGSIGQUEUEINFO, own, thread.tid, signo, scratch)

@@ -1,7 +1,7 @@
-"""Giving a held deputy the body's state, call by call: per thread and for the process.
+"""Restore the body's per-thread and per-process state in a deputy through injected system calls.
 
-Every function needs a prepared Tracee and the address of a scratch page of which it uses the first half. Raises
-OSError when the kernel refuses what must not be left out.
+The functions take a prepared Tracee and the address of a scratch page, of which they use the first half. They raise
+OSError if the kernel refuses an essential setting.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ _PR_SET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHI
 _SS_ONSTACK = 1
 _O_CLOEXEC = 0o2000000
 _PATH_BYTES_MAX = 2047
-_NEVER = frozenset({9, 19})
+_UNCATCHABLE = frozenset({9, 19})
 _REFUSED = frozenset({errno.EACCES, errno.EPERM})
 
 
 def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
-    """Everything of a thread but its registers and mask."""
+    """Restore a thread's alternate stack, robust list, TID address, name, nice value, rseq area and FPU state."""
     start, flags, padding, size = struct.unpack("QiiQ", thread.alternate_stack)
     tracee.write(scratch, struct.pack("QiiQ", start, flags & ~_SS_ONSTACK, padding, size))
     tracee.call(Call.SIGALTSTACK, scratch, 0)
@@ -43,7 +43,7 @@ def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
     if read_comm(tracee.tid) != thread.name:
         tracee.write(scratch, thread.name[:15] + b"\0")
         tracee.call(Call.PRCTL, _PR_SET_NAME, scratch)
-    # What the guest's node could not keep the same is not worth failing for.
+    # The host may have been unable to keep the nice value; that is no reason to fail.
     with contextlib.suppress(InjectedCallFailed):
         if os.getpriority(os.PRIO_PROCESS, tracee.tid) != thread.nice:
             tracee.call(Call.SETPRIORITY, 0, 0, thread.nice)
@@ -54,8 +54,10 @@ def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
 def revive_process(
     main: Tracee, state: BodyState, plan: DescriptorPlan, scratch: int, reopen: Callable[[OpenFile], bool]
 ) -> None:
-    """Descriptors, directory, umask, limits, signal actions.  `reopen` puts in place what the process itself
-    cannot open: descriptors for events, and a file that it may not open any more, if it may have it.
+    """Restore descriptors, working directory, umask, signal actions, subreaper flag and memory settings.
+
+    `reopen` injects what the process cannot open itself (an event descriptor, or a file that it no longer has
+    permission to open) and returns whether it did.
     """
     flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in state.files}
     _copy(main, plan, flags)
@@ -76,7 +78,7 @@ def revive_process(
         main.call(Call.DUP3, source, target, flags[target])
     for entry in plan.seeks:
         main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
-    # A directory that home has renamed or deleted is still the one the original stands in.
+    # If the directory was renamed or deleted at home, the original process is still in it.
     if os.readlink(f"/proc/{main.tid}/cwd") != state.cwd and os.path.isdir(f"/proc/{main.tid}/root{state.cwd}"):
         main.write(scratch, _path(state.cwd))
         main.call(Call.CHDIR, scratch)
@@ -87,13 +89,15 @@ def revive_process(
 
 
 def mark(main: Tracee, fd: int, flags: int) -> None:
-    """Have a descriptor be closed by execve(2) or not, as O_CLOEXEC in these flags says."""
+    """Set or clear close-on-exec of a descriptor, according to O_CLOEXEC in `flags`."""
     main.call(Call.FCNTL, fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC if flags & _O_CLOEXEC else 0)
 
 
 def revive_rights(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> None:
-    """Limits, and what every thread, the main thread first, may do.  After whatever needed those it left home with; a
-    change of rights also changes what is set behind it here.
+    """Restore the resource limits and each thread's credentials. `tracees` starts with the main thread.
+
+    Call this after every step that needs the old credentials. The parent-death signal and the dumpable flag are set
+    afterwards, because a change of credentials resets them.
     """
     _limits(tracees[0], state, scratch)
     threads = {thread.tid: thread for thread in state.threads}
@@ -108,7 +112,7 @@ def revive_rights(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> 
 
 
 def start_timers(main: Tracee, state: BodyState, scratch: int) -> None:
-    """POSIX timers under their old numbers, then the interval timers and those behind descriptors."""
+    """Arm the POSIX timers under their old IDs, then the interval timers and the timerfds."""
     restore_timers(main, state.timers, scratch)
     for which, setting in enumerate(state.interval_timers):
         if any(setting):
@@ -120,15 +124,17 @@ def start_timers(main: Tracee, state: BodyState, scratch: int) -> None:
 
 
 def armed(setting: bytes) -> bytes:
-    """A struct itimerval as it must be set again. One that has run out, with its signal still pending, shows no time
-    left; set like that it would be off for good, while the kernel would have gone on with the next interval.
+    """Return the struct itimerval with which to re-arm an interval timer.
+
+    An expired timer whose signal is still pending shows no time left. Setting that value would disarm it, so the next
+    interval is used instead.
     """
     interval, value = setting[:16], setting[16:]
     return setting if any(value) else interval + interval
 
 
 def _copy(main: Tracee, plan: DescriptorPlan, flags: Mapping[int, int]) -> None:
-    """One may be copied to where another is still to be copied from, as after `3>&1 1>&2 2>&3`."""
+    """Carry out `plan.copies`. The target of one copy may be the source of another, as after `3>&1 1>&2 2>&3`."""
     targets = {target for _, target in plan.copies}
     in_the_way = targets & {source for source, _ in plan.copies}
     spares = {fd: main.call(Call.FCNTL, fd, fcntl.F_DUPFD, max(targets) + 1) for fd in in_the_way}
@@ -162,14 +168,14 @@ def _actions(main: Tracee, state: BodyState, scratch: int) -> None:
     status = read_status(main.tid)
     present = int(status["SigCgt"], 16) | int(status["SigIgn"], 16)
     for signo in range(1, 65):
-        if signo in _NEVER or not (signo in state.actions or present >> (signo - 1) & 1):
+        if signo in _UNCATCHABLE or not (signo in state.actions or present >> (signo - 1) & 1):
             continue
         main.write(scratch, state.actions.get(signo, bytes(32)))
         main.call(Call.RT_SIGACTION, signo, scratch, 0, 8)
 
 
 def _limits(main: Tracee, state: BodyState, scratch: int) -> None:
-    """What the body has changed; not what its node could not give it."""
+    """Apply the resource limits that the body changed, but not those that are lower only because of the host."""
     present = read_limits(main.tid)
     for number, (soft, hard) in state.limits.items():
         own_soft, own_hard = present[number]

@@ -1,4 +1,4 @@
-"""The threads of a deputy that is being refilled: as many as the body has, with the same numbers."""
+"""Give a deputy the same threads as its body, with the same thread IDs, during a restore in place."""
 
 from __future__ import annotations
 
@@ -15,14 +15,16 @@ from omprotocol.timeouts import scaled
 
 # CLONE_VM, FS, FILES, SIGHAND, THREAD, SYSVSEM: a thread as pthread_create makes it; the rest is set afterwards.
 _CLONE_THREAD = 0x100 | 0x200 | 0x400 | 0x800 | 0x10000 | 0x40000
-# Others make processes too: whoever takes the wanted number in between is mostly short-lived.
+# How long to retry: another process may take the wanted ID first, but is usually short-lived.
 _CLONE_TIMEOUT_S = scaled(3.0)
 _EXIT_TIMEOUT_S = scaled(10.0)
 
 
 def match_threads(pid: int, tracees: list[Tracee], wanted: set[int], prepare: Callable[[Tracee], None]) -> None:
-    """End and create threads of `pid`, all of which are held, until there are those `wanted`; `tracees` changes with
-    them.  `prepare` makes a new one ready for calls.  Raises RefillFailed, ProcessGone, OSError, TimeoutError.
+    """End and create threads of `pid` until their IDs are `wanted`, and update `tracees` to match.
+
+    All threads must be prepared; `prepare` is called for each new one. Raises InPlaceRestoreFailed, ProcessGone,
+    OSError, TimeoutError.
     """
     for tracee in list(tracees):
         if tracee.tid not in wanted:
@@ -37,20 +39,22 @@ def _create(pid: int, tid: int, tracees: list[Tracee], prepare: Callable[[Tracee
     deadline = time.monotonic() + _CLONE_TIMEOUT_S
     while time.monotonic() < deadline:
         with next_id(tid):
-            born = tracees[0].clone(_CLONE_THREAD)
-        prepare(born)
-        if born.tid == tid:
-            return born
-        # Somebody else was faster: this number is not the one.
-        _end(born)
+            thread = tracees[0].clone(_CLONE_THREAD)
+        prepare(thread)
+        if thread.tid == tid:
+            return thread
+        # Another task took the ID first: end this thread and retry.
+        _end(thread)
         _wait_until(pid, len(tracees))
     raise RefillFailed(pid, f"thread id {tid} is taken at home")  # by a thread, a group or a session
 
 
 @contextlib.contextmanager
 def next_id(tid: int) -> Iterator[None]:
-    """The next thread or process gets this number, if it is free.  Afterwards the kernel counts on where it was: behind
-    `tid` lie the numbers of others who were born away.
+    """Within the block, make the next new thread or process get the ID `tid` if it is free.
+
+    The kernel's counter is put back afterwards, because the IDs after `tid` may belong to other tasks created on the
+    host.
     """
     with open("/proc/sys/kernel/ns_last_pid", "r+b", buffering=0) as counter:
         last = counter.read()
@@ -70,7 +74,7 @@ def _wait_until(pid: int, count: int) -> None:
 
 
 def _end(tracee: Tracee) -> None:
-    """Have a thread end without touching memory that is not its own any more."""
+    """Make a thread exit without the kernel writing to its old TID address or robust list, which are stale."""
     tracee.set_mask(ALL_SIGNALS)
     with contextlib.suppress(ProcessGone):
         tracee.call(Call.SET_TID_ADDRESS, 0)

@@ -1,7 +1,7 @@
-"""Coming home in place for a whole family: all deputies are the processes again, or all stay deputies.
+"""Restore a whole process tree in place: either all deputies become processes again, or none does.
 
-The steps are those of Refill, taken by everybody before anybody takes the next one.  Children that have ended away and
-were not waited for end here once their parent can see it.
+Every process completes a step of InPlaceRestore before any starts the next. For a child that is a zombie on the host,
+the deputy exits once its parent is able to wait for it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _POLL_S = 0.001
 
 
 class FamilyRefill:
-    """One homecoming; `refills` by PID, the process itself first."""
+    """One restore in place of a process tree, made of one InPlaceRestore per PID, the root first."""
 
     def __init__(
         self,
@@ -43,119 +43,127 @@ class FamilyRefill:
         ancestors: Mapping[int, int],
         stops: Mapping[int, Stop],
     ) -> None:
-        """`ended`: PID -> deputy and wait status of each member that has ended and is still a zombie away; `kin`: of
-        all bodies; `ancestors`: for each who was born away, the original whose descriptors its deputy has; `stops`:
-        of those that live.
+        """Collect the inputs, all keyed by PID.
+
+        `ended`: deputy and wait status of each descendant that is a zombie on the host. `kin`: parent, group and
+        session of each body. `ancestors`: for each child forked on the host, the original process whose descriptors its
+        deputy inherited. `stops`: the job-control state of each live body.
         """
         self._ancestors = ancestors
         self._kin = kin
         self._stops = stops
         self._regrouped: list[int] = []
-        self._refills = refills
+        self._restores = refills
         self._ended = dict(ended)
         self._root = next(iter(refills))
 
     def plan(self) -> list[str]:
-        """Why it is not possible, for people; empty when it is.  Changes nothing.  Raises ProcessGone."""
+        """Return the reasons, for the user, why the restore is impossible; empty if it is possible.
+
+        Does not change the processes. Raises ProcessGone.
+        """
         reasons = []
-        for pid, refill in self._refills.items():
-            of_whom = "" if pid == self._root else f"child process {pid}: "
-            reasons += [of_whom + reason for reason in refill.plan()]
-        self._regrouped = changed_places(self._kin, [*self._refills, *self._ending()])
-        reasons += parent_reasons(self._kin, self._refills, self._ended)
+        for pid, process in self._restores.items():
+            prefix = "" if pid == self._root else f"child process {pid}: "
+            reasons += [prefix + reason for reason in process.plan()]
+        self._regrouped = changed_places(self._kin, [*self._restores, *self._ending()])
+        reasons += parent_reasons(self._kin, self._restores, self._ended)
         reasons += [reason for pid in self._regrouped for reason in place_reasons(pid, self._kin[pid])]
-        makes = Counter(entry for refill in self._refills.values() for entry in refill.makes())
+        makes = Counter(entry for process in self._restores.values() for entry in process.makes())
         if any(count > 1 for count in makes.values()):
             reasons.append("some of them may share a descriptor for events that was made while away")
-        return reasons + sharing_reasons([refill.layouts() for refill in self._refills.values()])
+        return reasons + sharing_reasons([process.layouts() for process in self._restores.values()])
 
     def _ending(self) -> list[int]:
-        """Deputies that are still to follow their bodies."""
+        """Return the deputies that are still alive although their bodies have exited."""
         return [pid for pid in self._ended if pid in self._kin and state_of(pid) not in "ZX"]
 
     @property
     def other_programs(self) -> set[int]:
-        """Those who have begun one, from `plan` on."""
-        return {pid for pid, refill in self._refills.items() if refill.is_other_program}
+        """The PIDs whose bodies have started another program with execve(2); available after `plan`."""
+        return {pid for pid, process in self._restores.items() if process.is_other_program}
 
     def begin(self) -> None:
-        """As Refill.begin, for all."""
-        for refill in self._refills.values():
-            refill.begin()
+        """Call InPlaceRestore.begin for every process."""
+        for process in self._restores.values():
+            process.begin()
 
     @property
     def held(self) -> dict[int, Tracee]:
-        """Their main threads by PID, from `begin` on."""
-        return {pid: refill.held for pid, refill in self._refills.items()}
+        """The traced main threads by PID; available after `begin`."""
+        return {pid: process.held for pid, process in self._restores.items()}
 
     def write_pages(self, pid: int, address: int, data: bytes) -> None:
-        """Memory of one of them.  Raises RefillFailed."""
-        if pid not in self._refills:
+        """Write pages of the body into the process `pid`. Raises InPlaceRestoreFailed."""
+        if pid not in self._restores:
             raise RefillFailed(self._root, f"process {pid} is none of its family")
-        self._refills[pid].write_pages(address, data)
+        self._restores[pid].write_pages(address, data)
 
     def put(self, fd: int, holders: Mapping[int, list[int]]) -> None:
-        """Put our descriptor `fd` at the descriptors of each of `holders`, and of those who have inherited them."""
-        for pid, refill in self._refills.items():
+        """Inject the shim's descriptor `fd` at `holders` (PID -> numbers), and in new children that inherited those."""
+        for pid, process in self._restores.items():
             if numbers := holders.get(self._ancestors.get(pid, pid)):
-                refill.put(fd, numbers)
+                process.put(fd, numbers)
 
     def take_foreground(self, pid: int, number: int, group: int) -> None:
-        """As Refill.take_foreground, for the session's leader `pid`."""
-        if pid in self._refills:
-            self._refills[pid].take_foreground(number, group)
+        """Call InPlaceRestore.take_foreground for the session leader `pid`."""
+        if pid in self._restores:
+            self._restores[pid].take_foreground(number, group)
 
     def finish(self) -> None:
-        """As Refill.finish, for all."""
-        for refill in self._refills.values():
-            refill.restore()
-        self._take_places()
+        """Run the steps of InPlaceRestore.finish for every process, and let the tree run."""
+        for process in self._restores.values():
+            process.restore()
+        self._join_groups()
         if self._ended:
-            for pid, (hollow, status) in self._ended.items():
-                _end(pid, hollow, status)
-            for refill in self._refills.values():
-                refill.forget_ended_children()
-        for refill in self._refills.values():
-            refill.complete()
+            for pid, (deputy, status) in self._ended.items():
+                _end(pid, deputy, status)
+            for process in self._restores.values():
+                process.forget_ended_children()
+        for process in self._restores.values():
+            process.complete()
         held = self.held
         try:
-            for pid, refill in self._refills.items():
-                follow_stop(refill.threads, held.get(self._kin[pid].parent), self._stops[pid])
+            for pid, process in self._restores.items():
+                follow_stop(process.threads, held.get(self._kin[pid].parent), self._stops[pid])
         except OSError as error:
             raise RefillFailed(self._root, str(error)) from error
-        for refill in self._refills.values():
-            refill.take_locks()
-        # Nobody runs while anything can fail: their bodies would go on then.
-        for refill in self._refills.values():
-            with contextlib.suppress(ProcessGone):  # it was killed, and others cannot be deputies again
-                refill.end_deputy()
-        for refill in self._refills.values():
-            refill.let_go()
+        for process in self._restores.values():
+            process.take_locks()
+        # No process may run while a step can still fail, because the bodies resume after a failure.
+        for process in self._restores.values():
+            with contextlib.suppress(ProcessGone):  # it was killed; too late to abort the others
+                process.end_deputy()
+        for process in self._restores.values():
+            process.let_go()
 
-    def _take_places(self) -> None:
-        """Also those who are about to end: they are waited for by their group, and others may be in it."""
+    def _join_groups(self) -> None:
+        """Move each process into its body's process group and session.
+
+        That includes deputies about to exit: their parent may wait for them by group, and others may be in their group.
+        """
         for pid in self._regrouped:
             try:
-                if pid in self._refills:
-                    take_place(self._refills[pid].held, self._kin[pid])
+                if pid in self._restores:
+                    take_place(self._restores[pid].held, self._kin[pid])
                 else:
                     order(pid, self._ended[pid][0], partial(take_place, body=self._kin[pid]))
             except OSError as error:
                 raise RefillFailed(pid, str(error)) from error
 
     def abort(self) -> None:
-        """As Refill.abort, for all."""
-        for refill in self._refills.values():
-            refill.abort()
+        """Turn every process back into a deputy."""
+        for process in self._restores.values():
+            process.abort()
 
 
-def _end(pid: int, hollow: Hollow, status: int) -> None:
-    """Have a deputy end with the wait status of its body, and wait until its parent could see it."""
+def _end(pid: int, deputy: Hollow, status: int) -> None:
+    """Make a deputy exit with the wait status of its body, and wait until it is a zombie or gone."""
     with contextlib.suppress(ProcessGone, ProcessLookupError):
         if read_stat(pid)[0] in "ZX":
             return
         os.kill(pid, signal.SIGCONT)  # its body may have been killed while it was stopped
-        channel = DeputyChannel.open(pid, hollow)
+        channel = DeputyChannel.open(pid, deputy)
         try:
             if os.WIFEXITED(status):
                 channel.exit(os.WEXITSTATUS(status))

@@ -1,7 +1,7 @@
-"""Where each of a family stands: whose child it is, in which process group and session.
+"""Read the parent, process group and session of each body, and reproduce them at home.
 
-Read from the bodies, in the numbers that they see, which are home's.  A group or session that one of them has founded
-while away is founded at home, too, when they come back in place.  Source: credentials(7).
+The IDs are those that the bodies see, which equal home's. A group or session created on the host is created at home too
+during a restore in place. Source: credentials(7).
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ _PARENT, _TERMINAL = 1, 4
 
 
 def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
-    """Of these processes of this machine, which are frozen or have ended, by their own numbers."""
+    """Read parent, group and session of local frozen or zombie processes, keyed by the PID that each sees."""
     found = {}
     for pid in pids:
-        with contextlib.suppress(ProcessGone):  # it was killed, which whoever reads the rest of it finds out
+        with contextlib.suppress(ProcessGone):  # it was killed, which the snapshot will notice
             stat, status = read_stat(pid), read_status(pid)
             found[own_id(status, "NSpid")] = Kin(
                 parent=own_id(read_status(int(stat[_PARENT])), "NSpid"),
@@ -38,8 +38,10 @@ def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
 
 
 def changed_places(kin: Mapping[int, Kin], pids: Iterable[int]) -> list[int]:
-    """Those of the deputies `pids` whose bodies are in another group or session; the founders first.  The head counts
-    only with one that the family has founded: its parent may have put it elsewhere.  Raises ProcessLookupError.
+    """Return the deputies in `pids` whose bodies are in another group or session, group leaders first.
+
+    The root counts only if the tree itself created its group or session, since its parent at home may have moved it.
+    Raises ProcessLookupError.
     """
     changed = [
         pid
@@ -51,15 +53,19 @@ def changed_places(kin: Mapping[int, Kin], pids: Iterable[int]) -> list[int]:
 
 
 def place_reasons(pid: int, body: Kin) -> list[str]:
-    """Why the deputy `pid` cannot take the place of its body; empty when it can.  Raises ProcessLookupError."""
+    """Return the reasons why the deputy `pid` cannot join its body's session; empty if it can.
+
+    Raises ProcessLookupError.
+    """
     if body.session == os.getsid(pid) or (body.session == pid and not body.has_terminal):
         return []
     return [f"process {pid} is in a session that was begun while away"]
 
 
 def parent_reasons(kin: Mapping[int, Kin], pids: Iterable[int], ending: Container[int]) -> list[str]:
-    """Who of the deputies `pids` has another parent than its body, and would keep that when those `ending` have ended.
-    Raises ProcessGone.
+    """Return a reason for each deputy in `pids` whose parent differs from its body's.
+
+    A deputy whose parent is in `ending` is exempt: it is reparented when that parent exits. Raises ProcessGone.
     """
     parents = {pid: int(read_stat(pid)[_PARENT]) for pid in pids if kin[pid].parent in kin}
     return [
@@ -70,7 +76,7 @@ def parent_reasons(kin: Mapping[int, Kin], pids: Iterable[int], ending: Containe
 
 
 def take_place(deputy: Tracee, body: Kin) -> None:
-    """Have a held deputy do that.  Raises OSError, ProcessGone."""
+    """Move a prepared deputy into the session or process group of its body. Raises OSError, ProcessGone."""
     if body.session != os.getsid(deputy.tid):
         deputy.call(Call.SETSID)
     elif body.group != os.getpgid(deputy.tid):

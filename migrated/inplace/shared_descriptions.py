@@ -1,7 +1,8 @@
-"""Open files that several of a family have in common: at home they must be one again, with one offset.
+"""Reproduce at home which descriptors of a process tree share an open file description, and so an offset.
 
-What a body has opened, or given another number, while away is opened anew by its name.  That is left to the first who
-has it; the others get it from him.  What was one when they left, and is not any more, must not be one at home either.
+A file that a body opened or renumbered while away is reopened by path. Only its first holder does that; the others get
+a copy of that descriptor. Descriptors that shared a description at departure but no longer do are separated at home
+too.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ Holder = tuple[int, int]
 
 
 def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict[Holder, Holder]:
-    """For each descriptor that is to be had from somebody who comes earlier in `states`, from whom.
+    """Map each descriptor that must be copied from a process earlier in `states` to the descriptor to copy.
 
-    An original that holds a lock keeps what it has: the lock would end with a descriptor that is replaced.
+    A process that holds a file lock at home keeps its descriptors, because replacing one could release the lock.
     """
     firsts: dict[Holder, Holder] = {}
     found: dict[Holder, Holder] = {}
@@ -43,22 +44,23 @@ def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict
 
 
 def mark_parted(states: Sequence[BodyState], present: Mapping[int, Sequence[Descriptor]]) -> None:
-    """Set `is_parted` where a body has opened a file again in the place of a descriptor that was the twin of an earlier
-    one.  `present`: what each original has, by PID.
+    """Set `is_parted` on descriptors that share a description with an earlier one at home, but not on the host.
+
+    That happens when a body reopens the same file at the same number. `present`: the descriptors at home, by PID.
     """
     firsts: dict[str, list[Holder]] = {}
-    heirs: dict[Holder, Holder] = {}
+    on_host: dict[Holder, Holder] = {}
     for state in states:
         links = {entry.fd: entry.target for entry in present[state.pid]}
         for file in state.files:
             if file.kind in WITH_STATE and links.get(file.fd) == file.link:
                 at_home = first_of((state.pid, file.fd), firsts.setdefault(file.link, []))
                 away = file.shared or (state.pid, file.twin)
-                file.is_parted = heirs.setdefault(at_home, away) != away
+                file.is_parted = on_host.setdefault(at_home, away) != away
 
 
 def with_first_holder(taken: TakenLock, firsts: dict[Holder, Holder]) -> TakenLock:
-    """A lock of an open file goes to him from whom the others get that."""
+    """Reassign an flock to the first holder of its open file description, from which the others copy it."""
     first = firsts.get((taken.lock.pid, taken.lock.fd))
     if first is None or taken.lock.kind != FLOCK:
         return taken

@@ -1,7 +1,7 @@
-"""The body, stopped and read: its state as one record and its memory as a stream of pages.
+"""Stop a body and read it: its state as one record, and its memory as a stream of pages.
 
-Holds every thread by ptrace from construction to `release`. What it reads by injected calls needs one page of
-scratch memory in the body, which is unmapped again before the mappings are listed. Never changes the body.
+All threads stay stopped by ptrace from construction until `release`. Injected calls use one scratch page in the body,
+which is unmapped before the mappings are listed. The body is otherwise unchanged.
 """
 
 from __future__ import annotations
@@ -43,23 +43,23 @@ from omprotocol.errors import MosixError
 __all__ = ["BodySnapshot", "BodyState", "decode_state", "encode_state"]
 
 _PR_GET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_GET_CHILD_SUBREAPER, _PR_GET_TID_ADDRESS = 2, 3, 37, 40
-_PERSONALITY_ASKED = 0xFFFF_FFFF
+_PERSONALITY_QUERY = 0xFFFF_FFFF
 _SIGCHLD = 17
 _WALL = 0x40000000
 
 
 class BodySnapshot:
-    """One stopped body. `state` is complete after construction; release() must follow."""
+    """One stopped body. `state` is complete after construction; the caller must call `release`."""
 
     def __init__(self, pid: int, freezer: Freezing | None = None, held: list[Tracee] | None = None) -> None:
-        """Stop and read `pid` (as seen from here). Blocks some ms. With `freezer` the body must be frozen, and is
-        thawed once it is held. Raises ProcessGone, CaptureFailed; the body runs on then.
+        """Stop and read the process `pid` (in the caller's PID namespace). Blocks for a few milliseconds.
 
-        `held`: its threads, when they are stopped already.
+        With `freezer` the body must be frozen, and is thawed once it is seized. `held`: its threads, if they are
+        already stopped. Raises ProcessGone or CaptureFailed; the body then keeps running.
         """
         self.pid = pid
         self.waits: list[Wait] = []
-        """What `release` lets go on until its time."""
+        """The timed waits that `release` resumes with their remaining time."""
         self._tracees = held if held is not None else _seized([pid], freezer)[pid]
         try:
             for tracee in self._tracees:
@@ -74,7 +74,7 @@ class BodySnapshot:
 
     @classmethod
     def of_family(cls, pids: Sequence[int], freezer: Freezing) -> dict[int, BodySnapshot]:
-        """Stop and read a frozen family at one moment, the first of `pids` being its root; by PID. Raises as above."""
+        """Take consistent snapshots of a frozen process tree (root first), by PID. Raises as the constructor does."""
         held = _seized(pids, freezer)
         taken: dict[int, BodySnapshot] = {}
         try:
@@ -89,10 +89,10 @@ class BodySnapshot:
         return taken
 
     def pages(self, told: set[tuple[int, int]] | None = None) -> Iterator[tuple[int, bytes]]:
-        """(address, bytes) of every page that is the body's own: anonymous, or a changed page of a private file
-        mapping. At most CHUNK_BYTES each, in address order. Raises OSError, ProcessGone.
+        """Yield (address, data) for the body's anonymous pages and its changed pages of private file mappings.
 
-        `told`: memory that is shared and was had from another process of the family; grows.
+        Chunks have at most CHUNK_BYTES and come in address order. `told`: (inode, offset) of the shared memory already
+        read from other processes of the tree; it is skipped, and the set is updated. Raises OSError, ProcessGone.
         """
         told = set() if told is None else told
         memory = os.open(f"/proc/{self.pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
@@ -111,7 +111,7 @@ class BodySnapshot:
             os.close(memory)
 
     def release(self, kill: bool) -> None:
-        """Let the body run on as it was, or end it with SIGKILL. Harmless when it is gone or done before."""
+        """Let the body continue unchanged, or kill it with SIGKILL. Harmless if it is gone or already released."""
         tracees, self._tracees = self._tracees, []
         if kill and tracees:
             try:
@@ -139,11 +139,11 @@ class BodySnapshot:
                 if caught >> (signo - 1) & 1 and signo not in (9, 19):
                     main.call(Call.RT_SIGACTION, signo, 0, scratch, 8)
                     actions[signo] = main.read(scratch, 32)
-            interval_timers, timers, (pending, *signals) = self._ticking(main, scratch)
+            interval_timers, timers, (pending, *signals) = self._timers_and_signals(main, scratch)
             threads = [self._thread(*one, scratch) for one in zip(self._tracees, signals, strict=True)]
             brk = main.call(Call.BRK, 0)
             dumpable = main.call(Call.PRCTL, _PR_GET_DUMPABLE)
-            is_subreaper = _answer(main, _PR_GET_CHILD_SUBREAPER, scratch)
+            is_subreaper = _prctl_int(main, _PR_GET_CHILD_SUBREAPER, scratch)
         mappings = without_proxy(self.pid, read_mappings(self.pid))
         filters = max(int(read_status(tracee.tid).get("Seccomp_filters", "0")) for tracee in self._tracees)
         cwd, executable = read_own_links(self.pid, ["cwd", "exe"])
@@ -171,21 +171,21 @@ class BodySnapshot:
             confined=read_confinement(self.pid),
             ceilings={number: hard for number, (_, hard) in read_limits(os.getpid()).items()},
             filters=filters,
-            # A filter of its own may end it for being asked, and keeps it behind its deputy anyway.
+            # Its own seccomp filter might kill it for these calls, and rules out a restore in place anyway.
             wishes=read_wishes(main) if filters <= FILTERS_OF_A_JAIL else MemoryWishes(),
         )
 
     def _still_pending(self, pending: list[bytes]) -> list[bytes]:
-        """With a SIGSTOP that was met on the way; in a stopped process, without stops, which it will never take."""
+        """Add an intercepted SIGSTOP to `pending`. If the process is already stopped, remove stop signals instead."""
         if self._tracees[0].stop_signal:
             return [info for info in pending if signal_number(info) not in STOPS]
         is_stopping = any(tracee.swallowed for tracee in self._tracees)
         return [*pending, user_siginfo(signal.SIGSTOP, 0, 0, 0)] if is_stopping else pending
 
-    def _ticking(self, main: Tracee, scratch: int) -> tuple[list[bytes], list[Timer], list[list[bytes]]]:
-        """Interval timers, timers, and signals (see `_signals`) at one moment.
+    def _timers_and_signals(self, main: Tracee, scratch: int) -> tuple[list[bytes], list[Timer], list[list[bytes]]]:
+        """Read the interval timers, POSIX timers and pending signals (see `_signals`) consistently.
 
-        One that runs out in between would come twice, or never.
+        Retries if a timer expires between the reads, because its signal would be duplicated or lost.
         """
         signals = self._signals()
         while True:
@@ -199,7 +199,7 @@ class BodySnapshot:
                 return interval_timers, timers, signals
 
     def _signals(self) -> list[list[bytes]]:
-        """Those that wait for the process, and for each of its threads."""
+        """Return the pending signals of the process, followed by those of each thread."""
         return [self._tracees[0].pending(shared=True), *(tracee.pending(shared=False) for tracee in self._tracees)]
 
     def _thread(self, tracee: Tracee, pending: list[bytes], scratch: int) -> ThreadState:
@@ -212,7 +212,7 @@ class BodySnapshot:
         tracee.call(Call.PRCTL, _PR_GET_TID_ADDRESS, scratch)
         (clear_tid,) = struct.unpack("Q", tracee.read(scratch, 8))
         return ThreadState(
-            tid=self._inside(tracee.tid),
+            tid=self._namespace_tid(tracee.tid),
             name=read_comm(f"{self.pid}/task/{tracee.tid}"),
             registers=bytes(registers),
             xstate=tracee.xstate(),
@@ -223,19 +223,19 @@ class BodySnapshot:
             clear_tid=clear_tid,
             pending=pending,
             rights=read_rights(tracee),
-            death_signal=_answer(tracee, _PR_GET_PDEATHSIG, scratch),
-            personality=tracee.call(Call.PERSONALITY, _PERSONALITY_ASKED),
+            death_signal=_prctl_int(tracee, _PR_GET_PDEATHSIG, scratch),
+            personality=tracee.call(Call.PERSONALITY, _PERSONALITY_QUERY),
             nice=os.getpriority(os.PRIO_PROCESS, tracee.tid),
         )
 
-    def _inside(self, tid: int) -> int:
-        """A thread id of ours as the body's own PID namespace counts it."""
+    def _namespace_tid(self, tid: int) -> int:
+        """Translate a thread ID from the caller's PID namespace into the body's."""
         return int(read_status(tid).get("NSpid", str(tid)).split()[-1])
 
 
-def _answer(tracee: Tracee, question: int, scratch: int) -> int:
-    """What prctl(2) says to a question that it answers in memory."""
-    tracee.call(Call.PRCTL, question, scratch)
+def _prctl_int(tracee: Tracee, option: int, scratch: int) -> int:
+    """Return the result of a prctl(2) option that writes an int through its pointer argument."""
+    tracee.call(Call.PRCTL, option, scratch)
     return int(struct.unpack("i", tracee.read(scratch, 4))[0])
 
 
@@ -249,7 +249,7 @@ def _seized(pids: Sequence[int], freezer: Freezing | None) -> dict[int, list[Tra
 
 
 def _reap(pid: int, tids: list[int]) -> None:
-    """A thread killed while it is traced stays a zombie, and its PID namespace with it, until its tracer has waited."""
+    """Reap killed threads: a traced thread stays a zombie, and keeps its PID namespace, until its tracer waits."""
     for tid in sorted(tids, key=lambda tid: tid == pid):
         try:
             os.waitpid(tid, _WALL)
@@ -258,13 +258,13 @@ def _reap(pid: int, tids: list[int]) -> None:
 
 
 def vdso_digest_of(pid: int, mappings: list[Mapping]) -> bytes:
-    """SHA-256 of the code the kernel put into the process; empty without one. Raises OSError."""
+    """Return the SHA-256 of the process's vdso; empty if it has none. Raises OSError."""
     image = read_vdso(pid, mappings)
     return hashlib.sha256(image).digest() if image else b""
 
 
 def _shared_pages(pid: int, mapping: Mapping) -> Iterator[tuple[int, bytes]]:
-    """What is in shared memory, whichever of its users has written it."""
+    """Yield the contents of a shared mapping, including pages that only other processes have touched."""
     memory = os.open(f"/proc/{pid}/map_files/{mapping.start:x}-{mapping.end:x}", os.O_RDONLY | os.O_CLOEXEC)
     try:
         for at, data in data_in(memory, mapping.offset, mapping.offset + mapping.end - mapping.start):

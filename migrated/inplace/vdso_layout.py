@@ -1,7 +1,7 @@
-"""Where home's vdso goes in the address space of a body that returns in place.  Pure.
+"""Decide where home's vdso goes in the address space of a process that is restored in place. Pure.
 
-It takes the place of the body's if it has the same entry points, as it has for every program that was started at home.
-Otherwise the body's becomes a proxy (see vdso_image), and home's goes where there is room.
+It replaces the body's vdso if both have the same entry points, which holds for every program started at home. Otherwise
+the body's vdso becomes a proxy (see core/vdso_image.py), and home's goes into a free range.
 """
 
 from __future__ import annotations
@@ -25,28 +25,31 @@ class HomeLayout(NamedTuple):
 
 
 def home_layout(body: list[Mapping], body_vdso: bytes, deputy: list[Mapping], home_vdso: bytes) -> HomeLayout:
-    """From the mappings and the content of the vdso of each.  Raises OSError if either vdso cannot be read."""
+    """Compute the layout from the mappings and vdso of body and deputy. Raises OSError if a vdso cannot be parsed."""
     theirs, ours = vdso_of(body), vdso_of(deputy)
     if theirs is None or ours is None:
         return HomeLayout(body)
-    kernels = [one for one in deputy if one.is_special]
+    special = [one for one in deputy if one.is_special]
     ordinary = [one for one in body if not one.is_special]
-    in_its_place = _shifted(kernels, theirs.start - ours.start)
+    in_its_place = _shifted(special, theirs.start - ours.start)
     if can_replace(body_vdso, home_vdso) and _fits(in_its_place, ordinary):
         return HomeLayout(_in_order(ordinary + in_its_place))
     ordinary = [replace(one, name="") if one.is_special else one for one in body]
-    distance = _distance_to_room(kernels, ordinary)
+    distance = _distance_to_room(special, ordinary)
     proxy = proxy_of(body_vdso, home_vdso, ours.start + distance)
-    return HomeLayout(_in_order(ordinary + _shifted(kernels, distance)), theirs.start, proxy)
+    return HomeLayout(_in_order(ordinary + _shifted(special, distance)), theirs.start, proxy)
 
 
-def _distance_to_room(kernels: list[Mapping], others: list[Mapping]) -> int:
-    """0 if they can stay; else they go just below the highest mapping that has room there, but for the stack."""
-    below = (one.start - PAGE_BYTES - kernels[-1].end for one in reversed(others) if one.name != "[stack]")
+def _distance_to_room(special: list[Mapping], others: list[Mapping]) -> int:
+    """Return how far to move the kernel's mappings so that they overlap none of `others`.
+
+    That is 0 if they can stay. Otherwise they go just below the highest mapping, except the stack, with room below it.
+    """
+    below = (one.start - PAGE_BYTES - special[-1].end for one in reversed(others) if one.name != "[stack]")
     for distance in (0, *below):
         # mremap(2) refuses a target that overlaps its source.
-        is_movable = not distance or abs(distance) >= kernels[-1].end - kernels[0].start
-        if is_movable and _fits(_shifted(kernels, distance), others):
+        is_movable = not distance or abs(distance) >= special[-1].end - special[0].start
+        if is_movable and _fits(_shifted(special, distance), others):
             return distance
     raise OSError(errno.ENOMEM, "its address space has no room for the vdso")
 

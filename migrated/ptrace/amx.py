@@ -1,7 +1,7 @@
-"""Whether a process may use AMX, which no move carries: neither the tile registers nor the kernel's permission.
+"""Check whether a process has permission to use Intel AMX.
 
-Only the process itself can ask the kernel for that, so it is made to.
-Source: Documentation/arch/x86/xstate.rst of Linux.
+A move carries neither the tile registers nor the permission. The kernel reports the permission only to the process
+itself, so the query is an injected system call. Source: Documentation/arch/x86/xstate.rst of Linux.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from migrated.ptrace.seize import Freezing, release_all, seize_family
 from migrated.ptrace.tracee import Tracee
 
 TILE_DATA: Final = 18
-"""The XSAVE component."""
+"""Number of the XSAVE component that holds the AMX tile registers."""
 USES_AMX: Final = "it has enabled the processor's AMX tiles"
 _GET_XCOMP_PERM: Final = 0x1022
 
@@ -28,16 +28,16 @@ def has_amx() -> bool:
 
 
 def is_permitted(pids: Sequence[int], freezer: Freezing, component: int = TILE_DATA) -> bool:
-    """Whether any process of a frozen family may use that XSAVE component.
+    """Whether any process of a frozen process tree may use the XSAVE component `component`.
 
-    They are being frozen again at the end: wait for that.  Raises ProcessGone, OSError, TimeoutError.
+    The tree is being frozen again on return; the caller must wait for that. Raises ProcessGone, OSError, TimeoutError.
     """
-    family = seize_family(pids, freezer)
+    tree = seize_family(pids, freezer)
     try:
-        return any(_permitted_components(threads[0]) >> component & 1 for threads in family.values())
+        return any(_permitted_components(threads[0]) >> component & 1 for threads in tree.values())
     finally:
         freezer.refreeze()
-        release_all([thread for threads in family.values() for thread in threads])
+        release_all([thread for threads in tree.values() for thread in threads])
 
 
 def _permitted_components(main: Tracee) -> int:

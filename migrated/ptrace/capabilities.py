@@ -1,8 +1,8 @@
-"""What a thread may do: read from a body, and given to its original, which has the rights it left home with.
+"""Read the credentials of a thread on the host, and apply them to the original thread at home.
 
-A body can only have given rights up, or have taken back what it still might; so the original can go the same way by
-itself, by injected calls.  Where it cannot, that is an error: it must never run at home with other rights.
-Source: credentials(7), capabilities(7).
+The original still has the credentials with which it left. The body can only have dropped privileges or regained those
+it was entitled to, so the original can make the same changes through injected system calls. If it cannot, that is an
+error: it must never run at home with different credentials. Source: credentials(7), capabilities(7).
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _KEEP_CAPS = 1 << 4
 _CAP_SETPCAP = 1 << 8
 _VERSION = 0x20080522
 _LOW = 0xFFFF_FFFF
-_SAME = WORD  # leaves an id as it is
+_UNCHANGED = WORD  # -1: leave this ID unchanged
 
 
 class Rights(msgspec.Struct, array_like=True, frozen=True):
-    """Ids: real, effective, saved, of the file system.  Capabilities are sets of bits."""
+    """A thread's credentials. IDs are (real, effective, saved, file system); capability sets are bit masks."""
 
     uids: tuple[int, ...]
     gids: tuple[int, ...]
@@ -43,7 +43,7 @@ class Rights(msgspec.Struct, array_like=True, frozen=True):
 
 
 def read_rights(tracee: Tracee) -> Rights:
-    """Those of a thread that is ready for injected calls.  Raises ProcessGone."""
+    """Read the credentials of a thread that is prepared for injected calls. Raises ProcessGone."""
     status = read_status(tracee.tid)
     return Rights(
         uids=tuple(map(int, status["Uid"].split())),
@@ -60,19 +60,19 @@ def read_rights(tracee: Tracee) -> Rights:
 
 
 def assume_rights(tracee: Tracee, wanted: Rights, scratch: int) -> None:
-    """Give the thread exactly these rights.  `scratch`: memory of its own for a page's half.
+    """Give a prepared thread exactly the credentials `wanted`.
 
-    Raises OSError when it does not get them.
+    `scratch`: address of half a page of scratch memory in the process. Raises OSError if the result differs.
     """
     present = read_rights(tracee)
     if not present.permitted & _CAP_SETPCAP:
-        # Nobody else can have changed it: where it differs, it is the other node's.
+        # Changing the bounding set takes CAP_SETPCAP, so any difference comes from the host, not the process.
         wanted = msgspec.structs.replace(wanted, bounding=present.bounding)
     if present == wanted:
         return
     held = present.permitted
     if 0 in present.uids[:3]:
-        tracee.call(Call.SETRESUID, _SAME, 0, _SAME)
+        tracee.call(Call.SETRESUID, _UNCHANGED, 0, _UNCHANGED)
     _set_capabilities(tracee, scratch, held, held, present.inheritable)
     for number in range(64):
         if (present.bounding & ~wanted.bounding) >> number & 1:
@@ -82,7 +82,7 @@ def assume_rights(tracee: Tracee, wanted: Rights, scratch: int) -> None:
         tracee.call(Call.SETGROUPS, len(wanted.groups), scratch)
     tracee.call(Call.SETRESGID, *wanted.gids[:3])
     tracee.call(Call.SETFSGID, wanted.gids[3])
-    if held:  # else they would go with the ids
+    if held:  # or changing the UIDs would clear the capabilities
         tracee.call(Call.PRCTL, _PR_SET_KEEPCAPS, 1)
     tracee.call(Call.SETRESUID, *wanted.uids[:3])
     tracee.call(Call.SETFSUID, wanted.uids[3])

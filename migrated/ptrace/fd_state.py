@@ -1,6 +1,6 @@
-"""Reading the descriptors, limits and other facts of a process from /proc.
+"""Read the open descriptors and resource limits of a process from /proc, without changing the process.
 
-Leaves the process as it is. Numbers of RLIMIT_ and their lines from proc(5) and asm-generic/resource.h.
+Source: proc(5), asm-generic/resource.h.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ _DETAILS = ("tfd:", "eventfd-count:", "sigmask:", "inotify ", "clockid:", "NSpid
 _INOTIFY_EVENTS = 0xFFF
 CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
 FLAGS_OF_A_NAME = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
-"""Those of open(2) with which a file cannot be opened again through /proc."""
+"""Flags of open(2) that must be left out when a file is reopened through /proc/PID/fd."""
 
 
 def read_open_files(pid: int) -> list[OpenFile]:
-    """All descriptors of a process that stands still, in ascending order. Raises ProcessGone, OSError."""
+    """Return all descriptors of a stopped process, in ascending order. Raises ProcessGone, OSError."""
     try:
         numbers = sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
     except (FileNotFoundError, ProcessLookupError) as error:
@@ -60,7 +60,7 @@ def read_open_files(pid: int) -> list[OpenFile]:
 
 
 def find_shared(states: Mapping[int, BodyState]) -> None:
-    """Set `shared` in the files of a stopped family, whose states are told by PID on this machine."""
+    """Set `OpenFile.shared` for all files of a stopped process tree. `states` is keyed by PID on this machine."""
     firsts: dict[str, list[tuple[int, int]]] = {}
     for pid, state in states.items() if len(states) > 1 else ():
         for file in state.files:
@@ -69,7 +69,7 @@ def find_shared(states: Mapping[int, BodyState]) -> None:
 
 
 def detail_of(line: str) -> str:
-    """The part of a line of fdinfo that is the same on every node."""
+    """Reduce a line of fdinfo to the part that is the same on every node."""
     words = line.split()
     if words[0] == "clockid:":
         return f"clockid: {SAME_CLOCKS.get(int(words[1]), words[1])}"
@@ -82,8 +82,10 @@ def detail_of(line: str) -> str:
 
 
 def first_of(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tuple[int, int]:
-    """The first descriptor, with its PID, for the open file of this one.  `firsts`: those with its link, in the order
-    that the kernel has for open files; it is added if it is a new one.
+    """Return the first (PID, fd) seen so far that has the same open file description as `descriptor`.
+
+    `firsts` has one entry for each description seen with the same /proc link, in kcmp(2) order. If none matches,
+    `descriptor` is inserted and returned.
     """
     low, high = 0, len(firsts)
     while low < high:
@@ -97,12 +99,12 @@ def first_of(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tupl
 
 
 def is_same_open_file(first: tuple[int, int], second: tuple[int, int]) -> bool:
-    """Whether two descriptors, each with the PID of its process, lead to one open file description."""
+    """Whether two descriptors, each given as (PID, fd), refer to the same open file description."""
     return _compare(first, second) == 0
 
 
 def _compare(first: tuple[int, int], second: tuple[int, int]) -> int:
-    """0: the same, _LESS, or another number; see kcmp(2)."""
+    """Order two open file descriptions with kcmp(2): 0 if equal, _LESS if the first is less or the call fails."""
     try:
         return own_call(_SYS_KCMP, first[0], second[0], _KCMP_FILE, first[1], second[1])
     except OSError:
@@ -122,6 +124,6 @@ def _kind(mode: os.stat_result, link: str) -> str:
 
 
 def read_limits(pid: int) -> dict[int, tuple[int, int]]:
-    """RLIMIT_ number -> (soft, hard)."""
+    """Return the resource limits of a process: RLIMIT_ number -> (soft, hard)."""
     with as_process_gone(pid):
         return read_rlimits(pid)

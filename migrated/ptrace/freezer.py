@@ -1,8 +1,8 @@
-"""Freezing a process (or a whole tree) in a cgroup of its own, without its parent noticing.
+"""Freeze a process or a process tree in a temporary cgroup, without its parent noticing.
 
-Prefers the cgroup-v2 freezer and falls back to the v1 freezer hierarchy. Makes `om.<label>` under the process's
-present group, the only place where it keeps its limits and its unit (see docs/SYSTEMD.md), and puts the processes back
-on release. The record of it can be stored, so that another process can thaw and release after a crash.
+Uses the cgroup v2 freezer and falls back to the v1 freezer hierarchy. The cgroup `om.<label>` is created below the
+process's current one, because only there does the process keep its limits and its systemd unit (see
+docs/admin/systemd.md). A Freezer can be stored as JSON, so that another process can thaw and release it after a crash.
 """
 
 from __future__ import annotations
@@ -22,28 +22,28 @@ from omprotocol.timeouts import scaled
 _RMDIR_TIMEOUT_S = scaled(5.0)
 _POLL_S = 0.001
 _SLOWEST_POLL_S = 0.016
-"""A process needs the processor to freeze: on a full node every look takes that from it."""
+"""A process needs CPU time to freeze, and on a busy node every poll competes with it."""
 
 
 class Freezer:
-    """A cgroup that holds `pids`; create it with `create` or `from_json`."""
+    """A freezer cgroup for the processes `pids`. Construct it with `create` or `from_json`."""
 
     def __init__(self, pids: list[int], path: Path, homes: list[str], is_v2: bool) -> None:
         self.pids = pids
         self.path = path
         self.is_v2 = is_v2
-        self._homes = homes
+        self._previous_cgroups = homes
 
     @classmethod
     def create(cls, pid: int | Sequence[int], label: str) -> Freezer:
-        """Make the group for one process or several; nothing is moved or frozen yet.
+        """Create the cgroup for one or several processes; nothing is moved or frozen yet.
 
-        Raises ProcessGone, FreezeFailed (no freezer on this machine, or no right to make a group).
+        Raises ProcessGone, FreezeFailed (this machine has no freezer, or creating a cgroup is not permitted).
         """
         pids = [pid] if isinstance(pid, int) else list(pid)
         why = "no cgroup freezer is mounted"
         for root, is_v2 in hierarchies():
-            homes = [_home_of(each, root, is_v2) for each in pids]
+            homes = [_cgroup_directory(each, root, is_v2) for each in pids]
             path = Path(homes[0]) / f"om.{label}"
             try:
                 path.mkdir(exist_ok=True)
@@ -56,23 +56,23 @@ class Freezer:
         raise FreezeFailed(pids[0], why)
 
     def enter(self) -> None:
-        """Move the processes in; they run on. The kernel takes some 10 ms for it, which `freeze` then saves.
+        """Move the processes into the cgroup without freezing them.
 
-        Raises FreezeFailed, ProcessGone.
+        This takes the kernel about 10 ms, which a later `freeze` saves. Raises FreezeFailed, ProcessGone.
         """
         for pid in self.pids:
-            self._take_in(pid)
+            self._move_in(pid)
 
     def freeze(self, timeout_s: float = scaled(5.0)) -> None:
-        """Move the processes in and freeze them; blocks until all stand still.
+        """Move the processes into the cgroup and block until all of them are frozen.
 
-        Raises FreezeFailed (thawed again; they run on), ProcessGone.
+        Raises ProcessGone, or FreezeFailed with the processes thawed and running.
         """
         try:
-            # Frozen first, filled afterwards: who comes now does not run one instruction in the new group.
-            self._switch(True)
+            # Freeze the cgroup first, so that a process moved in now runs no instruction inside it.
+            self._set_frozen(True)
             for pid in set(self.pids) - set(self._members()):
-                self._take_in(pid)
+                self._move_in(pid)
             self._wait_frozen(time.monotonic() + timeout_s)
         except BaseException:
             with contextlib.suppress(OSError):
@@ -80,24 +80,24 @@ class Freezer:
             raise
 
     def freeze_family(self, relatives: Callable[[], list[int]], timeout_s: float = scaled(5.0)) -> None:
-        """Freeze the first process and its `relatives`, also those born before their parent stood still.
+        """Freeze the root and its descendants, including those forked while the freeze is in progress.
 
-        Raises as `freeze` does.
+        `relatives` returns the PIDs of the current descendants. Raises as `freeze` does.
         """
         while True:
             self.freeze(timeout_s)
             inside = set(self._members())
-            # One that has ended stays outside for good.
+            # A process that has exited never enters the cgroup, so each PID is tried only once.
             late = [pid for pid in relatives() if pid not in inside and pid not in self.pids]
             if not late:
                 return
             root = next(root for root, is_v2 in hierarchies() if is_v2 == self.is_v2)
             for pid in late:
                 with contextlib.suppress(ProcessGone):
-                    self._homes.append(_home_of(pid, root, self.is_v2))
+                    self._previous_cgroups.append(_cgroup_directory(pid, root, self.is_v2))
                     self.pids.append(pid)
 
-    def _take_in(self, pid: int) -> None:
+    def _move_in(self, pid: int) -> None:
         try:
             self._move(pid, self.path)
         except ProcessGone:
@@ -106,38 +106,38 @@ class Freezer:
 
     @property
     def frozen(self) -> bool:
-        """Whether all of its processes stand still."""
+        """Whether all processes in the cgroup are frozen."""
         return self.path_exists() and self._is_frozen()
 
     @property
     def family(self) -> list[int]:
-        """Who is in the group, also by birth; the first process first."""
+        """The PIDs in the cgroup, including children forked inside it; the root comes first."""
         return sorted(self._members(), key=lambda pid: pid != self.pids[0])
 
     def refreeze(self) -> None:
-        """Freeze again what is still in the group, without waiting."""
+        """Start freezing the cgroup again, without waiting."""
         if self.path_exists():
-            self._switch(True)
+            self._set_frozen(True)
 
     def path_exists(self) -> bool:
-        """Whether the group is there."""
+        """Whether the cgroup exists."""
         return self.path.exists()
 
     def thaw(self) -> None:
-        """Let the processes run; harmless when they do."""
+        """Let the processes run. Harmless if they are not frozen."""
         if self.path_exists():
-            self._switch(False)
+            self._set_frozen(False)
 
     def release(self) -> None:
-        """Thaw, put every process back into the group it came from and remove ours. Harmless when it is gone."""
+        """Thaw, move every process back to its previous cgroup and remove this one. Harmless if it is gone."""
         if not self.path_exists():
             return
         self.thaw()
-        homes = dict(zip(self.pids, self._homes, strict=True))
+        homes = dict(zip(self.pids, self._previous_cgroups, strict=True))
         deadline = time.monotonic() + _RMDIR_TIMEOUT_S
         while True:
             for pid in self._members():
-                home = Path(homes.get(pid, self._homes[0]))
+                home = Path(homes.get(pid, self._previous_cgroups[0]))
                 with contextlib.suppress(ProcessGone):
                     try:
                         self._move(pid, home)
@@ -149,18 +149,18 @@ class Freezer:
             except FileNotFoundError:
                 return
             except OSError as error:
-                # A process that is just ending keeps the group busy for a moment.
+                # A process that is exiting keeps the cgroup busy for a moment.
                 if error.errno != errno.EBUSY or time.monotonic() > deadline:
                     raise
             time.sleep(_POLL_S)
 
     def to_json(self) -> dict[str, Any]:
-        """The record from which `from_json` makes an equal freezer."""
-        return {"pids": self.pids, "path": str(self.path), "homes": self._homes, "v2": self.is_v2}
+        """Return a record from which `from_json` rebuilds this freezer."""
+        return {"pids": self.pids, "path": str(self.path), "homes": self._previous_cgroups, "v2": self.is_v2}
 
     @classmethod
     def from_json(cls, record: dict[str, Any]) -> Freezer:
-        """A freezer from a stored record. Raises KeyError, TypeError for something else."""
+        """Rebuild a freezer from a stored record. Raises KeyError or TypeError if the record is malformed."""
         return cls(
             [int(pid) for pid in record["pids"]],
             Path(record["path"]),
@@ -168,7 +168,7 @@ class Freezer:
             bool(record["v2"]),
         )
 
-    def _switch(self, frozen: bool) -> None:
+    def _set_frozen(self, frozen: bool) -> None:
         if self.is_v2:
             (self.path / "cgroup.freeze").write_text("1" if frozen else "0")
         else:
@@ -215,7 +215,7 @@ def hierarchies() -> list[tuple[Path, bool]]:
     return sorted(found, key=lambda entry: not entry[1])
 
 
-def _home_of(pid: int, root: Path, is_v2: bool) -> str:
+def _cgroup_directory(pid: int, root: Path, is_v2: bool) -> str:
     return str(root / _group_of(pid, is_v2).lstrip("/"))
 
 

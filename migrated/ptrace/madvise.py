@@ -1,7 +1,7 @@
-"""What a process has asked of the kernel about its memory: read from a body, and asked again by its original.
+"""Read a body's madvise, mlock and membarrier settings, and apply them to the original process at home.
 
-That is advice for ranges, of which "wipe on fork" keeps the children of OpenSSL's users from getting their parent's
-random numbers, and the registrations without which membarrier(2) fails.  Source: madvise(2), proc_pid_smaps(5).
+They affect correctness: MADV_WIPEONFORK keeps the children of a program that uses OpenSSL from repeating their parent's
+random numbers, and membarrier(2) fails unless the process has registered. Source: madvise(2), proc_pid_smaps(5).
 """
 
 from __future__ import annotations
@@ -17,19 +17,21 @@ from migrated.probe.maps import read_flagged, read_locked
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
 _ADVICE: Final = {"dc": (10, 11), "hg": (14, None), "nh": (15, None), "dd": (16, 17), "wf": (18, 19)}
-"""By flag in smaps: the advice that sets it, and the one that takes it back."""
+"""Flag in smaps -> (advice that sets it, advice that clears it)."""
 _MAPPED_WITH: Final = {"gd": 0x100, "nr": 0x4000}
 """MAP_GROWSDOWN, MAP_NORESERVE."""
 _OPEN_FOR_WRITING: Final = "sh"
 _FLAGS: Final = {*_ADVICE, *_MAPPED_WITH, _OPEN_FOR_WRITING}
 _BARRIERS: Final = (8, 32, 128)
-"""The private ones; twice the number registers for each."""
+"""The private expedited membarrier commands. The command that registers for each has twice its value."""
 _PR_SET_THP_DISABLE, _PR_GET_THP_DISABLE = 41, 42
 
 
 class MemoryWishes(msgspec.Struct, array_like=True, frozen=True):
-    """`advised`: flag, start and end, in the order of addresses; `barriers`: those that it may use; `no_huge_pages`: as
-    PR_GET_THP_DISABLE says.
+    """The memory settings of a process that /proc/PID/maps does not show.
+
+    `advised`: (smaps flag, start, end), sorted by address. `barriers`: the membarrier commands it has registered for.
+    `no_huge_pages`: the result of PR_GET_THP_DISABLE.
     """
 
     advised: list[tuple[str, int, int]] = []
@@ -37,11 +39,11 @@ class MemoryWishes(msgspec.Struct, array_like=True, frozen=True):
     no_huge_pages: int = 0
 
     def mapped_with(self, address: int) -> int:
-        """Those flags of mmap(2) for the mapping there that /proc/PID/maps does not tell."""
+        """Return those mmap(2) flags of the mapping at `address` that /proc/PID/maps does not show."""
         return sum(_MAPPED_WITH.get(flag, 0) for flag in self._flags_at(address))
 
     def may_write(self, address: int) -> bool:
-        """Whether a shared mapping there is of a file that was open for writing, whatever its protection is now."""
+        """Whether the shared mapping at `address` is of a file opened for writing, whatever its protection is now."""
         return _OPEN_FOR_WRITING in self._flags_at(address)
 
     def _flags_at(self, address: int) -> set[str]:
@@ -50,7 +52,7 @@ class MemoryWishes(msgspec.Struct, array_like=True, frozen=True):
 
 
 def read_wishes(main: Tracee) -> MemoryWishes:
-    """Those of a process whose thread is ready for injected calls.  Raises ProcessGone."""
+    """Read the memory settings of a process through its prepared main thread. Raises ProcessGone."""
     barriers = []
     for barrier in _BARRIERS:
         with contextlib.suppress(InjectedCallFailed):  # not registered
@@ -61,27 +63,27 @@ def read_wishes(main: Tracee) -> MemoryWishes:
 
 
 def ask_again(main: Tracee, wishes: MemoryWishes) -> None:
-    """Have the original, which has the body's mappings, ask for the same.  Raises ProcessGone."""
+    """Apply the body's memory settings to the original, which already has its mappings. Raises ProcessGone."""
     present, wanted = set(read_flagged(main.tid, _ADVICE)), {one for one in wishes.advised if one[0] in _ADVICE}
     advice = [(start, end - start, _ADVICE[flag][1]) for flag, start, end in present - wanted]
     touched = {flag for flag, _, _ in present - wanted}
     advice += [(s, e - s, _ADVICE[flag][0]) for flag, s, e in wanted if flag in touched or (flag, s, e) not in present]
     for start, length, how in advice:
         if how is not None:
-            _ask(main, Call.MADVISE, start, length, how)
+            _try_call(main, Call.MADVISE, start, length, how)
     for barrier in set(_BARRIERS) & set(wishes.barriers):
-        _ask(main, Call.MEMBARRIER, 2 * barrier, 0, 0)
-    _ask(main, Call.PRCTL, _PR_SET_THP_DISABLE, wishes.no_huge_pages & 1, wishes.no_huge_pages & ~1, 0, 0)
+        _try_call(main, Call.MEMBARRIER, 2 * barrier, 0, 0)
+    _try_call(main, Call.PRCTL, _PR_SET_THP_DISABLE, wishes.no_huge_pages & 1, wishes.no_huge_pages & ~1, 0, 0)
 
 
 def lock_again(main: Tracee, wanted: list[tuple[int, int]]) -> None:
-    """Have the original lock these ranges, and no others.  Raises OSError, ProcessGone."""
+    """Make the process mlock exactly the ranges `wanted`. Raises OSError, ProcessGone."""
     for start, end in set(read_locked(main.tid)) - set(wanted):
         main.call(Call.MUNLOCK, start, end - start)
     for start, end in wanted:
         main.call(Call.MLOCK, start, end - start)
 
 
-def _ask(main: Tracee, call: Call, *arguments: int) -> None:
-    with contextlib.suppress(InjectedCallFailed):  # what this kernel does not know, it could not have had here
+def _try_call(main: Tracee, call: Call, *arguments: int) -> None:
+    with contextlib.suppress(InjectedCallFailed):  # unsupported here, so it would have failed at home anyway
         main.call(call, *arguments)

@@ -1,7 +1,7 @@
-"""POSIX timers: read from a body, disarmed in its deputy, and armed again under the same ids.
+"""Read the POSIX timers of a body, and arm them at home under the same IDs.
 
-A deputy keeps its timers because before Linux 6.15 a deleted id cannot be had again: timer_create(2) only counts up.
-Every function needs a prepared thread and 128 bytes of scratch memory, and raises OSError or ProcessGone.
+A deputy keeps its timers, disarmed, because before Linux 6.15 a deleted ID cannot be reused: timer_create(2) only
+counts up. Every function needs a prepared thread and 128 bytes of scratch memory, and raises OSError or ProcessGone.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def capture_timers(main: Tracee, scratch: int) -> list[Timer]:
 
 
 def restore_timers(main: Tracee, wanted: Sequence[Timer], scratch: int) -> None:
-    """Leave the process exactly these timers, armed."""
+    """Delete, create and arm timers until the process has exactly those in `wanted`."""
     missing = {timer.number: replace(timer, setting=b"") for timer in wanted}
     for timer in _unarmed_timers(main.tid):
         if missing.get(timer.number) == timer:
@@ -52,7 +52,7 @@ def restore_timers(main: Tracee, wanted: Sequence[Timer], scratch: int) -> None:
 
 
 def _unarmed_timers(pid: int) -> list[Timer]:
-    """As /proc describes them, without their settings."""
+    """Return the timers that /proc/PID/timers lists, with empty settings."""
     timers = []
     for entry in read_timers(pid):
         signo, _, value = entry["signal"].partition("/")
@@ -66,7 +66,7 @@ def _unarmed_timers(pid: int) -> list[Timer]:
 
 
 def _own_tid(tid: int) -> int:
-    """As the process itself numbers the thread; 0 if that has ended, which a timer outlives."""
+    """Translate a thread ID into the process's PID namespace; 0 if the timer has outlived the thread."""
     try:
         return own_id(read_status(tid), "NSpid")
     except ProcessGone:
@@ -74,7 +74,7 @@ def _own_tid(tid: int) -> int:
 
 
 def _create_all(main: Tracee, timers: Sequence[Timer], scratch: int) -> None:
-    """`timers`: in ascending order of their ids."""
+    """Create `timers`, which must be sorted by ID."""
     chooses_ids = kernel_features.has(Feature.TIMER_RESTORE_IDS)
     if chooses_ids:
         main.call(Call.PRCTL, PR_TIMER_CREATE_RESTORE_IDS, 1)
@@ -87,7 +87,7 @@ def _create_all(main: Tracee, timers: Sequence[Timer], scratch: int) -> None:
 
 
 def _create(main: Tracee, timer: Timer, scratch: int) -> None:
-    """Where the kernel chooses the id, create and delete timers until it has counted up to the wanted one."""
+    """Create a timer with its old ID. If the kernel picks IDs, create and delete timers until it reaches that ID."""
     event = struct.pack("Qiii", timer.value, timer.signo, timer.notify, timer.tid).ljust(_EVENT_BYTES, b"\0")
     for _ in range(_SKIPPED_IDS_MAX):
         main.write(scratch, event + struct.pack("i", timer.number))

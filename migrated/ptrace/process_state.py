@@ -1,6 +1,6 @@
-"""Everything of a body but its memory, as it travels home.
+"""The state of a body, except its memory, as it is sent home for a restore in place.
 
-Plain data; encoded as msgpack. Thread ids and descriptors are numbers as the body sees them.
+Plain data, encoded as msgpack. Thread IDs and descriptor numbers are those that the body sees.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from migrated.ptrace.madvise import MemoryWishes
 
 
 class ThreadState(msgspec.Struct, array_like=True):
-    """One thread. `registers`: struct user_regs_struct; `alternate_stack`: stack_t; `pending`: siginfo each;
-    `death_signal`: what it gets when its parent ends.
+    """The state of one thread.
+
+    `registers`: struct user_regs_struct. `alternate_stack`: stack_t. `pending`: one siginfo per pending signal.
+    `death_signal`: the signal it receives when its parent exits.
     """
 
     tid: int
@@ -36,9 +38,7 @@ class ThreadState(msgspec.Struct, array_like=True):
 
 
 class TimerDescriptor(msgspec.Struct, array_like=True):
-    """A timerfd: `ticks` that nobody has read yet, and how it must be armed: `flags` of timerfd_settime(2), time
-    left and interval in ns.
-    """
+    """The state of a timerfd: unread expirations (`ticks`), timerfd_settime(2) flags, time left and interval."""
 
     ticks: int
     flags: int
@@ -47,11 +47,15 @@ class TimerDescriptor(msgspec.Struct, array_like=True):
 
 
 class OpenFile(msgspec.Struct, array_like=True):
-    """One descriptor. `kind`: file, directory, device, tty, pipe, socket, anonymous; `twin`: the lowest descriptor
-    of the same open file description; `details`: what else tells whether two event descriptors are alike;
-    `inode`: its number, for a file the same at home and through MFS; `timer`: for a timerfd; `shared`: as `twin`
-    within a family of several, with the PID.  Found at home: `is_parted`, see shared_files.mark_parted; `is_served`,
-    whether the file is known to be home's of that `inode`.
+    """One open descriptor.
+
+    `kind`: file, directory, device, tty, pipe, socket or anonymous. `twin`: the lowest descriptor of the process with
+    the same open file description. `shared`: the first such (PID, fd) in a tree of several processes. `details`: fdinfo
+    lines by which two event descriptors are compared. `inode`: the inode number, which for a file is the same at home
+    and through MFS. `timer`: set for a timerfd.
+
+    Filled in at home: `is_parted`, the descriptor no longer shares the description that it shares at home (see
+    inplace/shared_descriptions.py); `is_served`, the file is known to be home's file with that `inode`.
     """
 
     fd: int
@@ -81,8 +85,10 @@ class Timer(msgspec.Struct, array_like=True):
 
 
 class Program(msgspec.Struct, array_like=True):
-    """What execve(2) has left with the kernel.  `bounds`: those of struct prctl_mm_map but for the break; `vector`: the
-    auxiliary one; `versions`: size and time of change (ns) of each file whose code is mapped, by name.
+    """What the kernel recorded about the program at execve(2).
+
+    `bounds`: the addresses of struct prctl_mm_map, except `brk`. `vector`: the auxiliary vector. `versions`: path ->
+    (size, mtime in ns) of each file mapped as code.
     """
 
     path: str
@@ -92,8 +98,10 @@ class Program(msgspec.Struct, array_like=True):
 
 
 class Kin(msgspec.Struct, array_like=True):
-    """Where a process stands among others.  `exit_signal`: what its parent gets when it ends; `is_stop_told`:
-    it is stopped, and its parent has waited for that.
+    """The parent, process group and session of a process.
+
+    `exit_signal`: the signal its parent receives when it exits. `is_stop_told`: it is stopped, and its parent has
+    collected that with wait(2).
     """
 
     parent: int
@@ -105,11 +113,14 @@ class Kin(msgspec.Struct, array_like=True):
 
 
 class BodyState(msgspec.Struct):
-    """A stopped process without its memory.  `filters`: how many seccomp filters its threads have at most;
-    `confined`: what it has shut itself off from; `ceilings`: hard limits of its node, by RLIMIT_ number; `kin`: for
-    the head of a family, of all of that by PID, also of those that have ended; `stop_signal`: what has stopped it;
-    `vdso`: the content of the mapping of that name, empty from a release that sends only its SHA-256, `vdso_digest`;
-    `forked`: for the head of a family, of all of that.
+    """The state of a stopped process, except its memory.
+
+    `filters`: the largest number of seccomp filters of any thread. `confined`: descriptions of the restrictions it has
+    put on itself. `ceilings`: the hard limits of its host, by RLIMIT_ number. `stop_signal`: the signal that stopped
+    it, or 0. `vdso`: the content of its vdso; empty from an older release, which sends only the SHA-256 in
+    `vdso_digest`.
+
+    `kin` (by PID, zombies included) and `forked` are set for the root only, and describe the whole tree.
     """
 
     pid: int
@@ -149,5 +160,5 @@ def encode_state(state: BodyState) -> bytes:
 
 
 def decode_state(data: bytes) -> BodyState:
-    """Decode what another node sent. Raises as any_names.decode does."""
+    """Decode a state sent by another node. Raises as `core.msgpack_paths.decode` does."""
     return decode(data, _DECODER)

@@ -1,4 +1,4 @@
-"""How a stopped thread goes on in another place: what becomes of the call it was in.  Pure."""
+"""Adjust the registers of a moved thread so that its interrupted system call is restarted correctly. Pure."""
 
 from __future__ import annotations
 
@@ -9,13 +9,15 @@ from migrated.ptrace.process_state import ThreadState
 
 _EINTR = 4
 STOPPED = (WORD + 1 - ERESTART_RESTARTBLOCK, WORD + 1 - _EINTR, WORD + 1 - ERESTARTNOHAND)
-"""What stands in the place of the result of a wait that a stop has ended."""
+"""The values of rax in a thread whose wait was interrupted by a stop."""
 
 
 def resumable(thread: ThreadState) -> Registers:
-    """The registers with which the thread goes on. A call that was interrupted is restarted by the kernel; one that
-    would need the other kernel's restart block, or that the stop has ended, is begun again, as after a dump
-    (criu/interrupted.py says why).
+    """Return the registers with which the thread resumes on this node.
+
+    The kernel restarts an ordinary interrupted call by itself. A call that needs the other kernel's restart block, or
+    that failed only because of the stop, is started again where that is safe, as after a dump (see
+    images/syscall_restart.py).
     """
     registers = Registers.from_buffer_copy(thread.registers)
     call, result = registers.orig_rax, registers.rax
@@ -25,13 +27,13 @@ def resumable(thread: ThreadState) -> Registers:
         call in ENDED_BY_STOPS and result == WORD + 1 - _EINTR
     ):
         registers.rax = WORD + 1 - ERESTARTNOHAND
-    elif call in NEVER_INTERRUPTED and result == WORD + 1 - ERESTARTSYS:  # the jail's filter was about to hold it
+    elif call in NEVER_INTERRUPTED and result == WORD + 1 - ERESTARTSYS:  # being intercepted by the jail
         registers.rax = WORD + 1 - ERESTARTNOINTR
     return registers
 
 
 def with_time_left(registers: bytes, wait: Wait) -> bytes:
-    """The same registers, but the call in which the thread waits begins again with the time it has left."""
+    """Return `registers`, changed so that the thread's timed wait restarts with only its remaining time."""
     changed = Registers.from_buffer_copy(registers)
     if changed.orig_rax not in (wait.call, RESTARTED) or changed.rax not in STOPPED:
         return registers

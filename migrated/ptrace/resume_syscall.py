@@ -1,8 +1,8 @@
-"""The call of a thread that was stopped for a move, and goes on where it is after all.
+"""Resume the system call of a thread that was stopped for a move but continues on the same node.
 
-A dump leaves the thread with the registers of its image: a sleep or poll has failed with EINTR, and another call is yet
-to begin, so that a signal that has come meanwhile does not end it.  And without any dump, epoll_wait would begin again
-with all of its time.  Source: compel_get_task_regs of CRIU.
+A dump leaves the thread with the registers of its image: a sleep or poll has failed with EINTR, and any other call is
+rewound to before its start, so a signal that arrived meanwhile would not interrupt it. Even without a dump, epoll_wait
+would restart with its full timeout. Source: compel_get_task_regs of CRIU.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ _FAILED, _UNLESS_HANDLED, _AS_HANDLER_SAYS = (WORD + 1 - code for code in (errno
 
 
 def take_up_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
-    """Have a prepared thread go on in its call when it is put back; `waits`: as put down.  Raises OSError."""
+    """Edit the saved registers of a prepared thread so that it resumes its system call after `put_back`.
+
+    `waits`: the timed waits recorded when it was stopped. Raises OSError.
+    """
     registers = tracee.saved
     if registers is None or registers.orig_rax in (WORD, *NEVER_INTERRUPTED):
         return
@@ -32,7 +35,7 @@ def take_up_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
         registers.rax = _UNLESS_HANDLED
     wait = next((wait.from_now() for wait in waits if wait.tid == tracee.tid), None)
     if wait is not None and call in (wait.call, RESTARTED) and registers.rax in STOPPED:
-        # Also where the kernel knows the time left: it would not tell that to the next move.
+        # Do this even if the kernel's restart block has the remaining time: the next move could not read it there.
         wait.write_time()
         registers.orig_rax, registers.rax = wait.call, _UNLESS_HANDLED
         setattr(registers, wait.register, wait.value)

@@ -1,7 +1,7 @@
-"""Restartable sequences: a thread met inside one must go on at its abort address.
+"""Restartable sequences: a thread stopped inside a critical section must resume at the abort address.
 
-The kernel does so itself only for a thread that has executed nothing else in between.
-Source: struct rseq and struct rseq_cs, include/uapi/linux/rseq.h.
+The kernel arranges that only if the thread executes nothing else, such as an injected call, in between. Source: struct
+rseq and struct rseq_cs, include/uapi/linux/rseq.h.
 """
 
 from __future__ import annotations

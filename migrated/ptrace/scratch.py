@@ -1,4 +1,4 @@
-"""Memory in a held process for what its injected calls ask and are told."""
+"""Temporary memory in a traced process for the arguments and results of injected system calls."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SHARED_ANONYMOUS = 0x21
 
 @contextlib.contextmanager
 def scratch_in(tracee: Tracee, size_bytes: int = PAGE_BYTES) -> Iterator[int]:
-    """The address of so much, for the while; `tracee` is prepared.  Raises OSError, ProcessGone."""
+    """Map scratch memory in a prepared tracee, yield its address, and unmap it. Raises OSError, ProcessGone."""
     address = tracee.call(Call.MMAP, 0, size_bytes, _READ_WRITE, _SHARED_ANONYMOUS, WORD, 0)
     try:
         yield address

@@ -1,6 +1,7 @@
-"""All threads of a process, or of a whole family, seized and stopped together.
+"""Attach to all threads of a process or process tree with ptrace, and stop them together.
 
-Owns the order in which frozen processes are seized, thawed and waited for. Releases every thread on failure.
+Frozen processes are seized, thawed and waited for in an order that lets none of them run. On failure every thread is
+released.
 """
 
 from __future__ import annotations
@@ -14,12 +15,12 @@ from migrated.probe.maps import read_stat, read_threads
 from migrated.ptrace.tracee import Tracee
 from omprotocol.timeouts import scaled
 
-# A thread that was asked to stop can be let go only once it has stopped.
+# A thread that was asked to stop can be detached only once it has stopped.
 _LATE_STOP_S = scaled(2.0)
 
 
 class Freezing(Protocol):
-    """What holds a family frozen: a Freezer at home, the guest's cgroup away."""
+    """The freezer of a process tree: a Freezer at home, or the guest's cgroup on a host."""
 
     def thaw(self) -> None:
         """Let the processes run."""
@@ -29,23 +30,27 @@ class Freezing(Protocol):
 
 
 def seize_all(pid: int, freezer: Freezing | None = None) -> list[Tracee]:
-    """Stop every thread of `pid`; the main thread comes first. With `freezer` the process must be frozen, and is
-    thawed once all threads are asked to stop, so that none runs an instruction.
+    """Seize and stop every thread of `pid`; the main thread comes first in the result.
 
-    Raises ProcessGone, TimeoutError, PermissionError (somebody traces it) with nothing held, and frozen as before.
+    With `freezer` the process must be frozen. It is thawed once all threads have been asked to stop, so that none runs
+    an instruction. Raises ProcessGone, TimeoutError or PermissionError (it has another tracer); no thread is attached
+    then, and the process is frozen as before.
     """
     return seize_family([pid], freezer)[pid]
 
 
 def seize_family(pids: Sequence[int], freezer: Freezing | None = None) -> dict[int, list[Tracee]]:
-    """The same for several processes at once, by PID. Only the first may not be gone; others are left out then."""
+    """Like `seize_all` for several processes; returns their threads by PID.
+
+    A process that has exited is left out. Only for the first, the root, is ProcessGone raised.
+    """
     held: dict[int, dict[int, Tracee]] = {pid: {} for pid in pids}
     try:
-        # Threads may be born until all are stopped, so look until there is no new one.
+        # Running threads can create more, so repeat until no new one appears.
         while new := [(pid, tid) for pid in list(held) for tid in _threads(held, pid, pids[0]) if tid not in held[pid]]:
             for pid, tid in new:
                 with _unless_gone(held, pid, tid, pids[0]):
-                    # What was frozen must not run if we die: its copy may.
+                    # A frozen process must not resume if the tracer dies: its body may be running.
                     held[pid][tid] = _seize(tid, die_with_us=freezer is not None)
                     held[pid][tid].interrupt()
             if freezer is not None:
@@ -55,7 +60,7 @@ def seize_family(pids: Sequence[int], freezer: Freezing | None = None) -> dict[i
                     with _unless_gone(held, pid, tid, pids[0]):
                         held[pid][tid].wait_stopped()
     except BaseException:
-        _let_go([tracee for tracees in held.values() for tracee in tracees.values()], freezer)
+        _abort_seize([tracee for tracees in held.values() for tracee in tracees.values()], freezer)
         raise
     return {
         pid: [tracees[tid] for tid in sorted(tracees, key=lambda tid: (tid != pid, tid))]
@@ -71,7 +76,7 @@ def _threads(held: dict[int, dict[int, Tracee]], pid: int, root: int) -> list[in
 
 @contextlib.contextmanager
 def _unless_gone(held: dict[int, dict[int, Tracee]], pid: int, tid: int, root: int) -> Iterator[None]:
-    """Forget a thread that is gone, or the whole process with its main thread; the root's end is raised."""
+    """On ProcessGone, drop the thread from `held`, or its process if it is the main thread. Re-raise for the root."""
     try:
         yield
     except ProcessGone:
@@ -79,7 +84,7 @@ def _unless_gone(held: dict[int, dict[int, Tracee]], pid: int, tid: int, root: i
         if tid == root:
             raise
         if tid == pid:
-            _let_go(list(held.pop(pid, {}).values()), None)
+            _abort_seize(list(held.pop(pid, {}).values()), None)
 
 
 def _seize(tid: int, *, die_with_us: bool) -> Tracee:
@@ -91,9 +96,9 @@ def _seize(tid: int, *, die_with_us: bool) -> Tracee:
         raise
 
 
-def _let_go(tracees: list[Tracee], freezer: Freezing | None) -> None:
+def _abort_seize(tracees: list[Tracee], freezer: Freezing | None) -> None:
     if freezer is not None:
-        # A frozen thread cannot stop, and one that has not stopped cannot be let go.
+        # A frozen thread cannot stop, and one that has not stopped cannot be detached.
         freezer.thaw()
         _wait_all(tracees)
         freezer.refreeze()
@@ -108,8 +113,8 @@ def _wait_all(tracees: list[Tracee]) -> None:
 
 
 def release_all(tracees: list[Tracee]) -> None:
-    """Detach from all; a SIGSTOP met on the way is delivered."""
+    """Detach from all threads, delivering any SIGSTOP that was intercepted while they were traced."""
     _wait_all(tracees)
-    # The main thread last: its end can be collected only when the others' have been.
+    # The main thread last: if it has exited, it can be reaped only after the others.
     for tracee in reversed(tracees):
         tracee.detach(stop=bool(tracee.swallowed))

@@ -1,8 +1,8 @@
-"""Calls that a freeze has cut short go on, so that nobody sees it.
+"""Complete reads and writes that a freeze has cut short, so that the program does not see a short count.
 
-A blocking write to a pipe or a stream is whole unless a handler interrupts it, and many programs rely on that.
-Whatever stops a thread ends its call as well, with what was done so far.  So it does with a long read of /dev/zero or
-of random numbers.  Source: pipe(7), signal(7); pipe_write, sk_wait_data and read_iter_zero of the kernel.
+A blocking write to a pipe or stream transfers everything unless a signal handler interrupts it, and many programs rely
+on that. Stopping a thread, however, also ends the call with a partial count. The same holds for a long read of
+/dev/zero or of random numbers. Source: pipe(7), signal(7); pipe_write, sk_wait_data and read_iter_zero of the kernel.
 """
 
 from __future__ import annotations
@@ -30,53 +30,54 @@ from migrated.ptrace.vdso import leave_vdso, vdso_ranges
 
 _READ, _WRITE, _SENDTO, _RECVFROM, _GETRANDOM = 0, 1, 44, 45, 318
 _CALLS: Final = frozenset({_READ, _WRITE, WRITEV, _SENDTO, _RECVFROM, SENDMSG, _GETRANDOM})
-_ENDLESS: Final = {os.makedev(1, 5): bytes, os.makedev(1, 8): os.urandom, os.makedev(1, 9): os.urandom}
+_ENDLESS_DEVICES: Final = {os.makedev(1, 5): bytes, os.makedev(1, 8): os.urandom, os.makedev(1, 9): os.urandom}
 _PARTS_MAX: Final = 1024
 _CHUNK_BYTES: Final = 1 << 20
 
 
 def finish_transfers(pids: Sequence[int], freezer: Freezing) -> bool:
-    """Finish what the freezing of this family, the first being its root, has cut short, calls of the vdso included;
-    returns whether to wait until it is frozen again.  Raises ProcessGone, OSError, TimeoutError.
+    """Repair the short transfers of a frozen process tree (root first), and run its threads out of the vdso.
+
+    Returns True if the caller must wait for the tree to freeze again. Raises ProcessGone, OSError, TimeoutError.
     """
     in_vdso = {pid for pid in pids if _is_in_vdso(pid)}
     is_cut = bool(in_vdso) or any(_may_be_cut(pid, call) for pid, call in _calls(pids))
     if is_cut:
-        _mend_calls(pids, freezer, in_vdso=in_vdso)
+        _repair_calls(pids, freezer, in_vdso=in_vdso)
     return is_cut
 
 
 def go_on(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = ()) -> None:
-    """Thaw a frozen family.  Calls that the freezing or a dump has ended go on, those of `waits` until their time.
+    """Thaw a frozen process tree and resume the system calls that the freeze or a dump interrupted.
 
-    Never raises for what the processes do.
+    The calls in `waits` resume with their remaining time. Nothing that the processes do makes this raise.
     """
     make_ready(pids, freezer, waits)
     freezer.thaw()
 
 
 def make_ready(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait]) -> None:
-    """All of `go_on` but the thawing."""
-    with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # it must go on all the same
+    """Set up the interrupted system calls of a frozen process tree to resume, without thawing it."""
+    with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # the tree must be thawed regardless
         if any(_calls(pids)):
-            _mend_calls(pids, freezer, waits)
+            _repair_calls(pids, freezer, waits)
 
 
 @contextlib.contextmanager
 def held_unnoticed(pid: int) -> Iterator[Tracee]:
-    """Hold a running process, whose calls go on afterwards as if nobody had; yields its main thread, not prepared.
+    """Stop a running process with ptrace and yield its main thread, not yet prepared.
 
-    Raises ProcessGone, OSError, TimeoutError.
+    Its system calls continue afterwards as if it had not been stopped. Raises ProcessGone, OSError, TimeoutError.
     """
     tracees = seize_all(pid)
     try:
-        _mend_threads(pid, tracees)
+        _repair_threads(pid, tracees)
         yield tracees[0]
     finally:
         release_all(tracees)
 
 
-def _mend_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = ()) -> None:
+def _repair_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = ()) -> None:
     for tracee in tracees:
         with contextlib.suppress(ProcessGone):
             if not tracee.is_64_bit:
@@ -89,22 +90,22 @@ def _mend_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = (
                 tracee.put_back()
 
 
-def _mend_calls(
+def _repair_calls(
     pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = (), in_vdso: Container[int] = ()
 ) -> None:
-    """What a frozen family is in goes on as if nobody had stopped it; it is being frozen again at the end."""
-    # Who waits in a vfork cannot be held, and does not run while its child is.
-    family = seize_family([pid for pid in pids if not waits_in_vfork(pid)], freezer)
-    everyone = [tracee for tracees in family.values() for tracee in tracees]
+    """Set up the interrupted system calls of a frozen tree to continue. It is being frozen again on return."""
+    # A parent blocked in vfork cannot be stopped by ptrace, but it cannot run while its child is stopped either.
+    tree = seize_family([pid for pid in pids if not waits_in_vfork(pid)], freezer)
+    all_threads = [tracee for tracees in tree.values() for tracee in tracees]
     try:
-        for pid, tracees in family.items():
-            _mend_threads(pid, tracees, waits)
+        for pid, tracees in tree.items():
+            _repair_threads(pid, tracees, waits)
             if pid in in_vdso:
                 with contextlib.suppress(ProcessGone):
                     _finish_vdso_calls(tracees)
     finally:
         freezer.refreeze()
-        release_all(everyone)
+        release_all(all_threads)
 
 
 def _finish_vdso_calls(tracees: Sequence[Tracee]) -> None:
@@ -117,20 +118,20 @@ def _finish_vdso_calls(tracees: Sequence[Tracee]) -> None:
 
 
 def _is_in_vdso(pid: int) -> bool:
-    """Whether a thread of the frozen process is."""
+    """Whether a thread of the frozen process may be executing in the vdso."""
     with contextlib.suppress(ProcessGone):
         ranges = vdso_ranges(pid)
         for tid in read_threads(pid):
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 state = read_syscall(tid)
-                # One that has only just been frozen may not have left its processor yet.
+                # A thread that has only just been frozen may still be on a CPU.
                 if state.is_running or any(start <= state.instruction_pointer < end for start, end in ranges):
                     return True
     return False
 
 
 def _calls(pids: Sequence[int]) -> Iterator[tuple[int, list[int]]]:
-    """For each frozen thread that was in a call: its process, and the number and the arguments of the call."""
+    """Yield (PID, [number, *arguments]) for each frozen thread that is in a system call."""
     for pid in pids:
         with contextlib.suppress(ProcessGone, OSError):
             for tid in read_threads(pid):
@@ -140,26 +141,27 @@ def _calls(pids: Sequence[int]) -> Iterator[tuple[int, list[int]]]:
 
 
 def _may_be_cut(pid: int, call: Sequence[int]) -> bool:
-    """Whether it can have ended early.  What it has returned is seen by a tracer only."""
+    """Whether the call may have returned a short count. Only a tracer can see the actual result."""
     number, first, second, third, flags = call[:5]
     if number not in _CALLS:
         return False
     if number == _GETRANDOM:
         return second > PAGE_BYTES
     if number in (_READ, _WRITE) and third <= PAGE_BYTES:
-        return False  # that much is never divided
+        return False  # a transfer of up to one page is never split
     with contextlib.suppress(OSError):
-        return _is_whole(number, flags, quiet_stat(f"/proc/{pid}/fd/{first}"))
+        return _transfers_all(number, flags, quiet_stat(f"/proc/{pid}/fd/{first}"))
     return False
 
 
-def _is_whole(number: int, flags: int, status: FileStatus) -> bool:
-    """Whether such a call on a file of this kind does all or nothing while no handler runs.  `flags`: its fourth
-    argument.
+def _transfers_all(number: int, flags: int, status: FileStatus) -> bool:
+    """Whether this call on this type of file transfers everything unless a signal handler runs.
+
+    `flags`: the fourth argument of the call.
     """
     mode = status.st_mode
     if number == _READ:
-        return stat.S_ISCHR(mode) and status.st_rdev in _ENDLESS
+        return stat.S_ISCHR(mode) and status.st_rdev in _ENDLESS_DEVICES
     if number == _RECVFROM:
         return bool(flags & socket.MSG_WAITALL)
     is_terminal = stat.S_ISCHR(mode) and os.major(status.st_rdev) in PTY_MAJORS
@@ -167,36 +169,36 @@ def _is_whole(number: int, flags: int, status: FileStatus) -> bool:
 
 
 def _finish(pid: int, tracee: Tracee) -> None:
-    """See that the thread's call does the rest."""
+    """If the thread's call returned a short count, transfer the rest or make the thread do so."""
     registers = tracee.saved
     assert registers is not None
     if registers.orig_rax not in _CALLS or not 0 < registers.rax < 1 << 63:
         return
-    # Where the call has yet to begin again, its number stands in the place of the result.
+    # If the call has been rewound for a restart, rax holds its number and not a count.
     if tracee.read(registers.rip - len(SYSCALL_INSTRUCTION), len(SYSCALL_INSTRUCTION)) != SYSCALL_INSTRUCTION:
         return
-    with contextlib.suppress(OSError):  # then it is told how far it came, as after a signal
-        if not (rest := _after(registers.rax, _parts(tracee, registers))):
+    with contextlib.suppress(OSError):  # the program then sees the short count, as after a signal
+        if not (rest := _remaining(registers.rax, _parts(tracee, registers))):
             return
         if registers.orig_rax == _GETRANDOM:
             registers.rax += _fill(tracee, rest, os.urandom)
             return
         status = quiet_stat(f"/proc/{pid}/fd/{registers.rdi}")
-        if not _is_whole(registers.orig_rax, registers.r10, status):
+        if not _transfers_all(registers.orig_rax, registers.r10, status):
             return
         if registers.orig_rax == _READ:
-            registers.rax += _fill(tracee, rest, _ENDLESS[status.st_rdev])
+            registers.rax += _fill(tracee, rest, _ENDLESS_DEVICES[status.st_rdev])
         elif not _may_return_early(pid, registers):
             continue_call(tracee, registers, rest)
 
 
 def _may_return_early(pid: int, registers: Registers) -> bool:
-    told = {_SENDTO: registers.r10, _RECVFROM: registers.r10, SENDMSG: registers.rdx}.get(registers.orig_rax, 0)
-    return bool(open_flags(pid, registers.rdi) & os.O_NONBLOCK or told & socket.MSG_DONTWAIT)
+    call_flags = {_SENDTO: registers.r10, _RECVFROM: registers.r10, SENDMSG: registers.rdx}.get(registers.orig_rax, 0)
+    return bool(open_flags(pid, registers.rdi) & os.O_NONBLOCK or call_flags & socket.MSG_DONTWAIT)
 
 
 def _parts(tracee: Tracee, registers: Registers) -> list[Part]:
-    """The memory that the call was given."""
+    """Return the buffers that were passed to the call."""
     if registers.orig_rax == _GETRANDOM:
         return [(registers.rdi, registers.rsi)]
     address, count = registers.rsi, registers.rdx
@@ -207,8 +209,8 @@ def _parts(tracee: Tracee, registers: Registers) -> list[Part]:
     return list(IOV.iter_unpack(tracee.read(address, IOV.size * min(count, _PARTS_MAX))))
 
 
-def _after(done: int, parts: list[Part]) -> list[Part]:
-    """What is left of the parts behind the first `done` bytes."""
+def _remaining(done: int, parts: list[Part]) -> list[Part]:
+    """Return what remains of the buffers after the first `done` bytes."""
     rest = []
     for address, length in parts:
         skipped = min(done, length)
@@ -219,7 +221,7 @@ def _after(done: int, parts: list[Part]) -> list[Part]:
 
 
 def _fill(tracee: Tracee, rest: list[Part], source: Callable[[int], bytes]) -> int:
-    """Put bytes of `source` there; returns how many."""
+    """Fill the buffers `rest` with bytes from `source`, and return their total length."""
     for address, length in rest:
         for at in range(0, length, _CHUNK_BYTES):
             tracee.write(address + at, source(min(_CHUNK_BYTES, length - at)))

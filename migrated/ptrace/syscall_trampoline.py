@@ -1,8 +1,9 @@
-"""A few instructions that have a stopped thread do the rest of a call, and return as if it had been one.
+"""A trampoline that makes a thread finish a partial transfer and return the total, as if from one system call.
 
-They lie in a page of their own in the process and move with it.  What ends the rest early, say a handler, ends the call
-with what was done by then, as it would have done before.  A place is never used twice: a handler that is running may
-return to it.  Source: System V ABI for x86-64, A.2.1: a system call changes rax, rcx and r11 only.
+The code is placed in a separate page of the process and migrates with it. If the remainder is interrupted, for example
+by a signal handler, the call returns the count so far, as the original call would. A slot is never reused, because a
+running handler may still return to it. Source: System V ABI for x86-64, A.2.1: a system call changes only rax, rcx and
+r11.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from migrated.probe.maps import read_mappings
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 
 Part = tuple[int, int]
-"""Address and length of memory that a call was given."""
+"""Address and length of a buffer passed to a system call."""
 
 WRITEV: Final = 20
 SENDMSG: Final = 46
 IOV: Final = struct.Struct("=QQ")
 MESSAGE_IOV_OFFSET: Final = 16
-"""Where struct msghdr has its parts."""
+"""Offset of `msg_iov` in struct msghdr."""
 
-_MAGIC: Final = b"\x0f\x0bomRest"  # begins with an instruction that ends who comes here by mistake
-_HEADER: Final = struct.Struct("=8sQ")  # _MAGIC, and the offset of the next free place
+_MAGIC: Final = b"\x0f\x0bomRest"  # starts with ud2, so a stray jump here faults
+_HEADER: Final = struct.Struct("=8sQ")  # _MAGIC, and the offset of the next free slot
 _CODE: Final = bytes.fromhex(
     "0f05"  # syscall
     "4885c0 7902 31c0"  # if it has failed: xor eax, eax
@@ -41,15 +42,16 @@ _PROTECTION, _PRIVATE_ANONYMOUS = 5, 0x22
 
 
 def continue_call(tracee: Tracee, registers: Registers, rest: Sequence[Part]) -> None:
-    """Change the registers of a prepared thread, whose call has come back after a part, so that it does the `rest`.
+    """Point a prepared thread, whose call returned a short count, at a trampoline that transfers `rest`.
 
-    With too many parts for a page nothing is changed.  Raises OSError, ProcessGone.
+    Changes `registers` in place. Does nothing if the list of buffers does not fit in a page. Raises OSError,
+    ProcessGone.
     """
     number = registers.orig_rax
     needed = len(_CODE) + _DATA.size + _MESSAGE.size + IOV.size * len(rest)
     if needed > PAGE_BYTES - _HEADER.size:
         return
-    page, used = _place(tracee, needed)
+    page, used = _find_slot(tracee, needed)
     at = page + used
     message = at + len(_CODE) + _DATA.size
     parts = message + _MESSAGE.size
@@ -59,7 +61,7 @@ def continue_call(tracee: Tracee, registers: Registers, rest: Sequence[Part]) ->
         _CODE + data + _MESSAGE.pack(0, 0, parts, len(rest), 0, 0, 0) + b"".join(IOV.pack(*part) for part in rest),
     )
     tracee.write(page, _HEADER.pack(_MAGIC, used + -(-needed // IOV.size) * IOV.size))
-    # As one that a stop has interrupted: the kernel begins it, unless a handler comes first, which ends it.
+    # Make it look like an interrupted call: the kernel restarts it, unless a signal handler runs first and ends it.
     registers.rip, registers.rax = at + len(SYSCALL_INSTRUCTION), WORD + 1 - ERESTARTNOHAND
     if number == WRITEV:
         registers.rsi, registers.rdx = parts, len(rest)
@@ -69,8 +71,8 @@ def continue_call(tracee: Tracee, registers: Registers, rest: Sequence[Part]) ->
         registers.rsi, registers.rdx = rest[0]
 
 
-def _place(tracee: Tracee, needed: int) -> tuple[int, int]:
-    """A page with so much room, and where in it."""
+def _find_slot(tracee: Tracee, needed: int) -> tuple[int, int]:
+    """Find or map a trampoline page with `needed` free bytes; return its address and the offset of the free slot."""
     for mapping in read_mappings(tracee.tid):
         if mapping.flags == "r-xp" and not mapping.name and mapping.end - mapping.start == PAGE_BYTES:
             magic, used = _HEADER.unpack(tracee.read(mapping.start, _HEADER.size))

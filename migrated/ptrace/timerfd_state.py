@@ -1,6 +1,6 @@
-"""Timers behind descriptors (timerfd): what a body's are set to, and setting the original's like that.
+"""Read the settings of a body's timerfds, and apply them to the timerfds of the original process.
 
-The original's own have run on while the body read and set its copies of them.
+The original's timerfds kept running at home while the body read and set its own copies.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ _SET_TICKS = 0x40085400  # TFD_IOC_SET_TICKS
 
 
 def read_timer_descriptor(info: Mapping[str, str]) -> TimerDescriptor | None:
-    """From the fields of /proc/PID/fdinfo/N; None for what is no timerfd."""
+    """Parse the fields of /proc/PID/fdinfo/N; None if the descriptor is not a timerfd."""
     if "it_interval" not in info:
         return None
     left_ns, interval_ns = _nanoseconds(info["it_value"]), _nanoseconds(info["it_interval"])
     ticks = int(info["ticks"])
-    # One that has run out starts again only when that is read: it must not stay off.
+    # An expired periodic timer shows no time left until it is read. Setting 0 would disarm it, so use the interval.
     return TimerDescriptor(ticks, int(info["settime flags"], 8), left_ns or (interval_ns if ticks else 0), interval_ns)
 
 
 def set_timer_descriptor(main: Tracee, fd: int, timer: TimerDescriptor, scratch: int) -> None:
-    """Arm the process's timerfd `fd` like that.  Raises OSError."""
+    """Give the process's timerfd `fd` the state `timer`. Raises OSError."""
     flags, left_ns = 0, timer.left_ns
     if timer.flags & TIMER_CANCEL_ON_SET and left_ns:
         flags, left_ns = timer.flags, left_ns + time.time_ns()
@@ -42,6 +42,6 @@ def set_timer_descriptor(main: Tracee, fd: int, timer: TimerDescriptor, scratch:
 
 
 def _nanoseconds(pair: str) -> int:
-    """Of "(seconds, nanoseconds)"."""
+    """Convert the text "(seconds, nanoseconds)" to nanoseconds."""
     seconds, rest = re.findall(r"\d+", pair)
     return int(seconds) * _NS + int(rest)

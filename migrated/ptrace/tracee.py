@@ -1,8 +1,11 @@
-"""One traced thread: stop it, read and set its state, make it perform system calls, let it go.
+"""Control one thread with ptrace: stop it, read and set its state, inject system calls, detach.
 
-All calls on a Tracee must come from the thread that created it. The thread may vanish at any moment: every
-method then raises ProcessGone. Injected calls run on a `syscall` instruction of the tracee's own vdso, so no
-byte of its memory is changed. Never waits without a deadline.
+A thread is *prepared* between `Tracee.prepare` and `Tracee.put_back`: its registers are saved, its signals are blocked,
+and system calls can be injected. By default they use a `syscall` instruction in the thread's vdso, so its memory is not
+changed.
+
+All calls on a Tracee must come from the thread that created it. The traced thread may exit at any moment, and every
+method then raises ProcessGone. Every wait has a deadline.
 """
 
 from __future__ import annotations
@@ -74,7 +77,7 @@ def _stop_signal(event_stop: int) -> int:
 
 
 class InjectedCallFailed(OSError):
-    """A system call made by the tracee for us returned an error."""
+    """A system call injected into the tracee returned an error."""
 
 
 class Rseq:
@@ -85,10 +88,13 @@ class Rseq:
 
 
 class Tracee:
-    """One seized thread `tid`; call `stop` next, `detach` last."""
+    """One thread attached with PTRACE_SEIZE. Call `stop` first and `detach` last."""
 
     def __init__(self, tid: int, *, die_with_us: bool = False) -> None:
-        """Seize the thread; it runs on, but see `die_with_us`. Raises ProcessGone, PermissionError."""
+        """Seize the thread without stopping it. For `die_with_us` see that method.
+
+        Raises ProcessGone, PermissionError.
+        """
         _ptrace(_SEIZE, tid, 0, _O_TRACESYSGOOD | _O_TRACECLONE | (_O_EXITKILL if die_with_us else 0))
         self._begin(tid)
 
@@ -96,24 +102,24 @@ class Tracee:
         self.tid = tid
         self.stopped = False
         self.stop_signal = 0
-        """By which its process is stopped, apart from us; 0 for none.  As of its last stop or call."""
+        """The signal that has put its process into group-stop, or 0; as of the last ptrace stop or injected call."""
         self.swallowed: list[int] = []
         self.saved: Registers | None = None
         self.saved_mask = 0
         self._site = 0
         self._memory = -1
-        self._newborn = 0
+        self._cloned_tid = 0
 
     @classmethod
     def adopt(cls, tid: int) -> Tracee:
-        """Take over a thread that was born traced (PTRACE_O_TRACECLONE); it is stopped at its first instruction."""
+        """Wrap a new thread that the kernel has attached (PTRACE_O_TRACECLONE); it stops at its first instruction."""
         tracee = cls.__new__(cls)
         tracee._begin(tid)
         tracee._wait_event_stop(time.monotonic() + CALL_TIMEOUT_S)
         return tracee
 
     def die_with_us(self) -> None:
-        """Have the kernel kill the process if we die before the detach (it must not run half made)."""
+        """Have the kernel kill the process if the tracer dies before detaching: it must not run half restored."""
         _ptrace(_SETOPTIONS, self.tid, 0, _O_TRACESYSGOOD | _O_TRACECLONE | _O_EXITKILL)
 
     def interrupt(self) -> None:
@@ -142,7 +148,7 @@ class Tracee:
                 return status
             if time.monotonic() > deadline:
                 raise TimeoutError(f"thread {self.tid} did not stop")
-            # The first looks are free of sleep: an injected call takes microseconds.
+            # Start polling without a delay: an injected call takes microseconds.
             time.sleep(pause_s)
             pause_s = min(pause_s + 0.00005, 0.005)
 
@@ -163,7 +169,7 @@ class Tracee:
 
     @property
     def is_64_bit(self) -> bool:
-        """Whether the stopped thread runs x86-64 code, as all that is injected is."""
+        """Whether the stopped thread runs x86-64 code, which injected calls require."""
         return self.registers().cs == _USER_CS
 
     def set_registers(self, registers: Registers) -> None:
@@ -171,7 +177,7 @@ class Tracee:
         _ptrace(_SETREGS, self.tid, 0, ctypes.addressof(registers))
 
     def xstate(self) -> bytes:
-        """FPU, SSE, AVX and so on, as XSAVE lays them out on this processor, or FXSAVE on one without that."""
+        """Return the FPU and vector registers in this processor's XSAVE layout, or FXSAVE if it has no XSAVE."""
         buffer = ctypes.create_string_buffer(_XSTATE_BYTES_MAX)
         vector = (ctypes.c_ulong * 2)(ctypes.addressof(buffer), _XSTATE_BYTES_MAX)
         try:
@@ -183,7 +189,7 @@ class Tracee:
         return buffer.raw[: vector[1]]
 
     def set_xstate(self, state: bytes) -> None:
-        """Set what `xstate` returned on this or another processor (see xsave). Raises OSError."""
+        """Set the registers that `xstate` returned on this or another processor (see core/xsave.py). Raises OSError."""
         state = xsave.converted(state, self.xstate())
         buffer = ctypes.create_string_buffer(state, len(state))
         vector = (ctypes.c_ulong * 2)(ctypes.addressof(buffer), len(state))
@@ -214,11 +220,9 @@ class Tracee:
         """siginfo (128 bytes each) of the signals queued for the process (`shared`) or this thread, in order."""
         found: list[bytes] = []
         while True:
-            question = ctypes.create_string_buffer(
-                struct.pack("QIi", len(found), _PEEK_SHARED if shared else 0, 32), 16
-            )
+            request = ctypes.create_string_buffer(struct.pack("QIi", len(found), _PEEK_SHARED if shared else 0, 32), 16)
             buffer = ctypes.create_string_buffer(_SIGINFO_BYTES * 32)
-            count = _ptrace(_PEEKSIGINFO, self.tid, ctypes.addressof(question), ctypes.addressof(buffer))
+            count = _ptrace(_PEEKSIGINFO, self.tid, ctypes.addressof(request), ctypes.addressof(buffer))
             raw = buffer.raw
             found += [raw[i * _SIGINFO_BYTES : (i + 1) * _SIGINFO_BYTES] for i in range(count)]
             if count < 32:
@@ -226,21 +230,21 @@ class Tracee:
 
     def read(self, address: int, size: int) -> bytes:
         """Read memory, whatever its protection. Raises OSError where nothing is mapped."""
-        with self._located(address, size):
+        with self._address_in_errors(address, size):
             return os.pread(self._open_memory(), size, address)
 
     def write(self, address: int, data: bytes) -> None:
         """Write memory, whatever its protection. Raises OSError, ProcessGone."""
         done = 0
         while done < len(data):
-            with self._located(address + done, len(data) - done):
+            with self._address_in_errors(address + done, len(data) - done):
                 count = os.pwrite(self._open_memory(), data[done:], address + done)
             if count == 0:
-                raise ProcessGone(self.tid)  # what has died has no memory and takes nothing, without an error
+                raise ProcessGone(self.tid)  # a write to a dead process returns 0, not an error
             done += count
 
     @contextlib.contextmanager
-    def _located(self, address: int, size: int) -> Iterator[None]:
+    def _address_in_errors(self, address: int, size: int) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -264,26 +268,26 @@ class Tracee:
         self._site = self._find_site()
 
     def prepare(self, site: int = 0) -> None:
-        """Make the stopped thread ready for `call`: remember registers and mask, block every signal.
+        """Make the stopped thread ready for `call`: save its registers and signal mask, and block all signals.
 
-        `site`: address of a `syscall` instruction; 0: one is looked for in the vdso. Raises OSError without one.
+        `site`: address of a `syscall` instruction, or 0 to search the vdso. Raises OSError if none is found.
         """
         self.saved, self.saved_mask = self._registers_to_resume(), self.mask()
         self.set_mask(ALL_SIGNALS)
         self._site = site or self._find_site()
 
     def _registers_to_resume(self) -> Registers:
-        """The first `call` clears the thread's pointer to its restartable sequence: it must be aborted before."""
+        """Return the registers with any rseq critical section aborted, before an injected call clears `rseq_cs`."""
         registers = self.registers()
         leave_critical_section(self, registers, self.rseq())
         return registers
 
     def _find_site(self) -> int:
-        kernels = vdso_of(read_layout(self.tid))
-        if kernels is not None:
-            offset = self.read(kernels.start, kernels.end - kernels.start).find(SYSCALL_INSTRUCTION)
+        vdso = vdso_of(read_layout(self.tid))
+        if vdso is not None:
+            offset = self.read(vdso.start, vdso.end - vdso.start).find(SYSCALL_INSTRUCTION)
             if offset >= 0:
-                return kernels.start + offset
+                return vdso.start + offset
         raise OSError(errno.ENOEXEC, f"no vdso with a system call instruction in {self.tid}")
 
     def call(self, number: Call, *arguments: int) -> int:
@@ -297,7 +301,7 @@ class Tracee:
         return result
 
     def obey(self, signo: int) -> None:
-        """Send the prepared main thread a signal that stops its process, and have it take that; it stays held."""
+        """Deliver the stop signal `signo` to the prepared main thread. Its process stops, and it remains traced."""
         os.kill(self.tid, signo)
         self.set_mask(ALL_SIGNALS & ~(1 << (signo - 1)))
         self._enter(Call.GETPID, (), signo)
@@ -305,11 +309,12 @@ class Tracee:
         self.set_mask(ALL_SIGNALS)
 
     def step_out_of(self, start: int, end: int) -> None:
-        """Have the prepared thread go on until it is not between these addresses.  It may get further than that, but
-        makes no system call out there.  Raises ProcessGone, TimeoutError.
+        """Run the prepared thread until it has left the address range from `start` to `end`.
 
-        Single steps alone do not get through the vdso, which reads the clock again whenever a tick has come between two
-        of its instructions.  So a thread that goes round in a loop runs at full speed for a moment.
+        It may run further, but makes no system call outside the range. Raises ProcessGone, TimeoutError.
+
+        Single-stepping alone never gets through the vdso, which rereads the clock whenever a tick falls between two of
+        its instructions. A thread that is found looping therefore runs at full speed for a moment.
         """
         deadline = time.monotonic() + CALL_TIMEOUT_S
         # The kernel resets the action of a fault or trap that is blocked or ignored, and merges it with a pending one.
@@ -346,7 +351,7 @@ class Tracee:
             self._settle(status, deadline)
 
     def _run_briefly(self, deadline: float) -> None:
-        """Until it is interrupted, or up to its next system call."""
+        """Let the thread run for a moment, at most up to its next system call."""
         self.set_mask((self.saved_mask | ~_FAULTS) & ALL_SIGNALS)
         _ptrace(_SYSEMU, self.tid)
         time.sleep(_BRIEFLY_S)
@@ -354,11 +359,11 @@ class Tracee:
         self._settle(self._wait(deadline), deadline)
 
     def _settle(self, status: int, deadline: float) -> None:
-        """Go from the stop with this wait status to one by `interrupt`, without running an instruction."""
+        """Go from the stop with wait status `status` to a PTRACE_INTERRUPT stop, without running an instruction."""
         self.set_mask(ALL_SIGNALS)
         while status >> 16 != _EVENT_STOP:
             received = os.WSTOPSIG(status)
-            if received == signal.SIGTRAP | 0x80:  # PTRACE_SYSEMU skips the call: it is to be made later
+            if received == signal.SIGTRAP | 0x80:  # skipped by PTRACE_SYSEMU: rewind to repeat the call
                 registers = self.registers()
                 registers.rip -= len(SYSCALL_INSTRUCTION)
                 registers.rax, registers.orig_rax = registers.orig_rax, WORD
@@ -373,16 +378,16 @@ class Tracee:
         self.stop_signal = _stop_signal(status)
 
     def leave(self, number: Call, *arguments: int) -> None:
-        """Have the thread enter a call that does not return and detach from it there."""
+        """Inject a system call that does not return, such as exit, and detach once the thread has entered it."""
         self._enter(number, arguments)
         self.detach()
 
     def clone(self, flags: int) -> Tracee:
-        """Have the thread clone a thread; return it, stopped before its first instruction, with the same registers."""
-        self._newborn = 0
+        """Inject clone(2) and return the new task, stopped before its first instruction with the same registers."""
+        self._cloned_tid = 0
         tid = self.call(Call.CLONE, flags, 0, 0, 0, 0)
-        # The number the tracee sees may differ from ours; the kernel told ours in the clone event.
-        return Tracee.adopt(self._newborn or tid)
+        # The tracee may be in another PID namespace; the clone event gave the ID in the tracer's.
+        return Tracee.adopt(self._cloned_tid or tid)
 
     def _enter(self, number: Call, arguments: tuple[int, ...], delivered: int = 0) -> None:
         assert self.saved is not None
@@ -404,7 +409,7 @@ class Tracee:
             if event == _EVENT_CLONE:
                 message = ctypes.c_ulong()
                 _ptrace(_GETEVENTMSG, self.tid, 0, ctypes.addressof(message))
-                self._newborn = message.value
+                self._cloned_tid = message.value
             elif event == _EVENT_STOP:
                 self.stop_signal = _stop_signal(status)
             elif event == 0 and received == signal.SIGSTOP != delivered and not self.stop_signal:
@@ -413,18 +418,19 @@ class Tracee:
             _ptrace(_SYSCALL, self.tid, 0, delivered if event == 0 and received == delivered else 0)
 
     def unregister_rseq(self, rseq: Rseq) -> None:
-        """Tell the kernel to forget the registration; without it the kernel would write to dropped memory."""
+        """Unregister the thread's rseq area, so that the kernel does not write to memory that is dropped."""
         if rseq.address:
             self.call(Call.RSEQ, rseq.address, rseq.size, _RSEQ_UNREGISTER, rseq.signature)
 
     def register_rseq(self, rseq: Rseq) -> None:
-        """Register again what `unregister_rseq` took away."""
+        """Register an rseq area for the thread; the inverse of `unregister_rseq`."""
         if rseq.address:
             self.call(Call.RSEQ, rseq.address, rseq.size, 0, rseq.signature)
 
     def put_back(self) -> None:
-        """Undo `prepare`: registers and mask as they were. A system call it was in is restarted by the kernel, also one
-        that the stop itself has ended.
+        """Undo `prepare`: restore the saved registers and signal mask.
+
+        The kernel then restarts an interrupted system call, including one that failed only because of the stop.
         """
         if self.saved is not None:
             registers = self.saved.copy()
@@ -434,8 +440,9 @@ class Tracee:
             self.set_mask(self.saved_mask)
 
     def detach(self, stop: bool = False) -> None:
-        """Let the thread go; `stop`: with a SIGSTOP that was met on the way, unless a SIGCONT has come since.  Closes
-        what we hold of it. Never raises for a dead thread.
+        """Detach from the thread and close its memory descriptor. Never raises for a dead thread.
+
+        `stop`: deliver a SIGSTOP that was intercepted while it was traced, unless a SIGCONT has arrived since.
         """
         self.close()
         signo = int(signal.SIGSTOP) if stop else 0
@@ -447,9 +454,7 @@ class Tracee:
             self._detach_late(signo)
 
     def _detach_late(self, signo: int) -> None:
-        """Wait a moment for a thread that has not stopped yet, or has died: its end must be collected, so that its
-        parent is told.
-        """
+        """Wait briefly for the thread to stop, and detach. If it has died, reap it so that its parent is notified."""
         deadline = time.monotonic() + _REAP_TIMEOUT_S
         while time.monotonic() < deadline:
             try:
@@ -465,7 +470,7 @@ class Tracee:
             time.sleep(0.001)
 
     def close(self) -> None:
-        """Close the descriptor of its memory."""
+        """Close the descriptor of /proc/TID/mem."""
         if self._memory >= 0:
             os.close(self._memory)
             self._memory = -1

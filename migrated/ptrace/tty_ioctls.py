@@ -1,4 +1,4 @@
-"""What only a process of the session itself can do to its terminal, done by a held one."""
+"""Terminal ioctls that only a member of the terminal's session may make, injected into such a process."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from migrated.ptrace.tracee import Tracee
 
 
 def set_foreground(leader: Tracee, number: int, group: int) -> None:
-    """Have the prepared leader of a session put `group` into the foreground of its terminal.  Raises OSError."""
+    """Make `group` the foreground process group of the terminal at descriptor `number` of a session leader.
+
+    `leader` must be prepared. Raises OSError.
+    """
     with scratch_in(leader) as scratch:
         leader.write(scratch, struct.pack("i", group))
         leader.call(Call.IOCTL, number, termios.TIOCSPGRP, scratch)

@@ -1,7 +1,7 @@
-"""The vdso of a live process: the one that its program calls, which may be a proxy (see vdso_image), and its threads
-inside it.
+"""Inspect the vdso of a live process, and run its threads out of it before a move.
 
-Every function raises OSError or ProcessGone.
+The vdso that the program calls may be a proxy that jumps to the real one (see core/vdso_image.py). Every function
+raises OSError or ProcessGone.
 """
 
 from __future__ import annotations
@@ -28,14 +28,17 @@ def read_vdso(pid: int, mappings: list[Mapping]) -> bytes:
 
 
 def linked_vdso(pid: int, mappings: list[Mapping]) -> tuple[int, bytes]:
-    """Address and content of the vdso that the program was given at execve(2); 0 and nothing if that is gone."""
+    """Return address and content of the vdso that the program got at execve(2); (0, b"") if it is unmapped."""
     address = auxv_value(pid, _AT_SYSINFO_EHDR)
     end = next((one.end for one in mappings if one.start <= address < one.end), 0)
     return (address, _read(pid, address, end - address)) if end else (0, b"")
 
 
 def without_proxy(pid: int, mappings: list[Mapping]) -> list[Mapping]:
-    """The mappings as they were before CRIU made a proxy: that is [vvar] and [vdso], and the real ones are left out."""
+    """Return the mappings as they were before CRIU made a vdso proxy.
+
+    The proxy's pages are listed as [vvar] and [vdso], and the real ones are left out.
+    """
     proxy = _proxy(pid, mappings)
     if not proxy:
         return mappings
@@ -44,7 +47,7 @@ def without_proxy(pid: int, mappings: list[Mapping]) -> list[Mapping]:
 
 
 def complete_proxy(pid: int) -> None:
-    """Mend clock_getres(2) in a process that CRIU has just restored: a proxy of CRIU's would answer 0."""
+    """Repair clock_getres(2) in the vdso proxy of a process that CRIU has just restored; it would return 0."""
     proxy = _proxy(pid, read_layout(pid))
     if proxy and (offset := entry_points(read_vdso(pid, proxy)).get(CLOCK_GETRES)) is not None:
         with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
@@ -58,9 +61,10 @@ def vdso_ranges(pid: int) -> list[Range]:
 
 
 def leave_vdso(tracees: Sequence[Tracee]) -> None:
-    """Let those of the prepared threads of a process that are inside the vdso run until they have left it.
+    """Run each prepared thread of a process that is inside the vdso until it has left it.
 
-    Elsewhere they would go on in other code, or with clock data of another machine.  Raises TimeoutError, too.
+    After a move it would otherwise resume in different code, or with another machine's clock data. Also raises
+    TimeoutError.
     """
     ranges = vdso_ranges(tracees[0].tid)
     for tracee in tracees:

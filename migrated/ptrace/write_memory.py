@@ -14,13 +14,13 @@ def put_pages(tracee: Tracee, address: int, data: bytes) -> None:
     try:
         tracee.write(address, data)
     except OSError as error:
-        # Not even a tracer may write to shared memory that the process itself may not.
+        # /proc/PID/mem cannot write to a shared mapping that is read-only for the process.
         if error.errno != errno.EIO or not _put_shared(tracee.tid, address, data):
             raise
 
 
 def _put_shared(pid: int, address: int, data: bytes) -> bool:
-    """Write to what lies behind a shared mapping; whether there was one."""
+    """Write to the object behind a shared mapping through /proc/PID/map_files; return whether that succeeded."""
     for mapping in read_mappings(pid):
         if mapping.is_shared and mapping.start <= address and address + len(data) <= mapping.end:
             memory = os.open(f"/proc/{pid}/map_files/{mapping.start:x}-{mapping.end:x}", os.O_RDWR | os.O_CLOEXEC)

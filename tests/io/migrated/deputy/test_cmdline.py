@@ -1,4 +1,4 @@
-"""A deputy shows the names of its body, and has its own arguments again when it is refilled."""
+"""A deputy shows its body's name and command line, and has its own arguments back after a restore in place."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("user", [0, 1000])
-def test_shown_names_leave_no_trace(user: int) -> None:
+def test_showing_other_names_preserves_the_original_arguments(user: int) -> None:
     pair = Pair(alone=True, user=user)
 
     def seen() -> list[bytes]:

@@ -1,4 +1,4 @@
-"""The original becomes a deputy: nobody notices, its memory is gone, and it obeys."""
+"""A process that becomes a deputy looks unchanged from outside, drops its memory and carries out commands."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ while byte := os.read(0, 1):
 
 
 class Original:
-    """A running program with a frozen moment to come."""
+    """A running test program that can be frozen and turned into a deputy."""
 
     def __init__(self, threads: int = 0, user: int = 0) -> None:
         self.process = subprocess.Popen(
@@ -130,7 +130,7 @@ def test_a_deputy_is_small_quiet_and_looks_like_the_original(
     channel.close()
 
 
-def test_it_becomes_a_deputy_when_no_thread_is_to_be_had(
+def test_a_deputy_is_made_even_if_no_thread_can_be_started(
     originals: list[Original], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_thread: object) -> None:
@@ -158,8 +158,8 @@ def test_signals_are_forwarded_with_their_sender(originals: list[Original]) -> N
     channel.close()
 
 
-def test_what_was_pending_does_not_swallow_what_comes_next(originals: list[Original]) -> None:
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])  # as it is in the child: there it waits
+def test_a_pending_signal_does_not_absorb_the_next_one(originals: list[Original]) -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])  # the child inherits the mask, so it stays pending
     try:
         original = Original()
     finally:
@@ -168,7 +168,7 @@ def test_what_was_pending_does_not_swallow_what_comes_next(originals: list[Origi
     allowed = os.sched_getaffinity(0)
     for pid in (0, original.pid):
         os.sched_setaffinity(pid, {min(allowed)})
-    os.sched_setscheduler(original.pid, os.SCHED_IDLE, os.sched_param(0))  # it runs when we wait, not before
+    os.sched_setscheduler(original.pid, os.SCHED_IDLE, os.sched_param(0))  # it runs only while the test waits
     try:
         made, channel = original.hollow(lambda: os.kill(original.pid, signal.SIGUSR1))
         os.kill(original.pid, signal.SIGUSR1)
@@ -191,7 +191,7 @@ def test_the_channel_can_be_opened_again_and_again(originals: list[Original]) ->
 
 
 @pytest.mark.parametrize(("threads", "order", "status"), [(0, "exit", 7), (3, "exit", 0), (2, "die", -signal.SIGSEGV)])
-def test_it_ends_as_it_is_told(originals: list[Original], threads: int, order: str, status: int) -> None:
+def test_a_deputy_exits_as_commanded(originals: list[Original], threads: int, order: str, status: int) -> None:
     original = Original(threads)
     originals.append(original)
     _, channel = original.hollow()
@@ -203,7 +203,7 @@ def test_it_ends_as_it_is_told(originals: list[Original], threads: int, order: s
     channel.close()
 
 
-def test_it_stops_and_continues(originals: list[Original]) -> None:
+def test_a_deputy_stops_and_continues(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
     _, channel = original.hollow()
@@ -219,7 +219,9 @@ def test_it_stops_and_continues(originals: list[Original]) -> None:
 
 @pytest.mark.parametrize("thaw", [False, True])
 @pytest.mark.parametrize("step", ["prepare", "pages", "channel", "rseq", "ready"])
-def test_what_cannot_be_hollowed_goes_on_unharmed(originals: list[Original], step: str, thaw: bool) -> None:
+def test_a_process_that_cannot_become_a_deputy_continues_unharmed(
+    originals: list[Original], step: str, thaw: bool
+) -> None:
     original = Original(2)
     originals.append(original)
     maps = Path(f"/proc/{original.pid}/maps").read_text()
@@ -246,7 +248,9 @@ def test_what_cannot_be_hollowed_goes_on_unharmed(originals: list[Original], ste
     assert original.process.wait(20) == 0
 
 
-def test_a_refused_seizure_leaves_it_frozen(originals: list[Original], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refused_ptrace_attach_leaves_the_process_frozen(
+    originals: list[Original], monkeypatch: pytest.MonkeyPatch
+) -> None:
     original = Original(2)
     originals.append(original)
     freezer = Freezer.create(original.pid, f"{run_name()}-{original.pid}")
@@ -267,9 +271,7 @@ def test_a_refused_seizure_leaves_it_frozen(originals: list[Original], monkeypat
     assert original.echoes()
 
 
-def test_the_old_freezer_serves_where_the_new_one_is_missing(
-    originals: list[Original], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_v1_freezer_is_used_without_cgroup_v2(originals: list[Original], monkeypatch: pytest.MonkeyPatch) -> None:
     old = [entry for entry in hierarchies() if not entry[1]]
     if not old:
         return

@@ -1,4 +1,4 @@
-"""The claim on a process: one at a time, shared with children, and with a memory for effects."""
+"""The per-process lock is exclusive, is inherited by children, and records effects."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from migrated.deputy.process_lock import Claim, Claimed, is_free
 
 
-def test_one_at_a_time(tmp_path: Path) -> None:
+def test_the_lock_is_exclusive(tmp_path: Path) -> None:
     directory = tmp_path / "away" / "7"
     assert is_free(directory)
     claim = Claim.take(directory, 7)
@@ -24,7 +24,7 @@ def test_one_at_a_time(tmp_path: Path) -> None:
     again.release()
 
 
-def test_it_is_free_only_when_every_child_is_dead_and_remembers_effects(tmp_path: Path) -> None:
+def test_the_lock_is_held_until_every_child_exits_and_records_effects(tmp_path: Path) -> None:
     go_reader, go_writer = os.pipe()
     done_reader, done_writer = os.pipe()
     holder = os.fork()
@@ -49,6 +49,6 @@ def test_it_is_free_only_when_every_child_is_dead_and_remembers_effects(tmp_path
     after.forget_effects()
     assert not after.had_effect
     after.release()
-    after.effect()  # late, from what still listens: harmless
+    after.effect()  # harmless after the release
     for descriptor in (go_reader, done_reader, done_writer):
         os.close(descriptor)

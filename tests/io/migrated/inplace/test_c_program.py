@@ -1,4 +1,4 @@
-"""A compiled program that keeps its work in registers computes the same result with hollowings in between."""
+"""A compiled program that keeps its work in registers computes the same result across restores in place."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A body inside a PID namespace is read with the numbers it has there."""
+"""The snapshot of a body in a PID namespace has the IDs of that namespace."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.root
 PROGRAM = TESTS / "support/deputy_program.py"
 
 
-def test_a_body_in_a_jail_is_seen_with_its_own_numbers() -> None:
+def test_a_snapshot_has_the_ids_of_the_jails_pid_namespace() -> None:
     command = ["unshare", "--pid", "--fork", "--kill-child", sys.executable, "-S", str(PROGRAM), "0", "alone"]
     jail = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     try:

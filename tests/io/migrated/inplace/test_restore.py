@@ -1,4 +1,4 @@
-"""A process that was hollowed is refilled and is exactly what its body had become."""
+"""A deputy that is restored in place has exactly the state of its body."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class Pair:
         return line.decode().rstrip("\n")
 
     def capture(self) -> tuple[BodyState, Pages]:
-        """The state and memory of the body, which ends when it is not the original."""
+        """Return the state and memory of the body, and kill the body unless it is the original."""
         snapshot = BodySnapshot(self.body)
         try:
             state, pages = decode_state(encode_state(snapshot.state)), list(snapshot.pages())
@@ -85,7 +85,7 @@ class Pair:
         return state, pages
 
     def capture_frozen(self) -> tuple[BodyState, Pages]:
-        """As a migration does it: not one instruction runs between the capture and the hollowing (`record`)."""
+        """Capture as a migration does: no instruction runs between the capture and becoming a deputy (`record`)."""
         freezer = Freezer.create(self.pid, f"{os.environ['OPENMOSIX_TEST_RUN']}-{self.pid}")
         freezer.freeze(20.0)
         snapshot = BodySnapshot(self.body, freezer)
@@ -178,7 +178,7 @@ def test_everything_that_changed_while_away_comes_home(pairs: list[Pair], tmp_pa
 
 
 @pytest.mark.parametrize(("threads", "user"), [(0, 0), (6, 0), (3, 1000)])
-def test_there_and_back_again_and_again(pairs: list[Pair], threads: int, user: int) -> None:
+def test_repeated_round_trips(pairs: list[Pair], threads: int, user: int) -> None:
     pair = Pair(alone=True, user=user)
     pairs.append(pair)
     pair.tell(f"start_threads({threads})")
@@ -194,8 +194,8 @@ def test_there_and_back_again_and_again(pairs: list[Pair], threads: int, user: i
     assert pair.finish() == 5
 
 
-def test_a_busy_process_computes_on(pairs: list[Pair]) -> None:
-    """Threads that are met in the middle of their own code, not in a system call."""
+def test_a_busy_process_keeps_computing(pairs: list[Pair]) -> None:
+    """The threads are stopped in their own code, not in a system call."""
     pair = Pair(alone=True)
     pairs.append(pair)
     pair.tell("start_spinners(2)")
@@ -208,7 +208,7 @@ def test_a_busy_process_computes_on(pairs: list[Pair]) -> None:
     assert pair.tell("spun()") == repr([expected.hex()] * 2)
 
 
-def test_locked_memory_goes_and_comes(pairs: list[Pair]) -> None:
+def test_locked_memory_is_dropped_and_restored(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
     pair.tell("area('locked', 256) or fill('locked') or libc.mlock(ctypes.c_void_p(areas['locked'][0]), 1 << 20)")
@@ -221,8 +221,8 @@ def test_locked_memory_goes_and_comes(pairs: list[Pair]) -> None:
     assert pair.tell("facts()") == before
 
 
-def test_threads_born_while_away_are_born_at_home() -> None:
-    """In a PID namespace of its own, where nobody else takes the numbers."""
+def test_threads_created_while_away_are_created_at_home() -> None:
+    """Runs in a new PID namespace, where no other process can take the thread IDs."""
     command = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", sys.executable, "-m", __name__]
     answer = subprocess.run(command, cwd=PROGRAM.parents[2], capture_output=True, text=True, timeout=60, check=False)
     assert (answer.returncode, answer.stdout) == (0, "born and joined\n"), answer.stderr
@@ -260,7 +260,7 @@ def test_threads_that_ended_while_away_end_at_home(pairs: list[Pair]) -> None:
     assert pair.tell("1 + 1") == "2"
 
 
-def test_an_aborted_refill_is_a_deputy_again(pairs: list[Pair]) -> None:
+def test_an_aborted_restore_leaves_a_deputy(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
     pair.tell("start_threads(2)")
@@ -283,7 +283,7 @@ def test_an_aborted_refill_is_a_deputy_again(pairs: list[Pair]) -> None:
     assert pair.tell("facts()") == before
 
 
-def test_a_refill_that_fails_late_is_a_deputy_again(pairs: list[Pair]) -> None:
+def test_a_restore_that_fails_late_leaves_a_deputy(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
     state, pages = pair.capture()
@@ -300,7 +300,7 @@ def test_a_refill_that_fails_late_is_a_deputy_again(pairs: list[Pair]) -> None:
     assert pair.tell("1 + 1") == "2"
 
 
-def test_signals_nobody_read_are_the_processs_again(pairs: list[Pair]) -> None:
+def test_unread_forwarded_signals_are_queued_again(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
     pair.tell("signal.signal(signal.SIGUSR1, lambda signo, frame: caught.append(signo))")
@@ -351,7 +351,7 @@ def test_a_stopped_process_comes_home_stopped(pairs: list[Pair]) -> None:
     assert pair.tell("1 + 1") == "2"
 
 
-def test_it_dies_with_the_shim_while_half_refilled(pairs: list[Pair]) -> None:
+def test_a_half_restored_process_dies_with_the_shim(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
     state, _ = pair.capture()
@@ -368,7 +368,7 @@ def test_it_dies_with_the_shim_while_half_refilled(pairs: list[Pair]) -> None:
     assert pair.process.wait(20) == -signal.SIGKILL
 
 
-def test_reasons_to_stay_away(pairs: list[Pair]) -> None:
+def test_the_plan_reports_why_a_restore_is_impossible(pairs: list[Pair]) -> None:
     pair = Pair(alone=False)
     pairs.append(pair)
     record = pair.hollow()
@@ -388,7 +388,7 @@ def test_registers_of_a_richer_processor_come_home(pairs: list[Pair]) -> None:
     record = pair.hollow()
     state, pages = pair.capture()
     richer = bytearray(state.threads[0].xstate + b"\xff" * 1024)
-    for at in (464, 512):  # the components that it has, and those in use: one that no processor knows is added
+    for at in (464, 512):  # add an unknown XSAVE component to the supported and in-use masks
         richer[at + 5] |= 1
     state.threads[0].xstate = bytes(richer)
     pair.refill(record, state, pages)

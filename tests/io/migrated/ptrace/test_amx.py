@@ -1,4 +1,4 @@
-"""A frozen process is asked which XSAVE components it may use, and goes on unharmed."""
+"""The XSAVE permissions of a frozen process can be queried, and it continues unharmed."""
 
 import subprocess
 

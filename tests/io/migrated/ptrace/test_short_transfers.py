@@ -1,4 +1,4 @@
-"""A program that is frozen in the middle of long transfers sees each of them whole."""
+"""A program that is frozen in the middle of long transfers never sees a short count."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ for turn in range(int(sys.argv[2])):
 
 @pytest.mark.parametrize("is_moved", [True, False])
 def test_writes_are_whole_however_often_they_are_interrupted(is_moved: bool) -> None:
-    """`is_moved`: frozen twice, as for a dump in between; else the freezing is given up."""
+    """`is_moved`: freeze twice, as around a dump; otherwise the first freeze is abandoned."""
     turns = 4
     command = [sys.executable, "-c", PROGRAM, str(BLOCK_BYTES), str(turns)]
     wanted = bytes(number % 251 for number in range(BLOCK_BYTES)) * turns
@@ -65,7 +65,7 @@ print(os.write(1, bytes(1 << 20)), file=sys.stderr)
 """
 
 
-def test_a_handler_ends_a_write_that_was_stopped_before() -> None:
+def test_a_signal_handler_interrupts_a_resumed_write() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", INTERRUPTED], stdout=subprocess.PIPE, stderr=subprocess.PIPE
     ) as process:
@@ -97,7 +97,7 @@ print("went on", flush=True)
 """
 
 
-def test_who_waits_in_a_vfork_goes_on() -> None:
+def test_a_parent_blocked_in_vfork_continues() -> None:
     with subprocess.Popen([sys.executable, "-c", VFORKS], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
@@ -115,7 +115,7 @@ def test_who_waits_in_a_vfork_goes_on() -> None:
 
 
 def _until_blocked(pid: int) -> None:
-    """Until it has filled the pipe, or has ended."""
+    """Wait until the writer has filled the pipe or has exited."""
     deadline = time.monotonic() + 20.0
     while time.monotonic() < deadline:
         with open(f"/proc/{pid}/stat", encoding="utf-8") as stat:

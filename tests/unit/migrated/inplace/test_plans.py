@@ -1,4 +1,4 @@
-"""The pure parts of a homecoming: layout, descriptors, signals that must not come twice, malformed messages."""
+"""The pure parts of a restore in place: memory layout, descriptors, duplicate signals, malformed messages."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_the_file_system_may_number_its_files_otherwise() -> None:
     assert layout_steps([home], [body]) == []
 
 
-def test_what_cannot_be_laid_out_is_said() -> None:
+def test_an_impossible_layout_is_reported() -> None:
     vdso = anonymous(50, 52, "r-xp", "[vdso]")
     assert layout_reasons([vdso], [vdso, anonymous(1, 2)]) == []
     assert layout_reasons([vdso], [anonymous(60, 62, "r-xp", "[vdso]")])
@@ -80,7 +80,7 @@ def test_what_cannot_be_laid_out_is_said() -> None:
     assert layout_reasons([], [mapped(1, 2, "/tmp/x (deleted)")])
 
 
-def test_memory_that_a_family_shares() -> None:
+def test_memory_shared_within_a_tree() -> None:
     def shared(first: int, inode: int) -> Mapping:
         return Mapping(first * P, first * P + P, "rw-s", 0, inode, SHARED_ANONYMOUS)
 
@@ -121,12 +121,12 @@ def test_descriptors_that_stayed_opened_closed_and_copied() -> None:
     assert [(o.fd, o.offset) for o in plan.seeks] == [(3, 7)]
 
 
-def test_pipes_made_while_away_stay_away() -> None:
+def test_a_pipe_created_while_away_is_reported() -> None:
     assert plan_descriptors([], [entry(3, "pipe:[5]", "pipe")]).reasons
     assert plan_descriptors([entry(0, "pipe:[1]", "pipe")], [entry(0, "socket:[5]", "socket")]).reasons
 
 
-def test_relays_are_known_by_name_when_told() -> None:
+def test_relays_are_matched_by_link_when_links_are_given() -> None:
     home, body = [entry(0, "pipe:[1]", "pipe")], [entry(4, "pipe:[9]", "pipe")]
     plan = plan_descriptors(home, body, {"pipe:[9]": 0})
     assert (plan.reasons, plan.copies, plan.closes) == ([], [(0, 4)], [0])
@@ -145,7 +145,7 @@ def test_an_interval_timer_whose_signal_is_pending_goes_on() -> None:
     assert armed(struct.pack("4q", 0, 20, 0, 0)) == struct.pack("4q", 0, 20, 0, 20)
 
 
-def test_the_place_in_a_directory_is_kept() -> None:
+def test_a_directory_offset_is_kept() -> None:
     home = [entry(5, "/d", "directory", offset=0)]
     plan = plan_descriptors(home, [entry(5, "/d", "directory", offset=77)])
     assert [(seek.fd, seek.offset) for seek in plan.seeks] == [(5, 77)]
@@ -156,7 +156,7 @@ def test_the_place_in_a_directory_is_kept() -> None:
     [(5, 9, 1, True), (9, 5, 1, True), (10**9, 5, 1, False), (10**9, 5, 0, True)],
     ids=["given", "taken", "taken too often to do so again", "no semaphore"],
 )
-def test_counters_are_set_or_made(then: int, now: int, kind: int, is_set: bool) -> None:
+def test_eventfds_are_updated_or_created(then: int, now: int, kind: int, is_set: bool) -> None:
     home, body = entry(3, "anon_inode:[eventfd]", "anonymous"), entry(3, "anon_inode:[eventfd]", "anonymous")
     for file, value in ((home, then), (body, now)):
         file.details = [f"eventfd-count: {value:x}", f"eventfd-semaphore: {kind}"]
@@ -186,7 +186,7 @@ def test_a_signal_in_the_image_is_not_delivered_twice() -> None:
     assert [signo for signo in arrived if given.passes(signo, 0)] == [12, 40, 10]
 
 
-def test_timers_that_ran_off_in_the_frozen_original_are_dropped() -> None:
+def test_signals_of_timers_that_expired_in_the_frozen_original_are_dropped() -> None:
     given = PendingFilter([], [(14, 0x80), (40, -2), (10, 0)])
     assert not given.passes(14, 0x80)
     assert given.passes(14, 0x80)
@@ -195,7 +195,7 @@ def test_timers_that_ran_off_in_the_frozen_original_are_dropped() -> None:
 
 
 @pytest.mark.parametrize("message", [b"", b"x" * 127, bytes(128), struct.pack("=I", 65) + bytes(124)])
-def test_malformed_signals_are_nothing(message: bytes) -> None:
+def test_malformed_signals_parse_to_none(message: bytes) -> None:
     assert parse_signal(message) is None
 
 
@@ -209,14 +209,14 @@ def test_a_forwarded_signal_keeps_its_sender_and_value() -> None:
     assert struct.unpack_from("=iiiiIIQ", found.raw) == (34, 0, -1, 0, 77, 1000, 0x1234)
 
 
-def test_the_deputy_has_a_place_for_injected_calls() -> None:
+def test_the_deputy_code_has_a_syscall_instruction_for_injected_calls() -> None:
     assert blob.CODE[blob.SITE_OFFSET : blob.SITE_OFFSET + 2] == b"\x0f\x05"
 
 
 @pytest.mark.parametrize(
     ("code", "entries", "room_bytes"), [(blob, ("run", "park"), 4000), (amend, ("after_call", "get_clock"), 2900)]
 )
-def test_the_committed_code_is_what_the_source_says(
+def test_the_committed_machine_code_matches_the_source(
     tmp_path: Path, code: ModuleType, entries: tuple[str, ...], room_bytes: int
 ) -> None:
     assert len(code.CODE) < room_bytes
