@@ -1,1 +1,1 @@
-"""Running CRIU through libcriu, only ever in short-lived helper processes."""
+"""Run CRIU through libcriu, always in short-lived helper processes."""

@@ -1,8 +1,8 @@
-"""A process outlives a CRIU that gives up in the middle of its dump.
+"""Keep a process alive when CRIU aborts in the middle of its dump.
 
-A SIGCONT or SIGSTOP makes a traced thread stop.  When that runs CRIU's code, CRIU takes it for a crash and exits at
-once.  Its code in the process cleans up by itself then; but it answers the last order first, and with nobody to hear
-that, the process would die of SIGPIPE.  So CRIU's sockets and pipes are kept until that code has let go of them.
+A SIGCONT or SIGSTOP stops a traced thread.  If that thread runs CRIU's parasite code, CRIU assumes a crash and exits at
+once.  The parasite then cleans up by itself, but first it replies to the last command, and without a reader the process
+would die of SIGPIPE.  So CRIU's sockets and pipes are kept open until the parasite has closed its ends.
 Source: sigchld_handler in CRIU's compel/src/lib/infect.c, parasite_daemon in compel/plugins/std/infect.c.
 """
 
@@ -19,25 +19,26 @@ from collections.abc import Iterator
 from migrated.linux.syscalls import copy_descriptor
 from omprotocol.timeouts import scaled
 
-_CLEANING_S = scaled(2.0)
+_CLEANUP_TIMEOUT_S = scaled(2.0)
 
 
 @contextlib.contextmanager
 def heard_out(criu: int) -> Iterator[None]:
-    """The process `criu`, which is about to exit with an error, is to be let do so meanwhile.  The end blocks until its
-    code has left the dumped processes, for two seconds at most.
+    """Keep the sockets and pipes of process `criu` open while this block lets it exit with an error.
+
+    Leaving the block waits until the parasite has left the dumped processes, for two seconds at most.
     """
     with contextlib.ExitStack() as kept:
-        orders = []
+        command_sockets = []
         for fd in _channels(criu):
             kept.callback(os.close, fd)
             if stat.S_ISSOCK(os.fstat(fd).st_mode):
                 sock = kept.enter_context(socket.socket(fileno=os.dup(fd)))
-                if sock.type == socket.SOCK_SEQPACKET and _is_for_orders(sock):
-                    orders.append(sock)
+                if sock.type == socket.SOCK_SEQPACKET and _is_command_socket(sock):
+                    command_sockets.append(sock)
         yield
-        deadline = time.monotonic() + _CLEANING_S
-        for sock in orders:
+        deadline = time.monotonic() + _CLEANUP_TIMEOUT_S
+        for sock in command_sockets:
             sock.shutdown(socket.SHUT_WR)
             hangup = select.poll()
             hangup.register(sock, select.POLLHUP)
@@ -51,8 +52,8 @@ def _channels(criu: int) -> Iterator[int]:
                 yield copy_descriptor(criu, int(name))
 
 
-def _is_for_orders(sock: socket.socket) -> bool:
-    """Not one of the process's own, of which CRIU has copies, nor the one at which it listens."""
+def _is_command_socket(sock: socket.socket) -> bool:
+    """Whether it leads to a parasite, and is neither CRIU's listener nor a copy of a socket of the dumped process."""
     name = sock.getsockname()
-    is_crius = isinstance(name, bytes) and name.startswith(b"\0/crtools-pr-")
-    return is_crius and not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+    is_parasite = isinstance(name, bytes) and name.startswith(b"\0/crtools-pr-")
+    return is_parasite and not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)

@@ -1,7 +1,8 @@
-"""A leader of a session takes its terminal before CRIU makes its children, who can only inherit that.
+"""Make a restored session leader acquire its controlling terminal before CRIU forks its children.
 
-CRIU has no such step, and traces the leader itself.  So the worker's private copy of setsid(3) is replaced by one that
-takes the terminal, too; the leader is forked from the worker.  For other leaders of the tree that is a call in vain.
+Children can only inherit a controlling terminal.  CRIU has no such step, and is itself the leader's tracer.  So the
+worker's private copy of setsid(3) is patched to acquire the terminal too; the leader is forked from the worker.  For
+other session leaders in the tree the extra ioctl fails harmlessly.
 Sources: restore_sid in criu/cr-restore.c; sysdeps/unix/syscall-template.S of the GNU C library; ioctl_tty(2).
 """
 
@@ -14,12 +15,12 @@ import struct
 import termios
 
 _SETSID = re.compile(rb"\xb8\x70\0\0\0\x0f\x05\x48\x3d\x01\xf0\xff\xff\x73\x01\xc3\x48\x8b\x0d.{13}\xc3", re.DOTALL)
-"""The call, and 17 bytes that set errno, for which CRIU has no use."""
+"""glibc's setsid: the system call, and 17 bytes that set errno, which CRIU does not need."""
 _LIBRARY = re.compile(rb"^(\w+)-(\w+) r-xp .*/libc[.-]", re.MULTILINE)
 
 
 def take_with_session(worker: int, terminal_fd: int) -> None:
-    """Change the worker, which waits for us and has that descriptor.  Raises OSError."""
+    """Patch the worker, which must be waiting in a notification and have `terminal_fd` open.  Raises OSError."""
     with open(f"/proc/{worker}/maps", "rb") as maps, open(f"/proc/{worker}/mem", "r+b", buffering=0) as memory:
         for limits in _LIBRARY.findall(maps.read()):
             start, end = (int(limit, 16) for limit in limits)

@@ -1,13 +1,12 @@
-"""Dump a process tree with libcriu, in a process of its own.
+"""Dump a process tree with libcriu in a helper process, and correct the images.
 
-Each dump has a helper (see standby) with a `criu swrk` below it. Neither is ever killed by us: CRIU bounds the
-freezing by its timeout, and a page stream whose other end closes ends the dump with an error. A failed dump leaves
-the target as it was.
+Each dump has a helper (prefork.py) with a `criu swrk` as its child.  Neither is ever killed: CRIU's timeout bounds the
+freezing, and closing the far end of the page stream ends the dump with an error.  A failed dump leaves the target as it
+was.
 
-Pages: with `page_server_fd` (a connected AF_UNIX stream socketpair's end) all memory goes into that socket
-as CRIU's page server protocol, which asks and answers, so relay both directions; nothing of it touches the
-images directory. With `leave_memory` as well it is CRIU that would answer requests for memory there: nobody asks,
-and the dump is over when the far end is closed.
+With `page_server_fd`, one end of an AF_UNIX stream socketpair, all memory goes into that socket and none into the
+images directory.  CRIU's page server protocol has replies, so relay both directions.  With `leave_memory` as well, CRIU
+waits on the socket for page requests instead.  None is sent, and the dump ends when the far end is closed.
 """
 
 from __future__ import annotations
@@ -50,29 +49,30 @@ _DIED = {"ret": -1, "errno": 0, "function": "criu_local_dump"}
 
 
 class DumpRequest(msgspec.Struct, kw_only=True):
-    """What to dump and how. `pid` and all paths as the caller sees them; the caller and the target share
-    their mount, PID and network namespaces.
+    """What to dump and how.
+
+    `pid` and all paths are as the caller sees them; caller and target share their mount, PID and network namespaces.
     """
 
     pid: int
     images_dir: str  # must exist; on a tmpfs
     freeze_cgroup: str | None = None  # the frozen cgroup that holds the whole tree; it is left frozen
     leave_running: bool = True
-    external: list[str] = []  # "tty[rdev:dev]" (hex) and "unix[inode]", to be handed in again at the restore
-    parted_pipes: dict[int, int] = {}  # see `parted_pipes.py`
+    external: list[str] = []  # "tty[rdev:dev]" (hex) and "unix[inode]", to be passed in again at the restore
+    parted_pipes: dict[int, int] = {}  # see images/split_pipes.py
     page_server_fd: int | None = None
-    leave_memory: bool = False  # private anonymous memory stays in the process: see pagemap
-    hold_fds: list[int] = []  # kept open by the helper for as long as it may touch the target: a lock, say
+    leave_memory: bool = False  # private anonymous memory stays in the process: see images/pagemap.py
+    hold_fds: list[int] = []  # kept open by the helper while it may touch the target, e.g. a lock
     ghost_limit_bytes: int = DEFAULT_GHOST_LIMIT_BYTES
     link_remap: bool = True
     file_locks: bool = True
     shell_job: bool = True
-    connections: bool = False  # take TCP connections along; else they are not touched: `connections.py`
-    system_v: bool = False  # take System V objects of the target's namespace along, which is also the caller's
-    system_v_shown: dict[str, list[int]] | None = None  # only these: see `questions.py`
+    connections: bool = False  # dump TCP connections; otherwise they are not touched: see images/tcp.py
+    system_v: bool = False  # dump the System V objects of the target's IPC namespace, which is also the caller's
+    system_v_shown: dict[str, list[int]] | None = None  # only these: see syscall_overrides.py
     timeout_s: int = 10  # CRIU's own: for freezing and collecting the tasks
     log_file: str = "dump.log"  # in images_dir
-    log_level: int = 1  # errors: every line costs a write
+    log_level: int = 1  # errors only: every line costs a write
 
 
 class DumpOutcome(msgspec.Struct, kw_only=True):
@@ -83,7 +83,7 @@ class DumpOutcome(msgspec.Struct, kw_only=True):
 
 
 class RunningDump:
-    """A dump under way: poll `result_fd` for readability, then `collect`."""
+    """A dump in progress: wait until `result_fd` is readable, then call `collect`."""
 
     def __init__(self, request: DumpRequest, helper: Standby) -> None:
         self.request = request
@@ -94,7 +94,7 @@ class RunningDump:
         helper.order(msgspec.json.encode(request), [*_stream(request), *request.hold_fds])
 
     def collect(self) -> DumpOutcome:
-        """Wait for the end. CriuError when the dump failed: the target is then as it was before."""
+        """Wait for the dump and correct its images.  On CriuError the target is as it was before."""
         raw = self._helper.answer()
         result: dict[str, Any] = json.loads(raw) if raw else dict(_DIED)
         if result["ret"] >= 0:
@@ -103,7 +103,7 @@ class RunningDump:
             else:
                 open_connections(self.request.images_dir)
             part_pipes(self.request.images_dir, self.request.parted_pipes)
-            forget_peers(self.request.images_dir, _outer_inodes(self.request.external))
+            forget_peers(self.request.images_dir, _external_inodes(self.request.external))
             forget_sizes(self.request.images_dir)
             use_other_names(self.request.images_dir)
             number_ghosts(self.request.images_dir)
@@ -123,7 +123,7 @@ class RunningDump:
 
 
 def dump_helper(place: CriuPlace, fork: Callable[[], int] = os.fork) -> Standby:
-    """The process for one dump, to be used or dismissed; the kernel-feature cache must be in place."""
+    """Fork the helper for one dump; use it or dismiss it.  The kernel feature cache (kdat.py) must exist."""
     libcriu.load(place.library)
 
     def dump(order: bytes, fds: list[int]) -> bytes:
@@ -137,23 +137,23 @@ def dump_helper(place: CriuPlace, fork: Callable[[], int] = os.fork) -> Standby:
 
 
 def local_helper() -> Standby:
-    """The same with this machine's CRIU.  MosixError when there is none."""
+    """Like `dump_helper`, with this node's CRIU.  Raises MosixError if there is none."""
     place = find_criu()
     ensure_kdat(place)
     return dump_helper(place)
 
 
 def run_dump(request: DumpRequest, helper: Standby | None = None) -> DumpOutcome:
-    """Dump and wait for it. Blocks; CriuError when it failed, MosixError when there is no CRIU."""
+    """Dump and block until done.  Raises CriuError if that fails, MosixError if there is no CRIU."""
     return RunningDump(request, helper or local_helper()).collect()
 
 
 def start_dump(request: DumpRequest, place: CriuPlace, fork: Callable[[], int] = os.fork) -> RunningDump:
-    """Begin a dump; the kernel-feature cache must be in place. Returns at once."""
+    """Start a dump and return at once.  The kernel feature cache (kdat.py) must exist."""
     return RunningDump(request, dump_helper(place, fork))
 
 
-def _outer_inodes(external: list[str]) -> set[int]:
+def _external_inodes(external: list[str]) -> set[int]:
     return {int(key[5:-1]) for key in external if key.startswith("unix[")}
 
 
@@ -164,8 +164,8 @@ def _stream(request: DumpRequest) -> list[int]:
 def _dump_here(request: DumpRequest, place: CriuPlace) -> dict[str, object]:
     try:
         images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
-        empty = find_empty_packets(_family_of(request.pid), _outer_inodes(request.external))
-        with _told_all(request):
+        empty = find_empty_packets(_process_tree(request.pid), _external_inodes(request.external))
+        with _criu_access(request):
             result = _run_worker(request, place, images_fd)
         add_empty_packets(request.images_dir, empty)
         return {"ret": result}
@@ -175,8 +175,8 @@ def _dump_here(request: DumpRequest, place: CriuPlace) -> dict[str, object]:
         return {"ret": -1, "errno": error.errno or 0, "function": "dump", "message": str(error)}
 
 
-def _family_of(pid: int) -> list[int]:
-    """Nobody when it has ended, which CRIU says."""
+def _process_tree(pid: int) -> list[int]:
+    """`pid` and its descendants.  Empty if it has exited, which CRIU then reports."""
     with contextlib.suppress(ProcessVanished):
         return [pid, *descendants(pid)]
     return []
@@ -184,10 +184,10 @@ def _family_of(pid: int) -> list[int]:
 
 def _run_worker(request: DumpRequest, place: CriuPlace, images_fd: int) -> int:
     if request.system_v:
-        syscalls.unshare(syscalls.CLONE_NEWIPC)  # CRIU dumps a namespace that is not its own
+        syscalls.unshare(syscalls.CLONE_NEWIPC)  # CRIU dumps a namespace only if it is not its own
     ours, theirs = worker_socketpair()
     inherit = _stream(request)
-    # By default it reads each open file for a build id, also one whose user may no longer read it.
+    # By default CRIU reads each open file for a build id, even one that the user may no longer read.
     options = ["--file-validation", "filesize"]
     if request.page_server_fd is not None:
         use = "--lazy-pages" if request.leave_memory else "--page-server"
@@ -195,7 +195,7 @@ def _run_worker(request: DumpRequest, place: CriuPlace, images_fd: int) -> int:
     worker = start_worker(place, theirs, inherit, options)
     theirs.close()
     if request.page_server_fd is not None:
-        os.close(request.page_server_fd)  # else the far end never sees CRIU's death
+        os.close(request.page_server_fd)  # otherwise the far end never sees CRIU's death
     try:
         with libcriu.Request(libcriu.load(place.library), ours.detach()) as call:
             _set_options(call, request, images_fd)
@@ -205,8 +205,11 @@ def _run_worker(request: DumpRequest, place: CriuPlace, images_fd: int) -> int:
 
 
 @contextlib.contextmanager
-def _told_all(request: DumpRequest) -> Iterator[None]:
-    """See that CRIU is told what it must know, and nothing of what is not to travel."""
+def _criu_access(request: DumpRequest) -> Iterator[None]:
+    """Let CRIU read the target's limits and seccomp state, and hide the System V objects that stay.
+
+    That takes syscall_overrides.py or, for a target with seccomp filters of its own, its real user and group ids.
+    """
     ids = restricted_ids((request.pid, *descendants(request.pid)))
     if ids is None:
         with answered_questions(request.system_v_shown):
@@ -216,7 +219,7 @@ def _told_all(request: DumpRequest) -> Iterator[None]:
         yield
         return
     if request.freeze_cgroup:
-        os.chmod(request.freeze_cgroup, 0o755)  # CRIU asks for it with access(2), by the real uid
+        os.chmod(request.freeze_cgroup, 0o755)  # CRIU checks it with access(2), which uses the real uid
     os.setresgid(ids[1], 0, 0)
     os.setresuid(ids[0], 0, 0)
     yield
@@ -234,9 +237,7 @@ def _set_options(call: libcriu.Request, request: DumpRequest, images_fd: int) ->
     call.call("set_ghost_limit", request.ghost_limit_bytes)
     call.call("set_timeout", request.timeout_s)
     call.call("set_manage_cgroups_mode", libcriu.CG_MODE_IGNORE)
-    call.call(
-        "set_network_lock", libcriu.NETWORK_LOCK_SKIP
-    )  # where connections travel, the caller holds up their packets
+    call.call("set_network_lock", libcriu.NETWORK_LOCK_SKIP)  # the caller holds back the packets of dumped connections
     call.call("set_tcp_skip_in_flight", True)
     call.call("set_tcp_established" if request.connections else "set_tcp_close", True)
     if request.freeze_cgroup:

@@ -1,7 +1,6 @@
-"""What CRIU said when it failed.
+"""CRIU's failures: the error type, and the reading of a CRIU log.
 
-Owns the error type and the reading of a CRIU log. Never hides the log: its error lines are the only thing
-that tells a user why a process cannot move.
+The log's error lines are always kept, because only they tell a user why a process cannot move.
 """
 
 from __future__ import annotations
@@ -26,15 +25,15 @@ PASSING_FAILURES = (
     "si_code=",
     NAME_CHANGED,
 )
-"""Parts of messages, also of other nodes: CRIU cannot copy the state a process is in, somebody was quicker to take
-the number of a terminal or a name, or has sent SIGCONT just then.  At another moment it works.
+"""Substrings of error messages, also from other nodes, that mark a failure as transient.
+
+CRIU cannot dump the state that the process was in just then, another process took a terminal number or a name first,
+or a SIGCONT arrived at that moment.
 """
 
 
 class CriuError(MosixError):
-    """A failed CRIU call: `function`, its return value, the errno CRIU gave (0: none) and the log's error
-    lines.
-    """
+    """A failed CRIU call: `function`, its return value, CRIU's errno (0 if none) and the log's error lines."""
 
     def __init__(self, function: str, ret: int, number: int, log_tail: list[str], message: str) -> None:
         super().__init__("criu-failed", message, EXIT_FAILED)
@@ -45,9 +44,7 @@ class CriuError(MosixError):
 
 
 def failure(what: str, function: str, ret: int, number: int, log_tail: list[str]) -> CriuError:
-    """The error for `what` ("dump process 7"), with the most telling line of the log or the name of the
-    errno.
-    """
+    """The error for `what` ("dump process 7").  Its reason comes from the log or, failing that, from the errno."""
     if log_tail:
         reason = plain_reason(log_tail)
     elif number:
@@ -58,7 +55,7 @@ def failure(what: str, function: str, ret: int, number: int, log_tail: list[str]
 
 
 def plain_reason(log_tail: list[str]) -> str:
-    """The first error line without its time and place in CRIU's source; "" when there is none."""
+    """The reason for a user: a known error reworded, else the first line without time and source position, or ""."""
     if any("unsupported stop signal" in line for line in log_tail):
         return WANTS_TERMINAL
     for line in log_tail:
@@ -66,15 +63,13 @@ def plain_reason(log_tail: list[str]) -> str:
             return f"it uses {ghost[1]}, which is deleted and with {int(ghost[2]) >> 20} MB too large to be copied"
         if unknown := re.search(r"Can't lookup mount=\d+ for fd=(\d+)", line):
             return f"descriptor {unknown[1]} {NOT_MOUNTED}"
-        if "Unaccessible path opened" in line:  # its own look has put the guest's kernel right
+        if "Unaccessible path opened" in line:  # CRIU's lookup has refreshed the host's cached name
             return f"one of its files {NAME_CHANGED}"
     return re.sub(r"^(\([\d.]+\)\s+)?(\d+: )?Error \([^)]*\): ", "", log_tail[0]) if log_tail else ""
 
 
 def log_tail(log_path: str) -> list[str]:
-    """The lines of a CRIU log that name an error, oldest first, at most LOG_TAIL_LINES; [] when there is no
-    log.
-    """
+    """The error lines of a CRIU log, oldest first, at most LOG_TAIL_LINES.  Empty if there is no log."""
     try:
         with open(log_path, "rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - _LOG_TAIL_BYTES))

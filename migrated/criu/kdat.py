@@ -1,8 +1,8 @@
 """CRIU's cache of kernel features, `/run/criu.kdat`.
 
-Probing the kernel takes CRIU longer than a small dump, so the cache must be there first. CRIU writes it only when
-/run is a tmpfs; where it is not, the cache is made in a private mount namespace and put in place from there. A cache
-older than the last boot or the CRIU binary is made again. Blocks up to a second.
+Probing the kernel takes CRIU longer than a small dump, so the cache must exist beforehand. CRIU writes it only when
+/run is a tmpfs; where it is not, the cache is built in a private mount namespace and copied from there. A cache
+older than the last boot or the CRIU binary is rebuilt. Blocks for up to a second.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ KDAT_PATH = "/run/criu.kdat"
 
 
 def ensure_kdat(place: CriuPlace) -> None:
-    """See that a cache for this kernel and this CRIU is at KDAT_PATH. Needs real root;
-    MosixError("no-criu") if not even CRIU as root can make one.
+    """Ensure that KDAT_PATH holds a cache for this kernel and this CRIU.
+
+    Needs real root.  Raises MosixError("no-criu") if CRIU cannot build one.
     """
     if not _usable(place):
         _store(_probe(place))

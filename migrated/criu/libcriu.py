@@ -1,9 +1,8 @@
-"""libcriu by ctypes: one table of signatures, one of error conventions, one loader.
+"""ctypes bindings for libcriu.
 
-Only for short-lived processes: libcriu keeps process-global state and blocks. It is told its worker by a
-descriptor (`criu_local_set_service_fd`), never to start one itself, because its own fork gives no way to
-choose the loader, the PID and the configuration of the worker. Loaded by absolute path, once per process
-and library.
+Only for short-lived processes: libcriu keeps process-global state and blocks.  It is always given a running worker
+(`criu_local_set_service_fd`), because its own fork offers no choice of the worker's loader, PID and configuration.
+The library is loaded by absolute path, once per process.
 """
 
 from __future__ import annotations
@@ -95,9 +94,7 @@ def load(path: str) -> ctypes.CDLL:
 
 
 class Request:
-    """One set of options and the call made with it. Use as a context manager; CriuError from every failing
-    call.
-    """
+    """One set of options and the call made with it; a context manager.  Every failing call raises CriuError."""
 
     def __init__(self, library: ctypes.CDLL, service_fd: int) -> None:
         """`service_fd`: this end of the socketpair whose other end a `criu swrk` has. The call closes it."""
@@ -121,18 +118,14 @@ class Request:
         return int(result) if result is not None else 0
 
     def perform(self, name: str) -> int:
-        """criu_local_<name>: the operation itself, once, with all options set. Blocks until CRIU has
-        answered.
-        """
+        """Run the operation criu_local_<name>, once, after all options are set.  Blocks until CRIU answers."""
         # Only now: with a service descriptor set libcriu refuses inherited descriptors
         # (criu_local_add_inherit_fd).
         self._library.criu_local_set_service_fd(self._handle, self._service_fd)
         return self.call(name)
 
     def on_notify(self, callback: Callable[[str, int], int]) -> None:
-        """Have `callback(stage, pid)` called at each stage; anything but 0 makes CRIU give up and undo its
-        work.
-        """
+        """Have `callback(stage, pid)` called at each stage.  A result other than 0 makes CRIU abort and clean up."""
 
         def trampoline(stage: bytes | None, argument: Any) -> int:
             try:

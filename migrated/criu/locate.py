@@ -1,9 +1,9 @@
-"""Which CRIU is used on this node.
+"""Find the CRIU that this node uses.
 
-Looks in OPENMOSIX_CRIU_DIR, in this installation's own directory, in those of other kinds of installation, and
-then for the system's own, and takes the first that is complete and at least 4.1. A directory of ours holds
-bin/criu and lib/libcriu.so.2. Always absolute paths: neither the binary nor the library is searched for by the
-loader. Blocks for one `criu --version`.
+The first complete one of version 4.1 or later is taken, from: OPENMOSIX_CRIU_DIR, this installation's directory, those
+of other kinds of installation, the system.  Each of these directories holds bin/criu and lib/libcriu.so.2; the system's
+is searched for in the usual places.  The resulting paths are absolute, so the loader searches for neither.  Blocks for
+`criu --version`.
 """
 
 from __future__ import annotations
@@ -34,26 +34,24 @@ _SYSTEM_LIBRARIES = (
 
 @dataclass(frozen=True)
 class CriuPlace:
-    """A usable CRIU. `loader` is what must stand before the binary on a command line (the jail's own
-    ld.so).
-    """
+    """A usable CRIU.  `loader` precedes the binary on a command line (the jail's own ld.so)."""
 
     binary: str
     library: str
     version: tuple[int, ...]
     loader: tuple[str, ...] = ()
-    plugins: str | None = None  # where CRIU looks for plug-ins; None: where it was built to look
+    plugins: str | None = None  # where CRIU looks for plug-ins; None: its built-in default
 
     def command(self, *arguments: str) -> list[str]:
-        """The command line; the node's configuration files of CRIU are never read."""
+        """The command line; CRIU's configuration files on the node are never read."""
         return [*self.loader, self.binary, "--no-default-config", *arguments]
 
     def environment(self) -> dict[str, str]:
-        """The environment CRIU runs with: nothing of ours can turn into one of its options."""
+        """CRIU's environment.  Nothing is inherited, so that no variable can act as an option."""
         environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
             "LC_ALL": "C",
-            "GNUTLS_SYSTEM_PRIORITY_FILE": "/dev/null",  # it is linked, not used, and would read this from home
+            "GNUTLS_SYSTEM_PRIORITY_FILE": "/dev/null",  # GnuTLS is linked but unused; it would read this from home
         }
         if self.plugins is not None:
             environment["CRIU_LIBS_DIR"] = self.plugins
@@ -62,29 +60,29 @@ class CriuPlace:
 
 @functools.lru_cache(maxsize=1)
 def find_criu() -> CriuPlace:
-    """The CRIU of this node. MosixError("no-criu") with what was looked at when there is none that will do."""
-    looked: list[str] = []
+    """The CRIU of this node.  If none is usable, raises MosixError("no-criu") with the paths that were tried."""
+    tried: list[str] = []
     for binary, library in _candidates():
         if not os.access(binary, os.X_OK):
-            looked.append(f"{binary}: not there")
+            tried.append(f"{binary}: not there")
         elif not library.exists():
-            looked.append(f"{library}: not there")
+            tried.append(f"{library}: not there")
         else:
             version = _version_of(binary)
             if version >= MINIMUM_VERSION:
                 return CriuPlace(str(binary), str(library), version)
-            looked.append(f"{binary}: version {'.'.join(map(str, version)) or 'unknown'}, 4.1 or newer is needed")
+            tried.append(f"{binary}: version {'.'.join(map(str, version)) or 'unknown'}, 4.1 or newer is needed")
     setup = Path(sysconfig.get_path("scripts")) / "omsetup"
     raise MosixError(
         "no-criu",
         f"No usable CRIU on this node, so nothing can migrate. Run {setup} as root, then restart omdiscd "
-        f"({'; '.join(looked)}).",
+        f"({'; '.join(tried)}).",
         EXIT_FAILED,
     )
 
 
 def own_directory() -> Path:
-    """Where set-up puts the CRIU of this installation: a checkout, `make install` or a package, or pip."""
+    """Where setup puts CRIU for this kind of installation: a checkout, `make install` or a package, or pip."""
     environment = Path(sys.prefix)
     if (_SOURCE_ROOT / "setup" / "criu.sh").exists():
         return _SOURCE_ROOT / ".criu"

@@ -1,8 +1,8 @@
 """CRIU's page server, fed from a connected socket.
 
 The receiving end of a streamed dump: writes pages-*.img and pagemap-*.img into the images directory (a
-tmpfs) while the rest of the images comes another way. libcriu has no call for it, so the binary is run. It
-ends by itself when the dump is complete, and with an error when the stream ends early.
+tmpfs) while the other images arrive separately. libcriu has no call for it, so the binary is run. It
+exits when the dump is complete, and with an error when the stream ends early.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _LOG_FILE = "page-server.log"
 
 
 class RunningPageServer:
-    """A page server under way."""
+    """A running page server."""
 
     def __init__(self, images_dir: str, process: subprocess.Popen[bytes]) -> None:
         self.images_dir = images_dir
@@ -29,9 +29,7 @@ class RunningPageServer:
         return self._process.pid
 
     def wait(self, timeout_s: float) -> None:
-        """Wait until all pages are in the images directory. CriuError when they are not; on timeout it is
-        ended.
-        """
+        """Wait until all pages are in the images directory.  Raises CriuError otherwise; a timeout kills it."""
         try:
             status = self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
@@ -42,16 +40,14 @@ class RunningPageServer:
             raise failure("receive the memory of a process", "page-server", status, 0, tail)
 
     def stop(self) -> None:
-        """End it at once; nobody's process depends on it. Idempotent."""
+        """Kill it; no user's process depends on it.  Idempotent."""
         if self._process.poll() is None:
             self._process.kill()
             self._process.wait()
 
 
 def start_page_server(images_dir: str, stream_fd: int, place: CriuPlace | None = None) -> RunningPageServer:
-    """Start one on `stream_fd` (a connected AF_UNIX stream socket). The caller closes its copy of it
-    afterwards.
-    """
+    """Start one on `stream_fd`, a connected AF_UNIX stream socket, which the caller closes afterwards."""
     place = place or find_criu()
     argv = place.command("page-server", "--ps-socket", str(stream_fd), "-D", images_dir, "-o", _LOG_FILE, "-v2")
     process = subprocess.Popen(

@@ -1,8 +1,8 @@
-"""A process that is forked before it is known what it is to do, and that its parent's end does not cut short.
+"""A helper process that is forked before its request is known, and that outlives its parent once it has one.
 
-To fork an interpreter takes it and its child some 10 ms, for each page that they touch afterwards is copied: that is
-better spent before a process is frozen.  The helper has a session of its own and none of its parent's descriptors but
-those that come with its order.  Without an order it ends when the parent has closed its end, or has died.
+Forking an interpreter costs parent and child about 10 ms, because each page that they touch afterwards is copied.  That
+time is better spent before the target process is frozen.  The helper has its own session, and none of its parent's
+descriptors except those sent with the request.  Without a request it exits when the parent closes its socket or dies.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _MORE, _LAST = b"+", b"."
 
 
 class Standby:
-    """`job` is called in the child with the order and its descriptors, and returns the answer.  Raises OSError."""
+    """The helper calls `job` with the request and its descriptors; the result is the answer.  Raises OSError."""
 
     def __init__(self, job: Callable[[bytes, list[int]], bytes], fork: Callable[[], int] = os.fork) -> None:
         self._sock, theirs = socket.socketpair()
@@ -35,15 +35,15 @@ class Standby:
                     status = 0
                 finally:
                     os._exit(status)
-        self._is_ordered = False
+        self._has_request = False
 
     def fileno(self) -> int:
-        """Readable when there is an answer, or never will be."""
+        """Becomes readable when the helper has answered or died."""
         return self._sock.fileno()
 
     def order(self, order: bytes, fds: Sequence[int]) -> None:
-        """Once.  The descriptors stay the caller's, too.  That the helper has died shows in its `answer`."""
-        self._is_ordered = True
+        """Send the one request.  The caller keeps its descriptors.  A dead helper shows in `answer`."""
+        self._has_request = True
         with contextlib.suppress(ConnectionError):
             for start in range(0, len(fds), DESCRIPTOR_LIMIT):
                 socket.send_fds(self._sock, [_MORE], fds[start : start + DESCRIPTOR_LIMIT])
@@ -51,22 +51,22 @@ class Standby:
             self._sock.shutdown(socket.SHUT_WR)
 
     def answer(self) -> bytes:
-        """Wait for its end; empty when it has died."""
+        """Wait for the helper to exit, and return its answer; empty if it died."""
         with self._sock:
-            answer = _rest_of(self._sock)
-        with contextlib.suppress(ChildProcessError):  # a caller that reaps everything was faster
+            answer = _read_to_end(self._sock)
+        with contextlib.suppress(ChildProcessError):  # a caller that reaps all children was faster
             os.waitpid(self.pid, 0)
         return answer
 
     def dismiss(self) -> None:
-        """Have it end, and wait for that, unless it has an order.  Idempotent."""
-        if not self._is_ordered:
+        """Make the helper exit and wait for it, unless it has a request.  Idempotent."""
+        if not self._has_request:
             self.order(b"", ())
             self.answer()
 
 
 def _serve(parent: socket.socket, job: Callable[[bytes, list[int]], bytes]) -> None:
-    # A copy of any descriptor of the parent's here, the far end of a stream above all, would keep that open.
+    # An inherited descriptor, above all the far end of a stream, would keep its file open.
     syscalls.close_descriptors_except({0, 1, 2, parent.fileno()})
     os.setsid()
     for signo in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -74,16 +74,16 @@ def _serve(parent: socket.socket, job: Callable[[bytes, list[int]], bytes]) -> N
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     fds: list[int] = []
-    word = _MORE
-    while word == _MORE:
-        word, some, _, _ = socket.recv_fds(parent, 1, DESCRIPTOR_LIMIT)
+    marker = _MORE
+    while marker == _MORE:
+        marker, some, _, _ = socket.recv_fds(parent, 1, DESCRIPTOR_LIMIT)
         fds += some
-    if order := _rest_of(parent):
+    if order := _read_to_end(parent):
         parent.sendall(job(order, fds))
 
 
-def _rest_of(sock: socket.socket) -> bytes:
+def _read_to_end(sock: socket.socket) -> bytes:
     try:
         return b"".join(iter(lambda: sock.recv(_PART_BYTES), b""))
-    except ConnectionResetError:  # it has died without reading
+    except ConnectionResetError:  # the peer died without reading
         return b""

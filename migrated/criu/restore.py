@@ -1,14 +1,12 @@
-"""Restore a process tree inside the jail, up to a gate.
+"""Restore a process tree inside the jail, and hold it at a barrier before it runs.
 
-`start_restore` forks two children of its caller: the `criu swrk` (the restored root becomes its sibling,
-that is the caller's own child) and a driver that makes the libcriu call and stands in CRIU's notifications.
-At `post-restore` the copy is complete and has not run one instruction; the driver says "gate" and waits.
-Only the answer GO lets it run; anything else, an end of the socket included, makes CRIU kill what it has
-restored.
+`start_restore` forks two children.  The worker is a `criu swrk`; the restored root becomes its sibling, and so a child
+of the caller.  The driver makes the libcriu call and handles CRIU's notifications.  At `post-restore` the tree is
+complete and has not run one instruction: the driver sends "gate" and waits.  Only the answer GO lets the tree run.
+Anything else, including a closed socket, makes CRIU kill what it has restored.
 
-Driver to caller, JSON datagrams: {"at":"gate","pid":n,"helpers":[PIDs of the two]}, then
-{"at":"done","pid":n} or {"at":"failed","ret":n,"errno":n,"function":s}. Caller to driver: GO or REFUSE,
-once.
+Driver to caller, JSON datagrams: {"at":"gate","pid":n,"helpers":[worker, driver]}, then {"at":"done","pid":n} or
+{"at":"failed","ret":n,"errno":n,"function":s}.  Caller to driver: GO or REFUSE, once.
 """
 
 from __future__ import annotations
@@ -38,27 +36,25 @@ LOG_FILE = "restore.log"
 
 
 class RestoreRequest(msgspec.Struct, kw_only=True):
-    """What to restore. Paths and descriptors as the caller has them."""
+    """What to restore. Paths and descriptors are the caller's."""
 
     images_dir: str
-    keys: list[str] = []  # what the image calls it: "pipe:[7]", "tty[8803:17]", "socket:[9]", "home/u/file"
-    fds: list[int] = []  # the descriptor handed in for each key
+    keys: list[str] = []  # for --inherit-fd: "pipe:[7]", "tty[8803:17]", "socket:[9]", "home/u/file"
+    fds: list[int] = []  # the descriptor passed in for each key
     process_group: int | None = None  # joined by CRIU, and so by a root that does not lead its own group
     foreground_tty_fd: int | None = None  # its foreground group is set to the root's before anything runs
-    session_tty_fd: int | None = None  # taken by the root, which leads its session, before it has children
+    session_tty_fd: int | None = None  # acquired by the root, a session leader, before it forks
     foreground_pgid: int = 0
-    personality: int = 0  # of all of the tree, which no image gives back
+    personality: int = 0  # of the whole tree; CRIU does not restore it from the images
     freeze_dir: str | None = None  # the cgroup of the restored processes: they are left frozen before they run
     shell_job: bool = True
     file_locks: bool = True
-    clocks_ahead_ns: tuple[int, int] = (0, 0)  # see clocks.go_on
-    log_level: int = 1  # errors: every line costs a write
+    clocks_ahead_ns: tuple[int, int] = (0, 0)  # see images/clocks.py
+    log_level: int = 1  # errors only: every line costs a write
 
 
 class RunningRestore(msgspec.Struct):
-    """A restore under way: the two children, to be reaped by the caller, and this end of the driver's
-    socket.
-    """
+    """A restore in progress.  The caller reaps the two children."""
 
     worker_pid: int
     driver_pid: int
@@ -72,10 +68,12 @@ def start_restore(
     choose_pid: Callable[[], None] = lambda: None,
     started_by: Callable[[Callable[[], int]], int] = lambda start: start(),
 ) -> RunningRestore:
-    """Begin. `driver_end` is one end of a SEQPACKET socketpair, whose other end gets the messages; `choose_pid`
-    is called before each of the two, to keep clear of PIDs that are in the images; `started_by` is given what starts
-    the worker, and returns what that does: the guest inherits what it has done to the thread. The libcriu must have
-    been loaded before the root was changed.
+    """Start the restore.  libcriu must have been loaded before the root directory was changed.
+
+    `driver_end`: one end of a SEQPACKET socketpair; the driver's messages arrive at the other.
+    `choose_pid`: called before each of the two children is created, to avoid the PIDs in the images.
+    `started_by`: calls the function that starts the worker, and returns its result.  The guest inherits whatever it
+    has changed in the calling thread.
     """
     library = libcriu.load(place.library)
     images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
@@ -96,7 +94,7 @@ def start_restore(
     theirs.close()
     for fd in terminal:
         os.close(fd)
-        request = msgspec.structs.replace(request, session_tty_fd=fd)  # as the worker has it
+        request = msgspec.structs.replace(request, session_tty_fd=fd)  # the worker's number for it
     choose_pid()
     driver = os.fork()
     if driver == 0:
@@ -116,15 +114,15 @@ def _drive(
     images_fd: int,
     worker_pid: int,
 ) -> None:
-    # A handler of the caller's would interrupt libcriu, which then gives up. This process is in the guest's group
-    # and hears of a new window size, and SIGTTOU would keep it from giving the terminal away.
+    # An inherited signal handler would interrupt libcriu, which then fails.  This process is in the guest's process
+    # group and gets its SIGWINCH, and SIGTTOU would keep it from setting the terminal's foreground group.
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     keep = {0, 1, 2, service.fileno(), control.fileno()}
     if request.foreground_tty_fd is not None:
         keep.add(request.foreground_tty_fd)
-    syscalls.close_descriptors_except(keep)  # a copy here would keep a pipe of the guest's alive
+    syscalls.close_descriptors_except(keep)  # a copy here would keep a pipe of the guest open
 
-    def tell(message: dict[str, object]) -> None:
+    def report(message: dict[str, object]) -> None:
         try:
             control.send(json.dumps(message).encode())
         except OSError:
@@ -134,7 +132,7 @@ def _drive(
         if stage == "pre-restore" and request.session_tty_fd is not None:
             take_with_session(worker_pid, request.session_tty_fd)
         if stage == "post-restore":
-            tell({"at": "gate", "pid": pid, "helpers": [worker_pid, os.getpid()]})
+            report({"at": "gate", "pid": pid, "helpers": [worker_pid, os.getpid()]})
             return 0 if control.recv(16) == GO else -errno.ECANCELED
         if stage == "pre-resume" and request.foreground_tty_fd is not None:
             os.tcsetpgrp(request.foreground_tty_fd, request.foreground_pgid or os.getpgid(pid))
@@ -157,9 +155,9 @@ def _drive(
             call.on_notify(on_stage)
             go_on(request.images_dir, request.clocks_ahead_ns)
             pid = call.perform("restore")
-        tell({"at": "done", "pid": pid})
+        report({"at": "done", "pid": pid})
         os._exit(0)
     except CriuError as error:
-        tell({"at": "failed", "ret": error.ret, "errno": error.errno, "function": error.function})
+        report({"at": "failed", "ret": error.ret, "errno": error.errno, "function": error.function})
     except (OSError, ValueError) as error:
-        tell({"at": "failed", "ret": -1, "errno": getattr(error, "errno", 0) or 0, "function": str(error)})
+        report({"at": "failed", "ret": -1, "errno": getattr(error, "errno", 0) or 0, "function": str(error)})

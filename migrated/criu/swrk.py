@@ -1,8 +1,8 @@
-"""One `criu swrk` process and its configuration.
+"""Start a `criu swrk` process, the worker that serves one libcriu request.
 
-CRIU is always a worker on a socketpair of ours: never a service, never found through PATH, never with a
-configuration file of the machine. Options that libcriu has no setter for stand on its command line, which every
-CRIU from 4.1 on keeps beneath what a request sets (setup_opts_from_req in criu/cr-service.c).
+CRIU always runs as a worker on a socketpair: never as a service, never found through PATH, never with the node's
+configuration files.  Options for which libcriu has no setter go on its command line.  Since 4.1, CRIU keeps those
+unless the request overrides them (setup_opts_from_req in criu/cr-service.c).
 """
 
 from __future__ import annotations
@@ -20,8 +20,10 @@ _STDIO = (0, 1, 2)
 
 
 def worker_socketpair() -> tuple[socket.socket, socket.socket]:
-    """(ours, the worker's). CRIU opens /proc/<creator of the pair>/fd/<images_dir_fd>: make the pair in the
-    process that has the images directory open, and keep that process until the operation has begun.
+    """Return the caller's end and the worker's end.
+
+    CRIU opens /proc/<creator of the pair>/fd/<images_dir_fd>.  So call this in the process that has the images
+    directory open, and keep that process alive until the operation has begun.
     """
     return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
@@ -35,18 +37,19 @@ def start_worker(
     process_group: int | None = None,
     personality: int = 0,
 ) -> int:
-    """Start the worker, with `options` on its command line, as a direct child; returns its PID. It has its socket,
-    `inherit` and null stdio open, under the very same numbers, and nothing else. `process_group` is joined first (it
-    must be of this session); `personality` is what the restored processes inherit.
+    """Start the worker as a direct child, with `options` on its command line, and return its PID.
+
+    It inherits only its socket and `inherit`, under the same numbers; its standard streams are /dev/null.  It joins
+    `process_group`, which must be in this session.  The restored processes inherit `personality`.
     """
     argv = place.command(*options, "swrk", str(worker_end.fileno()))
     keep = {worker_end.fileno(), *inherit}
     for name in os.listdir("/proc/self/fd"):
-        with contextlib.suppress(OSError):  # that of the directory itself
+        with contextlib.suppress(OSError):  # the descriptor of the listing itself
             os.set_inheritable(int(name), int(name) <= _STDIO[-1])
     actions = [(os.POSIX_SPAWN_OPEN, fd, os.devnull, os.O_RDWR, 0) for fd in _STDIO if fd not in keep]
-    kept = [(os.POSIX_SPAWN_DUP2, fd, fd) for fd in keep]  # a copy onto itself is inherited
-    # Not by a fork: that would copy the tables of all of the interpreter's memory for nothing.
+    kept = [(os.POSIX_SPAWN_DUP2, fd, fd) for fd in keep]  # dup2 onto itself clears close-on-exec
+    # Not fork(), which would needlessly copy the interpreter's page tables.
     spawn = os.posix_spawn if process_group is None else partial(os.posix_spawn, setpgroup=process_group)
     own = syscalls.set_personality(personality) if personality else 0
     try:
