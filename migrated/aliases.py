@@ -220,6 +220,26 @@ MODULES: dict[str, str] = {
 
 NAMES: dict[str, dict[str, str]] = {
     "criu.error": {"NAME_CHANGED": "core.refusals.NAME_CHANGED"},
+    "criu.images": {
+        "HEADER_BYTES": "images.image.HEADER_BYTES",
+        "entries": "images.legacy.entries",
+        "fields": "images.legacy.fields",
+        "filter_entries": "images.legacy.filter_entries",
+        "filtered": "images.legacy.filtered",
+        "first_entry": "images.legacy.first_entry",
+        "forget_terminal_session": "images.external_tty.forget_terminal_session",
+        "images_of": "images.image.images_of",
+        "numbers_of": "images.legacy.numbers_of",
+        "read_entries": "images.legacy.read_entries",
+        "read_varint": "images.legacy.read_varint",
+        "replace_bytes": "images.legacy.replace_bytes",
+        "rewrite": "images.legacy.rewrite",
+        "rewrite_core": "images.legacy.rewrite_core",
+        "rewritten": "images.legacy.rewritten",
+        "set_varints": "images.legacy.set_varints",
+        "without_field": "images.legacy.without_field",
+        "write_varint": "images.legacy.write_varint",
+    },
     "deputy.event_kinds": {
         "COUNTER": "probe.fds.COUNTER",
         "SET": "probe.fds.SET",

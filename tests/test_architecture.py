@@ -29,7 +29,6 @@ PROC_PARSERS = {
 }
 """The one module that may read each of these files of /proc."""
 FILE_READERS = {"open", "Path", "read_proc", "read_text", "read_own_text", "read_of_threads"}
-NOT_CONVERTED = ("migrated.criu.", "migrated.images.")
 
 
 def module_files() -> list[Path]:
@@ -144,8 +143,7 @@ def test_no_folder_of_migrated_is_crowded() -> None:
 
 
 def migrated_sources() -> dict[str, str]:
-    paths = {module_name(path): path for path in (ROOT / "migrated").rglob("*.py")}
-    return {name: path.read_text() for name, path in paths.items() if not name.startswith(NOT_CONVERTED)}
+    return {module_name(path): path.read_text() for path in (ROOT / "migrated").rglob("*.py")}
 
 
 def proc_files_named(tree: ast.AST) -> set[str]:

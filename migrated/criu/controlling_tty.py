@@ -14,16 +14,18 @@ import re
 import struct
 import termios
 
+from migrated.probe.maps import maps_lines
+
 _SETSID = re.compile(rb"\xb8\x70\0\0\0\x0f\x05\x48\x3d\x01\xf0\xff\xff\x73\x01\xc3\x48\x8b\x0d.{13}\xc3", re.DOTALL)
 """glibc's setsid: the system call, and 17 bytes that set errno, which CRIU does not need."""
-_LIBRARY = re.compile(rb"^(\w+)-(\w+) r-xp .*/libc[.-]", re.MULTILINE)
+_LIBRARY = re.compile(r"/libc[.-]")
 
 
 def take_with_session(worker: int, terminal_fd: int) -> None:
     """Patch the worker, which must be waiting in a notification and have `terminal_fd` open.  Raises OSError."""
-    with open(f"/proc/{worker}/maps", "rb") as maps, open(f"/proc/{worker}/mem", "r+b", buffering=0) as memory:
-        for limits in _LIBRARY.findall(maps.read()):
-            start, end = (int(limit, 16) for limit in limits)
+    code = [line for line in maps_lines(worker, "/libc") if line.permissions == "r-xp" and _LIBRARY.search(line.name)]
+    with open(f"/proc/{worker}/mem", "r+b", buffering=0) as memory:
+        for start, end in (line.bounds for line in code):
             if found := _SETSID.search(os.pread(memory.fileno(), end - start, start)):
                 os.pwrite(memory.fileno(), _code(terminal_fd), start + found.start())
                 return

@@ -28,9 +28,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from migrated.core.errors import ProcessGone
 from migrated.criu.aborted_dump import heard_out
+from migrated.linux.libc import libc
 from migrated.linux.poll import readable
+from migrated.linux.procfs import status_fields
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
-from migrated.probe.status import read_of_threads
 from migrated.ptrace.fd_state import read_limits
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP = 317, 302, 101, 231
@@ -50,9 +51,6 @@ _Answer = tuple[int, int, int]  # result, error, flags
 _CONTINUE: _Answer = (0, 0, 1)
 _STATUS_BYTES = 256  # more than any struct shmid_ds, semid_ds, msqid_ds
 _COUNTS_BYTES = 32  # the part that struct shm_info, seminfo and msginfo have in common
-
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.syscall.restype = ctypes.c_long
 
 
 @contextlib.contextmanager
@@ -78,7 +76,7 @@ def _listener(instructions: list[tuple[int, int, int, int]]) -> int:
     code = b"".join(struct.pack("HBBI", *instruction) for instruction in instructions)
     held = ctypes.create_string_buffer(code, len(code))
     program = struct.pack("H6xQ", len(code) // 8, ctypes.addressof(held))
-    listener = _libc.syscall(_SYS_SECCOMP, _SET_MODE_FILTER, _NEW_LISTENER, program)
+    listener = libc.syscall(_SYS_SECCOMP, _SET_MODE_FILTER, _NEW_LISTENER, program)
     if listener < 0:
         number = ctypes.get_errno()
         raise OSError(number, f"a filter for CRIU's questions: {os.strerror(number)}")
@@ -88,11 +86,17 @@ def _listener(instructions: list[tuple[int, int, int, int]]) -> int:
 def restricted_ids(pids: Iterable[int]) -> tuple[int, int] | None:
     """The real user and group id of the first of these processes that has a seccomp filter of its own, if any."""
     for pid in pids:
-        for text in read_of_threads(pid, "status"):
-            status = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+        for status in _thread_statuses(pid):
             if int(status.get("Seccomp_filters", "0")) > FILTERS_OF_A_JAIL:
                 return int(status["Uid"].split()[0]), int(status["Gid"].split()[0])
     return None
+
+
+def _thread_statuses(pid: int) -> Iterator[dict[str, str]]:
+    with contextlib.suppress(OSError):  # the process has exited
+        for tid in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(OSError):  # the thread has exited
+                yield status_fields(f"{pid}/task/{tid}")
 
 
 def _filter(*, ipc: bool) -> list[tuple[int, int, int, int]]:
@@ -165,7 +169,7 @@ def _answer_ipc(caller: int, call: int, arguments: list[int], shown: Mapping[str
     command, status = arguments[at], ctypes.create_string_buffer(_STATUS_BYTES)
     if command not in (stat_command, stat_command + 1):
         return _CONTINUE
-    result = _libc.syscall(call, arguments[0], *[0] * (at - 1), command, status)
+    result = libc.syscall(call, arguments[0], *[0] * (at - 1), command, status)
     ids = shown.get(kind, ())
     if command == stat_command:
         return _CONTINUE if result in ids else (0, -errno.EINVAL, 0)

@@ -17,7 +17,7 @@ from typing import Any
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.guest.relays import GuestRelays
 from migrated.guest.syscall_dispatch import GuestCalls
-from migrated.images.codec import read_images
+from migrated.images.image import read_images
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import fork_child

@@ -13,7 +13,8 @@ from migrated.home.remote_session import clear_directory
 from migrated.home.send_memory import dump_leaving_memory, dump_with_memory
 from migrated.home.state import HomeState, Residence
 from migrated.home.stopped_tasks import after_dump, stopped_of
-from migrated.images.codec import is_stopped, pending_signals, read_images, signal_number
+from migrated.images.codec import is_stopped, pending_signals, signal_number
+from migrated.images.image import read_images
 from migrated.images.pagemap import Run
 from migrated.probe.same_files import list_files
 from migrated.ptrace.freezer import Freezer

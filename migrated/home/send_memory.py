@@ -17,7 +17,7 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.criu.dump import DumpRequest, run_dump
 from migrated.criu.prefork import Standby
 from migrated.home.state import HomeState, Residence
-from migrated.images.codec import images_of
+from migrated.images.image import images_of
 from migrated.images.pagemap import Run, take_memory_left, without
 from migrated.linux.fork_child import Child, fork_child
 from migrated.memory.stream import STREAMS, MemoryCut, keys_of, send_memory

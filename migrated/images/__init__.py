@@ -1,1 +1,1 @@
-"""CRIU's image files: the codec, and one file per correction."""
+"""CRIU's image files: reading and writing them (`image`, `messages`), and one module per correction."""

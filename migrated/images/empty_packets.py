@@ -1,8 +1,8 @@
-"""Empty packets in unix sockets that a family has with itself: CRIU takes the first for the end of the queue.
+"""Preserve empty packets in unix sockets within the dumped tree.  CRIU takes the first one for the end of the queue.
 
-Once we have looked at them the kernel shows CRIU only the others, and they are put between those in the image.  Of
-datagrams that begin with an empty one it takes none at all.
-Sources: dump_sk_queue in criu/sk-queue.c; images/sk-packet.proto, include/magic.h.
+Once they have been peeked at here, the kernel shows CRIU only the other packets, and the empty ones are inserted into
+the image afterwards.  If a queue of datagrams begins with an empty one, CRIU dumps none of it.
+Source: dump_sk_queue in CRIU's criu/sk-queue.c.
 """
 
 from __future__ import annotations
@@ -10,26 +10,24 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import struct
 from collections import defaultdict
 from collections.abc import Container, Iterable
 from pathlib import Path
 
-from migrated.images.codec import numbers_of, write_varint
 from migrated.images.external_unix import ids_by_inode
+from migrated.images.image import empty_image, frame, records
+from migrated.images.messages import SkPacketEntry
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_peek import look_into
 from migrated.probe.socket_state import copy_socket
 
 EmptyPackets = dict[int, list[bytes]]
-"""By the inode of each socket that has some, its whole queue."""
-_HEADER = struct.pack("<II", 0x54564319, 0x56264026)
-_SIZE = struct.Struct("<I")
-_SOCKET, _LENGTH = 1, 2
+"""The whole receive queue of each socket that holds an empty packet, by inode."""
+_IMAGE = "sk-queues.img"
 
 
 def find_empty_packets(family: Iterable[int], outer: Container[int]) -> EmptyPackets:
-    """Those of a frozen family, before the dump, but not in the sockets with the inodes `outer`."""
+    """Find them in the frozen processes `family` before the dump.  `outer`: the inodes of sockets to skip."""
     found = {}
     holders = {link: (pid, fd) for pid in family for link, fd in socket_links(pid).items()}
     for pid, fd in holders.values():
@@ -41,30 +39,18 @@ def find_empty_packets(family: Iterable[int], outer: Container[int]) -> EmptyPac
 
 
 def add_empty_packets(images_dir: str, empty: EmptyPackets) -> None:
-    """After the dump.  Raises ValueError, OSError."""
+    """Insert the packets that CRIU has missed, after the dump.  Raises ValueError, OSError."""
     if not empty:
         return
-    image = Path(images_dir, "sk-queues.img")
-    queues = _queues(image.read_bytes() if image.exists() else _HEADER)
-    for inode, number in ids_by_inode(images_dir).items():
+    path = Path(images_dir, _IMAGE)
+    queues: defaultdict[int, list[bytes]] = defaultdict(list)
+    for packet, data in records(_IMAGE, path.read_bytes() if path.exists() else b""):
+        queues[packet.id_for].append(frame(packet) + data)
+    for inode, socket_id in ids_by_inode(images_dir).items():
         if inode in empty:
-            dumped = queues[number]  # these have the descriptors that are passed
-            queues[number] = [dumped.pop(0) if data and dumped else _packet(number, data) for data in empty[inode]]
-    image.write_bytes(_HEADER + b"".join(packet for queue in queues.values() for packet in queue))
-
-
-def _packet(number: int, data: bytes) -> bytes:
-    entry = b"".join(map(write_varint, (_SOCKET << 3, number, _LENGTH << 3, len(data))))
-    return _SIZE.pack(len(entry)) + entry + data
-
-
-def _queues(raw: bytes) -> defaultdict[int, list[bytes]]:
-    """By the id of a socket, each entry with its size before it and its data behind."""
-    queues = defaultdict(list)
-    at = len(_HEADER)
-    while at < len(raw):
-        data_at = at + _SIZE.size + _SIZE.unpack_from(raw, at)[0]
-        numbers = numbers_of(raw[at + _SIZE.size : data_at])
-        queues[numbers[_SOCKET]].append(raw[at : data_at + numbers[_LENGTH]])
-        at = data_at + numbers[_LENGTH]
-    return queues
+            dumped = queues[socket_id]  # preferred, because only these list the descriptors in flight
+            queues[socket_id] = [
+                dumped.pop(0) if data and dumped else frame(SkPacketEntry(id_for=socket_id, length=len(data))) + data
+                for data in empty[inode]
+            ]
+    path.write_bytes(empty_image(_IMAGE) + b"".join(packet for queue in queues.values() for packet in queue))

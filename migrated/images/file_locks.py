@@ -1,34 +1,33 @@
-"""Locks on files in CRIU's images.
+"""File locks in the images.
 
-A guest's kernel does not know the locks that home keeps for it, so a dump over there misses them; they are added here,
-and the restore takes them again.  Field numbers and flags are those of criu 4.2.1, images/file-lock.proto.
+The kernel of a host does not know the locks that the home node holds for a guest, so a dump there misses them.  They
+are added here, and the restore takes them again.
 """
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable
 
 from migrated.core.file_locks import FLOCK, OPEN_FILE, POSIX, TO_THE_END, FileLock
-from migrated.images.codec import HEADER_BYTES, write_varint
+from migrated.images.image import HEADER_BYTES, empty_image, frame
+from migrated.images.messages import FileLockEntry
 
-_NAME = "filelocks.img"
-_HEADER = struct.pack("<II", 0x54564319, 0x54323616)
-_FLAGS = {POSIX: 1, FLOCK: 2, OPEN_FILE: 4}
+_IMAGE = "filelocks.img"
+_FLAGS = {POSIX: 1, FLOCK: 2, OPEN_FILE: 4}  # FL_POSIX, FL_FLOCK, FL_OFD in CRIU's criu/include/file-lock.h
 
 
 def with_file_locks(images: dict[str, bytes], locks: Iterable[FileLock]) -> dict[str, bytes]:
-    """The images and in them these locks, too."""
-    return images | {_NAME: images.get(_NAME, _HEADER) + b"".join(map(_entry, locks))}
+    """The images with these locks added."""
+    return images | {_IMAGE: images.get(_IMAGE, empty_image(_IMAGE)) + b"".join(map(_framed, locks))}
 
 
 def has_file_locks(images: dict[str, bytes]) -> bool:
     """Whether there is a lock in the images."""
-    return len(images.get(_NAME, b"")) > HEADER_BYTES
+    return len(images.get(_IMAGE, b"")) > HEADER_BYTES
 
 
-def _entry(lock: FileLock) -> bytes:
+def _framed(lock: FileLock) -> bytes:
     length = 0 if lock.end >= TO_THE_END else lock.end - lock.start + 1
-    values = (_FLAGS[lock.kind], lock.type, lock.pid, lock.fd, lock.start, length)
-    message = b"".join(bytes([number << 3]) + write_varint(value) for number, value in enumerate(values, 1))
-    return struct.pack("<I", len(message)) + message
+    return frame(
+        FileLockEntry(flag=_FLAGS[lock.kind], type=lock.type, pid=lock.pid, fd=lock.fd, start=lock.start, len=length)
+    )

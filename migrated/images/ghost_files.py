@@ -1,8 +1,7 @@
-"""Deleted files that are still open: where a restore makes them anew, for a moment, as NAME.cr.NUMBER.ghost.
+"""Ghost files: deleted files that are still open, whose contents CRIU copies into the images.
 
-That is beside where they were, with a number that no other process's has: two programs that use the same names, as the
-jobs of MPI do in /dev/shm, would take each other's away.  Works on images.  Field numbers are those of criu 4.2.1,
-images/{fdinfo,regfile,remap-file-path}.proto.
+A restore briefly recreates each as NAME.cr.ID.ghost in its old directory.  The id must be unique on the node: programs
+that use the same names, as MPI jobs do in /dev/shm, would otherwise remove each other's files.
 """
 
 from __future__ import annotations
@@ -11,165 +10,130 @@ import os
 import re
 import secrets
 import stat
-from functools import partial
 from pathlib import Path
 
-from migrated.images.codec import (
-    HEADER_BYTES,
-    entries,
-    fields,
-    filtered,
-    first_entry,
-    numbers_of,
-    read_entries,
-    replace_bytes,
-    rewrite,
-    set_varints,
-    tasks,
-)
+from migrated.images.codec import tasks
+from migrated.images.image import decode, decode_first, edit, edit_files, encode, read, read_first
+from migrated.images.messages import RemapType
 from migrated.images.open_files import regular_files
 
-_REMAPPED, _NUMBER, _KIND = 1, 2, 3
-_LINKED, _GHOST = 0, 1
-_FILE_REGULAR = 3
-_FILE_ID, _FLAGS, _NAME, _BUILD_ID = 1, 2, 6, 11
-_OWNER, _MODE, _INODE = 1, 3, 5
-_REMAPS = "remap-fpath.img"
-_NUMBER_BITS = 30
+REMAPS = "remap-fpath.img"
+"""The image that lists the open files whose name is gone."""
+_ID_BITS = 30
 _GHOST_DIRECTORY = re.compile(r"removed\.cr\.[0-9a-f]+\.ghost")
 
 
 def number_ghosts(images_dir: str) -> None:
-    """Give them numbers by chance.  Raises ValueError, OSError."""
-    directory = Path(images_dir)
+    """Give the ghost files random ids.  Raises ValueError, OSError."""
     new: dict[int, int] = {}  # a file that was opened several times has one image
-
-    def renumbered(entry: bytes) -> bytes:
-        numbers = numbers_of(entry)
-        if numbers.get(_KIND) != _GHOST:
-            return entry
-        old = numbers[_NUMBER]
-        if old not in new:
-            new[old] = secrets.randbits(_NUMBER_BITS) | 1 << _NUMBER_BITS
-            (directory / f"ghost-file-{old:x}.img").rename(directory / f"ghost-file-{new[old]:x}.img")
-        return set_varints(entry, {_NUMBER: new[old]})
-
-    rewrite(directory / _REMAPS, renumbered)
+    with edit(Path(images_dir, REMAPS)) as remaps:
+        for remap in remaps:
+            if remap.remap_type == RemapType.GHOST:
+                old = remap.remap_id
+                if old not in new:
+                    new[old] = secrets.randbits(_ID_BITS) | 1 << _ID_BITS
+                    Path(images_dir, _image_name(old)).rename(Path(images_dir, _image_name(new[old])))
+                remap.remap_id = new[old]
 
 
 def name_ghost_directories(images_dir: str) -> None:
-    """Give removed directories such names, too, in the nearest directory above them that is left.
+    """Give removed directories unique names too, in their nearest ancestor that still exists.
 
-    CRIU makes each under its old name, and removes that when the process has been told to run.  Should the name be
-    another directory's by then, it removes that, or fails, and the process is lost.  The processes of the images are
-    still there, under the numbers they have there.  Raises ValueError, OSError.
+    CRIU recreates each under its old name, and removes it after the process has been told to run.  If another directory
+    has that name by then, CRIU removes that one, or fails, and the process is lost.  The dumped processes must still
+    exist, under the PIDs in the images.  Raises ValueError, OSError.
     """
-    directory = Path(images_dir)
     ghosts = {
         file: ghost
-        for file, ghost in _ghosts(directory).items()
-        if stat.S_ISDIR(numbers_of(first_entry(directory / f"ghost-file-{ghost:x}.img"))[_MODE])
+        for file, ghost in _ghosts(images_dir).items()
+        if stat.S_ISDIR(read_first(Path(images_dir, _image_name(ghost))).mode)
     }
     if not ghosts:
         return
     root = b"/proc/%d/root" % tasks(images_dir)[0].pid
     names: dict[int, bytes] = {}
-
-    def named(ghost: int, old: bytes) -> bytes:
-        above = os.path.dirname(old)
-        while len(above) > 1 and not os.path.isdir(root + above):
-            above = os.path.dirname(above)
-        return names.setdefault(ghost, os.path.join(above, b"removed.cr.%x.ghost" % ghost))
-
-    def renamed(file: bytes) -> bytes:
-        ghost = ghosts.get(numbers_of(file)[_FILE_ID])
-        return file if ghost is None else replace_bytes(file, _NAME, partial(named, ghost))
-
-    rewrite(directory / "files.img", lambda entry: replace_bytes(entry, _FILE_REGULAR, renamed))
+    with edit_files(images_dir, "reg") as files:
+        for file in files:
+            if (ghost := ghosts.get(file.id)) is not None:
+                parent = os.path.dirname(file.name)
+                while len(parent) > 1 and not os.path.isdir(root + parent):
+                    parent = os.path.dirname(parent)
+                file.name = names.setdefault(ghost, os.path.join(parent, b"removed.cr.%x.ghost" % ghost))
 
 
 def ghost_directories(images: dict[str, bytes]) -> list[str]:
-    """Paths of those that a restore of these images makes, and leaves when it is cut off.  Raises ValueError."""
-    paths = (file.path for file in regular_files(images).values()) if _REMAPS in images else ()
+    """The directories that a restore of these images creates, and leaves if it is interrupted.  Raises ValueError."""
+    paths = (file.path for file in regular_files(images).values()) if REMAPS in images else ()
     return [path for path in paths if _GHOST_DIRECTORY.fullmatch(os.path.basename(path))]
 
 
 def shelter_ghosts(images_dir: str, uid: int) -> None:
-    """Have the restore make those beside the images that it cannot make, or should not, where they were: programs and
-    libraries, and what is not `uid`'s.  To be called before the restore.  Raises ValueError, OSError.
+    """Move ghost files into the images directory if the restore cannot or should not create them where they were.
 
-    These are mostly libraries of which a newer version has been installed.  What somebody writes to stays where it was,
-    since it may grow, unless its user could not make it there.  The caller has the root of the processes.
+    That applies to programs, libraries and files that `uid` does not own; most are libraries replaced by an upgrade.
+    A file that is open for writing may grow, so it stays unless the user could not create it there.  Call this before
+    the restore, with the same root directory as the processes.  Raises ValueError, OSError.
     """
-    directory = Path(images_dir)
-    if not (ghosts := _ghosts(directory)):
+    if not (ghosts := _ghosts(images_dir)):
         return
-    files = [file for entry in read_entries(str(directory / "files.img")) for file in _regular(entry)]
-    written = {ghosts.get(numbers[_FILE_ID]) for numbers in map(numbers_of, files) if numbers[_FLAGS] & os.O_ACCMODE}
-
-    def sheltered(file: bytes) -> bytes:
-        ghost = ghosts.get(numbers_of(file)[_FILE_ID])
-        if ghost is None:
-            return file
-        told = numbers_of(first_entry(directory / f"ghost-file-{ghost:x}.img"))
-        is_foreign = told[_OWNER] != uid or any(number == _BUILD_ID for number, _, _ in fields(file))
-        is_written = ghost in written
-        if (is_written or not is_foreign) and _can_be_made(file, told[_MODE], uid, is_written=is_written):
-            return file
-        place = directory / f"deleted-{ghost:x}"
-        place.mkdir(exist_ok=True)
-        return replace_bytes(file, _NAME, lambda name: os.path.join(os.fsencode(place), os.path.basename(name) or b"#"))
-
-    rewrite(directory / "files.img", lambda entry: replace_bytes(entry, _FILE_REGULAR, sheltered))
+    with edit_files(images_dir, "reg") as files:
+        written = {ghosts.get(file.id) for file in files if file.flags & os.O_ACCMODE}
+        for file in files:
+            if (ghost := ghosts.get(file.id)) is None:
+                continue
+            status = read_first(Path(images_dir, _image_name(ghost)))
+            is_foreign = status.uid != uid or bool(file.build_id)
+            is_written = ghost in written
+            if (is_written or not is_foreign) and _can_create(file.name, status.mode, uid, is_written=is_written):
+                continue
+            directory = Path(images_dir, f"deleted-{ghost:x}")
+            directory.mkdir(exist_ok=True)
+            file.name = os.path.join(os.fsencode(directory), os.path.basename(file.name) or b"#")
 
 
-def _can_be_made(file: bytes, mode: int, uid: int, *, is_written: bool) -> bool:
-    """Whether there is a chance that the user can make a ghost of this mode where `file` was, and open it."""
+def _can_create(name: bytes, mode: int, uid: int, *, is_written: bool) -> bool:
+    """Whether the user may be able to create a ghost file of this mode next to `name`, and open it."""
     if not stat.S_ISREG(mode):
         return True
-    name = next(value for number, _, value in fields(file) if number == _NAME and isinstance(value, bytes))
-    above = next(path for path in Path(os.fsdecode(name)).parents if os.path.lexists(path)).stat()
-    if name.endswith(b"/") or not stat.S_ISDIR(above.st_mode):  # the first was made by O_TMPFILE while away
+    parent = next(path for path in Path(os.fsdecode(name)).parents if os.path.lexists(path)).stat()
+    if name.endswith(b"/") or not stat.S_ISDIR(parent.st_mode):  # the former: created with O_TMPFILE on another node
         return False
-    may_write = above.st_mode & (stat.S_IWUSR if above.st_uid == uid else stat.S_IWGRP | stat.S_IWOTH)
+    may_write = parent.st_mode & (stat.S_IWUSR if parent.st_uid == uid else stat.S_IWGRP | stat.S_IWOTH)
     return not uid or bool(may_write and mode & stat.S_IRUSR and (mode & stat.S_IWUSR or not is_written))
 
 
 def without_ghost(images: dict[str, bytes], descriptions: set[int], inode: int) -> tuple[dict[str, bytes], set[int]]:
-    """The images without the copy of the deleted file of this inode number, and those of the open files `descriptions`
-    that were to be opened from it, or from a link to it.  Raises ValueError.
+    """Remove the copy of the deleted file with this inode number.  Raises ValueError.
+
+    Returns the new images, and those of the open files `descriptions` that were to be opened from the copy or from a
+    temporary hard link.
     """
-    if _REMAPS not in images:
+    if REMAPS not in images:
         return images, set()
-    ghosts: dict[int, str] = {}
-    for numbers in map(numbers_of, entries(_REMAPS, images[_REMAPS])):
-        if numbers.get(_KIND, _LINKED) == _LINKED and numbers[_REMAPPED] in descriptions:
-            ghosts[numbers[_REMAPPED]] = ""
-        elif numbers.get(_KIND) == _GHOST and numbers[_REMAPPED] in descriptions:
-            name = f"ghost-file-{numbers[_NUMBER]:x}.img"
-            if _inode_of(images[name]) == inode:
-                ghosts[numbers[_REMAPPED]] = name
-    rest = {name: raw for name, raw in images.items() if name not in ghosts.values()}
-    rest[_REMAPS] = filtered(_REMAPS, images[_REMAPS], lambda entry: numbers_of(entry)[_REMAPPED] not in ghosts)
-    return rest, set(ghosts)
+    remaps = list(decode(REMAPS, images[REMAPS]))
+    unmapped: set[int] = set()
+    rest = dict(images)
+    for remap in (remap for remap in remaps if remap.orig_id in descriptions):
+        name = _image_name(remap.remap_id)
+        if remap.remap_type == RemapType.LINKED:
+            unmapped.add(remap.orig_id)
+        elif remap.remap_type == RemapType.GHOST and decode_first(name, images[name]).ino == inode:
+            unmapped.add(remap.orig_id)
+            rest.pop(name, None)
+    rest[REMAPS] = encode(REMAPS, images[REMAPS], (remap for remap in remaps if remap.orig_id not in unmapped))
+    return rest, unmapped
 
 
 def ghost_inodes(images: dict[str, bytes]) -> set[int]:
-    """Numbers of the deleted files of which there are copies in the images.  Raises ValueError."""
-    return {_inode_of(image) for name, image in images.items() if name.startswith("ghost-file-")}
+    """The inode numbers of the deleted files that are copied into the images.  Raises ValueError."""
+    return {decode_first(name, raw).ino for name, raw in images.items() if name.startswith("ghost-file-")}
 
 
-def _inode_of(ghost: bytes) -> int:
-    start = HEADER_BYTES + 4
-    length = int.from_bytes(ghost[HEADER_BYTES:start], "little")  # the contents follow the message
-    return numbers_of(ghost[start : start + length]).get(_INODE, 0)
+def _ghosts(images_dir: str) -> dict[int, int]:
+    """The id of an open file -> the id of its ghost file."""
+    remaps = read(Path(images_dir, REMAPS), missing_ok=True)
+    return {remap.orig_id: remap.remap_id for remap in remaps if remap.remap_type == RemapType.GHOST}
 
 
-def _ghosts(directory: Path) -> dict[int, int]:
-    """The number of its ghost for each open file that has one."""
-    remaps = map(numbers_of, read_entries(str(directory / _REMAPS)) if (directory / _REMAPS).exists() else ())
-    return {numbers[_REMAPPED]: numbers[_NUMBER] for numbers in remaps if numbers.get(_KIND) == _GHOST}
-
-
-def _regular(entry: bytes) -> list[bytes]:
-    return [value for number, _, value in fields(entry) if number == _FILE_REGULAR and isinstance(value, bytes)]
+def _image_name(ghost: int) -> str:
+    return f"ghost-file-{ghost:x}.img"

@@ -1,9 +1,8 @@
-"""Open files whose own name is gone, but which have another: they are opened by that one.
+"""Reopen a file whose name was removed by another hard link to it.
 
-Programs write a file under a passing name, link it to its place and remove the first name; so does sem_open(3).  CRIU
-gives such a file a link for the restore, but takes it away at once when the process is to go on.  Works on images,
-reads /proc, and lists the directory of the lost name.  Field numbers are those of criu 4.2.1, images/{fdinfo,regfile,
-remap-file-path}.proto.
+Programs write a file under a temporary name, link it into place and remove the first name; so does sem_open(3).  CRIU
+creates a link to such a file for the restore, but removes it at once if the dumped process is left running.  Reads
+/proc, and lists the directory of the removed name.
 """
 
 from __future__ import annotations
@@ -14,56 +13,44 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.images.codec import filter_entries, numbers_of, read_entries, replace_bytes, rewrite
+from migrated.images.ghost_files import REMAPS
+from migrated.images.image import FILES, edit, edit_files, images_of
+from migrated.images.messages import RemapType
 from migrated.images.open_files import opened_files, regular_files
 
-_FILE_ID, _FILE_REGULAR, _NAME = 2, 3, 6
-_REMAPPED, _KIND = 1, 3
-_LINKED = 0
-_TABLES = ("files.img", "ids-*.img", "fdinfo-*.img")
+_TABLES = (FILES, "ids-", "fdinfo-")
 
 
 def use_other_names(images_dir: str) -> None:
-    """Name such files anew.  One without another name beside the lost one stays as it is: see shim/home_files.py.
+    """Give such files their other name.  For those with none in the same directory see resources/files/home.py.
 
-    The processes of the images are still there, frozen, under the numbers they have there.  Raises ValueError, OSError.
+    The dumped processes must still exist, frozen, under the PIDs in the images.  Raises ValueError, OSError.
     """
-    remaps = Path(images_dir) / "remap-fpath.img"
-    if not remaps.exists():
-        return
-    linked = {
-        numbers.get(_REMAPPED, 0)
-        for numbers in map(numbers_of, read_entries(str(remaps)))
-        if numbers.get(_KIND, _LINKED) == _LINKED
-    }
-    if not linked:
-        return
-    named = dict(_other_names(images_dir, linked))
-
-    def renamed(entry: bytes) -> bytes:
-        other = named.get(numbers_of(entry).get(_FILE_ID, 0))
-        if other is None:
-            return entry
-        return replace_bytes(entry, _FILE_REGULAR, lambda file: replace_bytes(file, _NAME, lambda _: other))
-
-    rewrite(Path(images_dir) / "files.img", renamed)
-    filter_entries(remaps, lambda entry: numbers_of(entry).get(_REMAPPED, 0) not in named)
+    with edit(Path(images_dir, REMAPS)) as remaps:
+        linked = {remap.orig_id for remap in remaps if remap.remap_type == RemapType.LINKED}
+        if not linked:
+            return
+        names = dict(_other_names(images_dir, linked))
+        with edit_files(images_dir, "reg") as files:
+            for file in files:
+                file.name = names.get(file.id, file.name)
+        remaps[:] = [remap for remap in remaps if remap.orig_id not in names]
 
 
 def _other_names(images_dir: str, linked: set[int]) -> Iterator[tuple[int, bytes]]:
-    """The other name, a whole path, for those of the open files `linked` that have one.
+    """The id and the other path of each of the open files `linked` that has another name.
 
-    Several may have lost the same name.  Those that are only mapped cannot be told apart then, and get none.
+    Several files may have lost the same name.  Those that are only mapped cannot be told apart then, and are skipped.
     """
-    images = {path.name: path.read_bytes() for kind in _TABLES for path in Path(images_dir).glob(kind)}
+    images = {path.name: path.read_bytes() for kind in _TABLES for path in images_of(images_dir, kind)}
     opened = opened_files(images)
     links = {one.description: [(pid, f"fd/{one.fd}")] for pid, files in opened.items() for one in files}
     for description, file in regular_files(images).items():
         if description in linked:
-            with contextlib.suppress(OSError):  # it has been killed
-                places = links.get(description) or [one for pid in opened for one in _mapped(pid, file.path + DELETED)]
+            with contextlib.suppress(OSError):  # the process was killed
+                sources = links.get(description) or [one for pid in opened for one in _mapped(pid, file.path + DELETED)]
                 directory = os.path.dirname(file.path)
-                others = {name_in(f"/proc/{pid}/root{directory}", f"/proc/{pid}/{link}") for pid, link in places}
+                others = {name_in(f"/proc/{pid}/root{directory}", f"/proc/{pid}/{link}") for pid, link in sources}
                 if len(others) == 1 and (other := others.pop()):
                     yield description, os.fsencode(os.path.join(directory, other))
 
@@ -74,7 +61,7 @@ def _mapped(pid: int, name: str) -> list[tuple[int, str]]:
 
 
 def name_in(directory: str, link: str) -> str | None:
-    """A name that this file in /proc has in `directory`, which may be gone.  Raises OSError."""
+    """A name in `directory` of the file that the /proc link `link` leads to; None if it has none.  Raises OSError."""
     status = os.stat(link)
     with contextlib.suppress(FileNotFoundError, NotADirectoryError), os.scandir(directory) as entries:
         for entry in entries:

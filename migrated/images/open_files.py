@@ -1,7 +1,4 @@
-"""The regular files that dumped processes have open.
-
-Field numbers are those of criu 4.2.1, images/{core,fdinfo,regfile}.proto.
-"""
+"""The regular files that dumped processes have open.  Works on images in memory, by file name."""
 
 from __future__ import annotations
 
@@ -9,29 +6,12 @@ import os
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from migrated.images.codec import (
-    HEADER_BYTES,
-    entries,
-    fields,
-    filtered,
-    numbers_of,
-    replace_bytes,
-    rewritten,
-    set_varints,
-    without_field,
-)
-
-_FILES_ID = 2
-_FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4
-_REGULAR_KIND = 1
-_FILE_ID, _FILE_REGULAR = 2, 3
-_FLAGS, _POSITION, _NAME, _IS_EXTERNAL = 2, 3, 6, 9
-_FILES = "files.img"
-_NOTHING = bytes(HEADER_BYTES)
+from migrated.images.image import FILES, decode, decode_first, encode, files_of_type
+from migrated.images.messages import FdType
 
 
 class Opened(NamedTuple):
-    """One descriptor.  `description`: the same for all that lead to one open file; `inode`: 0 when it is not known."""
+    """One descriptor.  `description`: CRIU's id of its open file description; `inode`: 0 if unknown."""
 
     fd: int
     path: str
@@ -42,56 +22,50 @@ class Opened(NamedTuple):
 
 
 def regular_files(images: Mapping[str, bytes]) -> dict[int, Opened]:
-    """All that are open or mapped, by description; `fd` is -1.  Raises ValueError."""
-    files = {}
-    for entry in entries(_FILES, images.get(_FILES, _NOTHING)):
-        for number, _, value in fields(entry):
-            if number == _FILE_REGULAR and isinstance(value, bytes):
-                names = [text for field, _, text in fields(value) if field == _NAME and isinstance(text, bytes)]
-                description, facts = numbers_of(entry)[_FILE_ID], numbers_of(value)
-                files[description] = Opened(
-                    -1, os.fsdecode(names[0]), description, facts.get(_FLAGS, 0), position=facts.get(_POSITION, 0)
-                )
-    return files
+    """All open or mapped regular files, by description; `fd` is -1.  Raises ValueError."""
+    files = files_of_type(decode(FILES, images.get(FILES, b"")), "reg")
+    return {file.id: Opened(-1, os.fsdecode(file.name), file.id, file.flags, position=file.pos) for file in files}
 
 
 def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
-    """Of every process in the images, by number.  Raises ValueError."""
+    """The descriptors of regular files, by PID.  Raises ValueError."""
     files = regular_files(images)
     found: dict[int, list[Opened]] = {}
     for name, raw in images.items():
         if name.startswith("ids-"):
-            table = f"fdinfo-{numbers_of(entries(name, raw)[0]).get(_FILES_ID, 0)}.img"
-            numbers = [numbers_of(entry) for entry in entries(table, images.get(table, _NOTHING))]
+            table = f"fdinfo-{decode_first(name, raw).files_id}.img"
             found[int(name[4:-4])] = sorted(
-                files[one[_FD_ID]]._replace(fd=one.get(_FD_NUMBER, 0))
-                for one in numbers
-                if one.get(_FD_KIND) == _REGULAR_KIND and one[_FD_ID] in files
+                files[descriptor.id]._replace(fd=descriptor.fd)
+                for descriptor in decode(table, images.get(table, b""))
+                if descriptor.type == FdType.REG and descriptor.id in files
             )
     return found
 
 
 def with_path(images: dict[str, bytes], descriptions: set[int], path: str) -> dict[str, bytes]:
-    """The images, in which these open files have `path`, also if they were dumped as external.  Raises ValueError."""
-
-    def named(file: bytes) -> bytes:
-        return replace_bytes(without_field(file, _IS_EXTERNAL), _NAME, lambda _: os.fsencode(path))
-
-    def changed(entry: bytes) -> bytes:
-        return replace_bytes(entry, _FILE_REGULAR, named) if numbers_of(entry)[_FILE_ID] in descriptions else entry
-
-    return images | {_FILES: rewritten(_FILES, images[_FILES], changed)} if descriptions else images
+    """The images with these open files reopened from `path`, even if they were external.  Raises ValueError."""
+    if not descriptions:
+        return images
+    entries = list(decode(FILES, images[FILES]))
+    for file in files_of_type(entries, "reg"):
+        if file.id in descriptions:
+            file.name = os.fsencode(path)
+            file.ClearField("ext")
+    return images | {FILES: encode(FILES, images[FILES], entries)}
 
 
 def as_one(images: dict[str, bytes], description: int, others: set[int]) -> dict[str, bytes]:
-    """The images, in which the descriptors of the open files `others` lead to `description`.  Raises ValueError.
+    """The images with the open files `others` merged into `description`.  Raises ValueError.
 
-    CRIU takes an open file for several when its offset changes between the looks at its descriptors.
+    CRIU takes one open file for several if its offset changes while CRIU examines its descriptors.
     """
-
-    def joined(entry: bytes) -> bytes:
-        return set_varints(entry, {_FD_ID: description}) if numbers_of(entry)[_FD_ID] in others else entry
-
-    tables = {name: rewritten(name, raw, joined) for name, raw in images.items() if name.startswith("fdinfo-")}
-    files = filtered(_FILES, images[_FILES], lambda entry: numbers_of(entry)[_FILE_ID] not in others)
-    return images | tables | {_FILES: files}
+    files = (entry for entry in decode(FILES, images[FILES]) if entry.id not in others)
+    changed = {FILES: encode(FILES, images[FILES], files)}
+    for name, raw in images.items():
+        if name.startswith("fdinfo-"):
+            descriptors = list(decode(name, raw))
+            for descriptor in descriptors:
+                if descriptor.id in others:
+                    descriptor.id = description
+            changed[name] = encode(name, raw, descriptors)
+    return images | changed

@@ -1,60 +1,59 @@
-"""Which memory a dump has left in the process instead of writing it, and what can be taken out of the images.
+"""Take the memory that is sent separately out of the images.
 
-A dump with `leave_memory` lists private anonymous memory as still to come.  Here these entries leave the images, so
-that a restore makes the mappings and leaves them empty, and their addresses are returned to whoever carries the memory.
-So do pages that a program has changed in a private mapping of a file, which CRIU can only write.
-Field numbers and flags are those of criu 4.2.1, images/pagemap.proto.
+A dump with `leave_memory` leaves private anonymous memory in the process and lists it as lazy pages.  These entries are
+removed here, so that the restore creates the mappings empty, and their addresses are returned to the sender of the
+memory.  The same is done for modified pages of private file mappings, which CRIU always writes into the images.
 """
 
 from __future__ import annotations
 
 import os
-import struct
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 
-from migrated.images.codec import HEADER_BYTES, numbers_of, read_entries, set_varints
+from migrated.images.image import HEADER_BYTES, decode, decode_first, frame
 
 PAGE_BYTES = 4096
 Run = tuple[int, int]
 """Address and length in bytes."""
-_PAGES_ID = 1
-_ADDRESS, _PAGES_OLD, _FLAGS, _PAGES = 1, 2, 4, 5
-_LAZY, _PRESENT = 2, 4
+_LAZY, _PRESENT = 2, 4  # PE_LAZY, PE_PRESENT in CRIU's criu/include/pagemap.h
 
 
 def take_memory_left(images_dir: str, pid: int, also: Sequence[Run] = ()) -> list[Run]:
-    """Remove what is still to come from the page map of process `pid`; return it as runs in ascending order.
+    """Remove the lazy pages from the pagemap of process `pid`, and return them as runs in ascending order.
 
-    `also`: ranges, in ascending order, whose pages are taken out of the images as well.  Raises ValueError for an image
-    that is cut short, OSError.
+    `also`: ranges, in ascending order, whose pages are removed from the images and returned as well.
+    Raises ValueError, OSError.
     """
     path = Path(images_dir, f"pagemap-{pid}.img")
-    head, *entries = read_entries(str(path))
-    pages = Path(images_dir, f"pages-{numbers_of(head)[_PAGES_ID]}.img")
-    kept, offset = [head], 0
+    raw = path.read_bytes()
+    head = decode_first(path.name, raw)
+    pages = Path(images_dir, f"pages-{head.pages_id}.img")
+    kept, offset = [frame(head)], 0
     kept_pages: list[Run] = []
     runs: list[Run] = []
-    for entry in entries:
-        numbers = numbers_of(entry)
-        start, length = numbers[_ADDRESS], numbers.get(_PAGES, numbers.get(_PAGES_OLD, 0)) * PAGE_BYTES
-        if numbers.get(_FLAGS, _PRESENT) & (_LAZY | _PRESENT) == _LAZY:
-            _add(runs, start, length)
-            continue
-        if not numbers.get(_FLAGS, _PRESENT) & _PRESENT:
-            kept.append(entry)
+    for entry in islice(decode(path.name, raw), 1, None):  # one at a time: a large process has very many
+        start, length = entry.vaddr, (entry.nr_pages or entry.compat_nr_pages) * PAGE_BYTES
+        flags = entry.flags if entry.HasField("flags") else _PRESENT
+        if not flags & _PRESENT:
+            if flags & _LAZY:
+                _add(runs, start, length)
+            else:
+                kept.append(frame(entry))
             continue
         for part, part_length, is_taken in _parts(start, length, also):
             if is_taken:
                 _add(runs, part, part_length)
             else:
-                count = part_length // PAGE_BYTES
-                kept.append(set_varints(entry, {_ADDRESS: part, _PAGES_OLD: count, _PAGES: count}))
+                entry.vaddr, entry.compat_nr_pages = part, part_length // PAGE_BYTES
+                if entry.HasField("nr_pages"):  # not before CRIU 4.2
+                    entry.nr_pages = entry.compat_nr_pages
+                kept.append(frame(entry))
                 kept_pages.append((offset + part - start, part_length))
         offset += length
-    header = path.read_bytes()[:HEADER_BYTES]
-    path.write_bytes(header + b"".join(struct.pack("<I", len(entry)) + entry for entry in kept))
+    path.write_bytes(raw[:HEADER_BYTES] + b"".join(kept))
     with pages.open("rb", buffering=0) as written:
         content = b"".join(os.pread(written.fileno(), length, at) for at, length in kept_pages)
     pages.write_bytes(content)
@@ -68,12 +67,12 @@ def _add(runs: list[Run], start: int, length: int) -> None:
 
 
 def without(runs: Sequence[Run], others: Sequence[Run]) -> list[Run]:
-    """What of `runs` is in none of `others`; both in ascending order."""
+    """The parts of `runs` that lie in none of `others`.  Both are in ascending order."""
     return [(start, length) for run in runs for start, length, is_other in _parts(*run, others) if not is_other]
 
 
 def _parts(start: int, length: int, ranges: Sequence[Run]) -> Iterator[tuple[int, int, bool]]:
-    """The range cut where one of `ranges` begins or ends: address, length, whether it is in one of them."""
+    """Split a range at the bounds of `ranges`.  Yields address, length, and whether the part lies in one of them."""
     end = start + length
     for index in range(max(0, bisect_left(ranges, (start, 0)) - 1), len(ranges)):
         other, other_length = ranges[index]

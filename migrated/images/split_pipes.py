@@ -1,28 +1,21 @@
-"""Pipes whose two ends are handed to the copy one by one: CRIU knows one name for both, so one gets another.
+"""Give separate ids to the two ends of a pipe whose ends are relayed separately.
 
-Field numbers are those of criu 4.2.1, images/{fdinfo,pipe}.proto.
+A descriptor is passed to the restore under the id of its pipe, so CRIU could not tell the two ends apart.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from pathlib import Path
 
-from migrated.images.codec import numbers_of, replace_bytes, rewrite, set_varints
-
-_FILE_PIPE = 18
-_PIPE_ID, _FLAGS = 2, 3
+from migrated.images.image import edit_files
 
 
 def part_pipes(images_dir: str, renamed: Mapping[int, int]) -> None:
-    """Give the writing ends of these pipes, by inode, their other numbers.  Raises ValueError, OSError."""
-
-    def parted(entry: bytes) -> bytes:
-        numbers = numbers_of(entry)
-        if numbers[_PIPE_ID] in renamed and numbers[_FLAGS] & os.O_ACCMODE == os.O_WRONLY:
-            return set_varints(entry, {_PIPE_ID: renamed[numbers[_PIPE_ID]]})
-        return entry
-
-    if renamed:
-        rewrite(Path(images_dir) / "files.img", lambda entry: replace_bytes(entry, _FILE_PIPE, parted))
+    """Renumber write ends: `renamed` maps the inode of a pipe to the new id.  Raises ValueError, OSError."""
+    if not renamed:
+        return
+    with edit_files(images_dir, "pipe") as ends:
+        for end in ends:
+            if end.pipe_id in renamed and end.flags & os.O_ACCMODE == os.O_WRONLY:
+                end.pipe_id = renamed[end.pipe_id]

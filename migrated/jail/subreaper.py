@@ -23,6 +23,7 @@ from migrated.criu.locate import CriuPlace
 from migrated.criu.restore import GO, LOG_FILE, REFUSE
 from migrated.images import codec
 from migrated.images.eventfd import make_semaphores
+from migrated.images.external_tty import forget_terminal_session
 from migrated.images.ghost_files import shelter_ghosts
 from migrated.images.pending_sigcont import take_continues
 from migrated.images.pty import make_masters
@@ -195,7 +196,7 @@ class Shepherd:
         fds = fds + [self.chain.tty_fd or 0] * len(tty_keys)
         self._track = dict(message.get("track", {}))
         self._attributes = {int(tid): Attributes(**one) for tid, one in message.get("attributes", {}).items()}
-        codec.forget_terminal_session(self.images_dir)
+        forget_terminal_session(self.images_dir)
         shelter_ghosts(self.images_dir, self.spec.uid)
         for pid, info in take_continues(self.images_dir).items():
             self._held_signals.append({"op": "queue", "pid": pid, "siginfo": base64.b64encode(info)})

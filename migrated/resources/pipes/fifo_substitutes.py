@@ -12,11 +12,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from migrated.images.codec import fields, replace_bytes, rewritten
-
-_FILES = "files.img"
-# criu 4.2.1, images/{fdinfo,regfile}.proto
-_REGULAR, _NAME, _MODE = 3, 6, 10
+from migrated.images.image import FILES, decode, encode, files_of_type
 
 
 class PrivateFifos:
@@ -65,11 +61,10 @@ class PrivateFifos:
 
 def _renamed(images: dict[str, bytes], change: Callable[[bytes], bytes]) -> dict[str, bytes]:
     """The images with the names of all FIFOs changed."""
-
-    def regular(file: bytes) -> bytes:
-        modes = [value for number, _, value in fields(file) if number == _MODE and isinstance(value, int)]
-        return replace_bytes(file, _NAME, change) if any(map(stat.S_ISFIFO, modes)) else file
-
-    if _FILES not in images:
+    if FILES not in images:
         return images
-    return images | {_FILES: rewritten(_FILES, images[_FILES], lambda entry: replace_bytes(entry, _REGULAR, regular))}
+    entries = list(decode(FILES, images[FILES]))
+    for file in files_of_type(entries, "reg"):
+        if stat.S_ISFIFO(file.mode):
+            file.name = change(file.name)
+    return images | {FILES: encode(FILES, images[FILES], entries)}

@@ -5,32 +5,41 @@ from pathlib import Path
 
 import pytest
 
-from migrated.images.codec import read_entries
 from migrated.images.eventfd import counts_as_semaphore, make_semaphores, mark_semaphores
+from migrated.images.image import read
+from migrated.images.messages import (
+    Entry,
+    FdinfoEntry,
+    FdType,
+    FileEntry,
+    TaskKobjIdsEntry,
+)
 from migrated.linux.kernel_features import SWITCH_DIRECTORY, Feature
-from tests.unit.migrated.images.test_corrections import field, image, task
+from tests.support.images import task, write_image
 
-REGULAR, COUNTER = 1, 6
-OWNER = field(1, 0, 0) + field(2, 0, 0)
-
-
-def descriptor(number: int, kind: int, fd: int) -> bytes:
-    return field(1, 0, number) + field(2, 0, 0) + field(3, 0, kind) + field(4, 0, fd)
+OWNER = {"uid": 3, "euid": 4}
 
 
-def counter(number: int, flags: int, count: int) -> bytes:
-    described = field(1, 0, number) + field(2, 0, flags) + field(3, 2, OWNER) + field(4, 0, count)
-    return field(1, 0, COUNTER) + field(2, 0, number) + field(8, 2, described)
+def descriptor(number: int, kind: int, fd: int) -> Entry:
+    return FdinfoEntry(id=number, flags=0, type=kind, fd=fd)
+
+
+def counter(number: int, flags: int, count: int) -> Entry:
+    return FileEntry(
+        type=FdType.EVENTFD, id=number, efd={"id": number, "flags": flags, "fown": OWNER, "counter": count}
+    )
 
 
 def test_only_semaphores_are_made_here(tmp_path: Path) -> None:
     flags, many = os.O_RDWR | os.O_NONBLOCK, 2**40
     plain, semaphore = os.eventfd(5), os.eventfd(0, os.EFD_SEMAPHORE)
     try:
-        image(tmp_path / "pstree.img", task(os.getpid(), 0, 1, 1, b""))
-        image(tmp_path / f"ids-{os.getpid()}.img", field(2, 0, 7))
-        image(tmp_path / "fdinfo-7.img", descriptor(20, COUNTER, plain), descriptor(300, COUNTER, semaphore))
-        image(tmp_path / "files.img", counter(20, flags, 5), counter(300, flags, many))
+        write_image(tmp_path / "pstree.img", task(os.getpid()))
+        write_image(tmp_path / f"ids-{os.getpid()}.img", TaskKobjIdsEntry(files_id=7))
+        write_image(
+            tmp_path / "fdinfo-7.img", descriptor(20, FdType.EVENTFD, plain), descriptor(300, FdType.EVENTFD, semaphore)
+        )
+        write_image(tmp_path / "files.img", counter(20, flags, 5), counter(300, flags, many))
         mark_semaphores(str(tmp_path))
     finally:
         os.close(plain)
@@ -44,12 +53,11 @@ def test_only_semaphores_are_made_here(tmp_path: Path) -> None:
         assert not os.get_blocking(ours)
     finally:
         os.close(ours)
-    regular = field(1, 0, 300) + field(2, 0, flags) + field(3, 0, 0) + field(5, 2, OWNER)
-    named = regular + field(6, 2, b"/semaphore:[300]")
-    handed_in = field(1, 0, REGULAR) + field(2, 0, 300) + field(3, 2, named)
-    assert read_entries(str(tmp_path / "files.img")) == [counter(20, flags, 5), handed_in]
-    descriptors = [descriptor(20, COUNTER, plain), descriptor(300, REGULAR, semaphore)]
-    assert read_entries(str(tmp_path / "fdinfo-7.img")) == descriptors
+    regular = {"id": 300, "flags": flags, "pos": 0, "fown": OWNER, "name": b"/semaphore:[300]"}
+    handed_in = FileEntry(type=FdType.REG, id=300, reg=regular)
+    assert read(tmp_path / "files.img") == [counter(20, flags, 5), handed_in]
+    descriptors = [descriptor(20, FdType.EVENTFD, plain), descriptor(300, FdType.REG, semaphore)]
+    assert read(tmp_path / "fdinfo-7.img") == descriptors
     assert make_semaphores(str(tmp_path)) == {}
 
 

@@ -2,37 +2,36 @@
 
 from __future__ import annotations
 
-import struct
 from pathlib import Path
 
-from migrated.images.codec import HEADER_BYTES, fields, read_entries, write_varint
+from migrated.images.image import read
+from migrated.images.messages import (
+    Entry,
+    PagemapEntry,
+    PagemapHead,
+)
 from migrated.images.pagemap import PAGE_BYTES, take_memory_left, without
+from tests.support.images import write_image
 
 LAZY, PRESENT = 2, 4
-HEADER = bytes(range(HEADER_BYTES))
-
-
-def entry(*numbers: tuple[int, int]) -> bytes:
-    return b"".join(write_varint(number << 3) + write_varint(value) for number, value in numbers)
 
 
 def dumped(directory: Path, *entries: tuple[int, int, int]) -> None:
     """A page map of (page, count, flags), and the pages it says are there, each filled with its number."""
-    parts = [entry((1, 3)), *(entry((1, page * PAGE_BYTES), (2, n), (4, flags), (5, n)) for page, n, flags in entries)]
-    image = b"".join(struct.pack("<I", len(part)) + part for part in parts)
-    (directory / "pagemap-7.img").write_bytes(HEADER + image)
+    parts = (
+        PagemapEntry(vaddr=page * PAGE_BYTES, compat_nr_pages=n, flags=flags, nr_pages=n) for page, n, flags in entries
+    )
+    write_image(directory / "pagemap-7.img", PagemapHead(pages_id=3), *parts)
     there = [page + index for page, n, flags in entries if flags & PRESENT for index in range(n)]
     (directory / "pages-3.img").write_bytes(b"".join(bytes([page]) * PAGE_BYTES for page in there))
 
 
 def left(directory: Path) -> tuple[list[tuple[int, int]], list[int]]:
     """Page and count of what the page map still has, and the numbers of the pages in the images."""
-    _, *entries = read_entries(str(directory / "pagemap-7.img"))
-    numbers = [{number: value for number, _, value in fields(one) if isinstance(value, int)} for one in entries]
-    assert all(one[2] == one[5] for one in numbers)
-    return [(one[1] // PAGE_BYTES, one[5]) for one in numbers], list(
-        (directory / "pages-3.img").read_bytes()[::PAGE_BYTES]
-    )
+    _, *entries = read(directory / "pagemap-7.img")
+    assert all(entry.compat_nr_pages == entry.nr_pages for entry in entries)
+    pages = (directory / "pages-3.img").read_bytes()[::PAGE_BYTES]
+    return [(entry.vaddr // PAGE_BYTES, entry.nr_pages) for entry in entries], list(pages)
 
 
 def runs(*pages: tuple[int, int]) -> list[tuple[int, int]]:
@@ -50,6 +49,16 @@ def test_changed_pages_of_files_leave_the_images(tmp_path: Path) -> None:
     taken = take_memory_left(str(tmp_path), 7, runs((5, 2), (11, 2), (14, 4), (30, 3)))
     assert taken == runs((11, 2), (14, 3), (30, 3))
     assert left(tmp_path) == ([(10, 1), (13, 1), (20, 2)], [10, 13, 20, 21])
+
+
+def test_the_page_map_of_criu_4_1_has_only_the_old_count(tmp_path: Path) -> None:
+    def entry(page: int, count: int) -> Entry:
+        return PagemapEntry(vaddr=page * PAGE_BYTES, compat_nr_pages=count, flags=PRESENT)
+
+    write_image(tmp_path / "pagemap-7.img", PagemapHead(pages_id=3), entry(10, 3))
+    (tmp_path / "pages-3.img").write_bytes(bytes(3 * PAGE_BYTES))
+    assert take_memory_left(str(tmp_path), 7, runs((10, 1))) == runs((10, 1))
+    assert read(tmp_path / "pagemap-7.img")[1:] == [entry(11, 2)]
 
 
 def test_what_was_sent_already_is_left_out() -> None:

@@ -4,25 +4,18 @@ from __future__ import annotations
 
 import os
 import stat
-import struct
 from pathlib import Path
 
-from migrated.images.codec import write_varint
+from migrated.images.messages import (
+    FileEntry,
+)
 from migrated.resources.pipes.fifo_substitutes import PrivateFifos
-
-_HEADER = b"8 bytes!"
-
-
-def _embedded(number: int, content: bytes) -> bytes:
-    return write_varint(number << 3 | 2) + write_varint(len(content)) + content
+from tests.support.images import image_bytes
 
 
 def _images(*files: tuple[str, int]) -> dict[str, bytes]:
-    entries = [
-        _embedded(3, _embedded(6, os.fsencode(name)) + write_varint(10 << 3) + write_varint(mode))
-        for name, mode in files
-    ]
-    return {"files.img": _HEADER + b"".join(struct.pack("<I", len(entry)) + entry for entry in entries), "other": b""}
+    entries = (FileEntry(reg={"name": os.fsencode(name), "mode": mode}) for name, mode in files)
+    return {"files.img": image_bytes(*entries), "other": b""}
 
 
 def test_only_a_fifo_gets_another_name_and_its_own_again(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from migrated.core.file_locks import FLOCK, OPEN_FILE, POSIX, TO_THE_END, WRITE, FileLock, from_kernel, to_kernel
 from migrated.core.lock_ranges import Ranges, with_range, without_range
-from migrated.images.codec import fields, read_entries
 from migrated.images.file_locks import has_file_locks, with_file_locks
+from migrated.images.image import decode
 from migrated.inplace.fd_diff import loses_lock
 from migrated.ptrace.process_state import OpenFile
 
@@ -36,15 +36,13 @@ def test_the_kernels_structure_says_the_same(start: int, end: int) -> None:
     assert from_kernel(to_kernel(WRITE, start, end)) == (WRITE, start, end, 0)
 
 
-def test_locks_are_added_to_the_images(tmp_path: os.PathLike[str]) -> None:
+def test_locks_are_added_to_the_images() -> None:
     locks = [FileLock(300, 4, POSIX, WRITE, 5, 14), FileLock(301, 5, FLOCK, 0), FileLock(300, 6, OPEN_FILE, 0, 7, 9)]
     images = with_file_locks(with_file_locks({"core-1.img": b""}, locks[:1]), locks[1:])
     assert has_file_locks(images)
     assert not has_file_locks({})
-    path = os.path.join(tmp_path, "filelocks.img")
-    with open(path, "wb") as file:
-        file.write(images["filelocks.img"])
-    found = [[value for _, _, value in fields(entry)] for entry in read_entries(path)]
+    entries = decode("filelocks.img", images["filelocks.img"])
+    found = [[entry.flag, entry.type, entry.pid, entry.fd, entry.start, entry.len] for entry in entries]
     assert found == [[1, 1, 300, 4, 5, 10], [2, 0, 301, 5, 0, 0], [4, 0, 300, 6, 7, 3]]
 
 
