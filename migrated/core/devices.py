@@ -28,6 +28,11 @@ def told_apart(inode: int, device: int) -> int:
     return inode ^ (device & 0xFFFF) << _DEVICE_SHIFT
 
 
+def without_device(inode: int) -> int:
+    """The bits of a directory's inode number that `told_apart` does not change."""
+    return inode & ~(0xFFFF << _DEVICE_SHIFT)
+
+
 def mount_point(path: str, mounts: Mapping[str, object]) -> str:
     """The innermost of `mounts` that contains `path`; "" if there is none."""
     while path not in mounts and path != "/":

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.devices import without_device
 from migrated.core.refusals import NAME_CHANGED
 from migrated.linux.cached_stat import quiet_stat
 from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
@@ -114,7 +115,10 @@ def _is_same_inode(original: OpenedFile, copy: OpenedFile) -> bool:
 
     For a served file the number is enough: the file server opens it with the user's rights anyway.
     """
-    return original.inode == copy.inode and (_is_alike(original, copy) or copy.is_served)
+    is_same_number = original.inode == copy.inode
+    if stat.S_ISDIR(original.mode) and original.is_served != copy.is_served:
+        is_same_number = without_device(original.inode) == without_device(copy.inode)
+    return is_same_number and (_is_alike(original, copy) or copy.is_served)
 
 
 def _is_alike(original: OpenedFile, copy: OpenedFile) -> bool:
