@@ -1,7 +1,8 @@
-"""One connection from a kernel to a file server, as the guest's pump and /mfs have it: FUSE messages on a stream.
+"""The client side of an MFS connection: forwards FUSE messages between the kernel and a file server.
 
-Owns what is on its way, and knows which requests wait for an answer.  It answers by itself what home has allowed it to
-(see access_lists, foretelling, rosters, written_ahead).  Never blocks; its user waits for the descriptors.
+Used by the FUSE proxy and by /mfs. It buffers both directions and tracks unanswered requests. Where home has allowed
+it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases and write_behind in mfs/protocol). Never
+blocks: the caller polls the descriptors.
 """
 
 from __future__ import annotations
@@ -29,22 +30,22 @@ from migrated.mfs.protocol.sequence import Counts
 from migrated.mfs.protocol.write_behind import CREDIT, DONE, JOINED_BYTES, WrittenAhead
 
 MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
-"""Largest message in either direction: the kernel's largest write and room for its head."""
+"""Largest message in either direction: the kernel's largest write plus its headers."""
 BATCH_BYTES: Final = 4 * MAX_REQUEST_BYTES
 LAZY_S, _LAZY_BYTES = 0.002, 4096
-"""That the kernel has forgotten an inode waits so long for the next request, rather than wake home by itself."""
+"""FORGETs wait this long, up to this many bytes, to be sent with the next request and save home a wake-up."""
 _RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
-"""No process waits for their answers, and the kernel does not look at them."""
+"""Answered locally: no process waits for these replies, and the kernel ignores their contents."""
 _FUSE_GONE: Final = (errno.ENODEV, errno.ENOTCONN, errno.ECONNABORTED, errno.EPERM, errno.EBADF)
 _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
 _WANT_READ: Final = (BlockingIOError, ssl.SSLWantReadError)
 _ROUNDS: Final = 16
-_ABOUT_INODE: Final = struct.Struct("=16xQqq")
+_INVAL_INODE: Final = struct.Struct("=16xQqq")
 
 
 class PumpReason(enum.Enum):
-    """Why a line, and with it a pump, ended."""
+    """Why a connection, and with it the FUSE proxy, ended."""
 
     UNMOUNTED = "the file system was unmounted"
     HOME_GONE = "the home node closed the connection"
@@ -54,7 +55,7 @@ class PumpReason(enum.Enum):
 
 
 class Ended(Exception):
-    """The line is of no more use; raised by `take`, `send` and `receive`."""
+    """The connection has ended. Raised by `take`, `send` and `receive`."""
 
     def __init__(self, reason: PumpReason) -> None:
         super().__init__(reason.value)
@@ -62,10 +63,10 @@ class Ended(Exception):
 
 
 class Line:
-    """`fuse_fd` and `stream` are non-blocking and stay the caller's.
+    """One connection to a file server. `fuse_fd` and `stream` are non-blocking, and the caller keeps owning them.
 
-    `order`: small writes may be answered ahead.  `slowly` takes the messages at which the kernel may block.
-    `for_everybody`: root is shown attributes that others are not.
+    `order` enables write-behind. `slowly` is given the messages whose write to /dev/fuse can block. `for_everybody`
+    marks a mount for all users, where LISTXATTR goes to home because root sees more names than others.
     """
 
     def __init__(
@@ -79,100 +80,100 @@ class Line:
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
-        """The last request was one of many small writes: it is better to wait for the next before it is sent."""
+        """Whether small writes are arriving in a burst, so that sending should wait for the next one."""
         self._fuse_fd = fuse_fd
         self._stream = stream
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
-        self._slowly = slowly
+        self._write_blocking = slowly
         self._out = buffer(BATCH_BYTES)
         self._out_start = self._out_end = self._out_retry = self._lazy_bytes = 0
         self._inbox = buffer(BATCH_BYTES)
         self._in_end = 0
-        self._due: set[int] = set()
-        self._send_wants_read = self._recv_wants_write = self._behind = False
-        self._heard_at = 0.0
-        self._plain = PlainFiles()
-        self._about_attributes = {Opcode.GETXATTR} if for_everybody else {Opcode.GETXATTR, Opcode.LISTXATTR}
-        self._foretold = Foretold()
-        self._rosters = Rosters()
-        self._ahead = WrittenAhead(order) if order is not None else None
+        self._pending: set[int] = set()
+        self._send_wants_read = self._recv_wants_write = self._dropping_pages = False
+        self._received_at = 0.0
+        self._xattrs = PlainFiles()
+        self._xattr_opcodes = {Opcode.GETXATTR} if for_everybody else {Opcode.GETXATTR, Opcode.LISTXATTR}
+        self._prefetched = Foretold()
+        self._dir_leases = Rosters()
+        self._write_behind = WrittenAhead(order) if order is not None else None
 
     def has_room(self) -> bool:
-        """Whether another request can be taken."""
+        """Whether the send buffer has room for another request."""
         return self._out_end <= BATCH_BYTES - MAX_REQUEST_BYTES
 
     def room(self) -> memoryview:
-        """Where that is to be put before `take`."""
+        """The free part of the send buffer. Read the next request into it, then call `take`."""
         return self._out[self._out_end :]
 
     def is_lazy(self) -> bool:
-        """Whether something is to be sent within LAZY_S."""
-        return self._lazy_bytes > 0 or self._rosters.has_unused()
+        """Whether there is data to send within LAZY_S."""
+        return self._lazy_bytes > 0 or self._dir_leases.has_unused()
 
     def is_urgent(self) -> bool:
-        """Whether something is to be sent now."""
+        """Whether there is data to send now."""
         return self._out_end - self._out_start > self._lazy_bytes
 
     def wants_to_write(self) -> bool:
-        """Whether it waits for the stream to become writable."""
+        """Whether the caller should poll the stream for writability."""
         return self._recv_wants_write or (self.is_urgent() and not self._send_wants_read)
 
     def silent_s(self) -> float | None:
-        """For how long home has owed something without a word; None when it owes nothing."""
-        if self._due or (self._ahead is not None and self._ahead.is_behind):
-            return time.monotonic() - self._heard_at
+        """Seconds for which home has been silent while a reply is outstanding, or None if none is."""
+        if self._pending or (self._write_behind is not None and self._write_behind.is_behind):
+            return time.monotonic() - self._received_at
         return None
 
     def answers(self, request: bytes) -> bool:
-        """Answer a GETXATTR if that can be done here, more quickly than `take` would; whether it could."""
+        """Try to answer a GETXATTR locally, which is faster than `take`. Returns whether it was answered."""
         _, opcode, unique, node_id = _REQUEST.unpack_from(request)
-        if answer := self._plain.answer(opcode, unique, node_id, request, time.monotonic()):
+        if answer := self._xattrs.answer(opcode, unique, node_id, request, time.monotonic()):
             self.requests += 1
             self._write(answer)
         return bool(answer)
 
     def take(self, count: int) -> bool:
-        """Answer the request of so many bytes in `room`, or keep it to be sent; whether another one is likely."""
+        """Answer or queue the request of `count` bytes in `room()`. Returns whether another is likely to follow."""
         request = self._out[self._out_end : self._out_end + count]
         _, opcode, unique, node_id = _REQUEST.unpack_from(request)
-        now, ahead = time.monotonic(), self._ahead
+        now, write_behind = time.monotonic(), self._write_behind
         self.requests += 1
         self.more_soon = False
-        if answer := self._known(opcode, unique, node_id, request, now):
+        if answer := self._local_reply(opcode, unique, node_id, request, now):
             self._write(answer)
             return True
         if self.silent_s() is None:
-            self._heard_at = now
-        if opcode == Opcode.WRITE and ahead and (answer := ahead.answer(unique, request, now)):
+            self._received_at = now
+        if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
-            self._out_end = ahead.append(self._out, self._out_end, self._out_end + count)
-            self.more_soon = ahead.more_soon and self._out_end - self._out_start < JOINED_BYTES
+            self._out_end = write_behind.append(self._out, self._out_end, self._out_end + count)
+            self.more_soon = write_behind.more_soon and self._out_end - self._out_start < JOINED_BYTES
             return False
         self._out_end += count
-        if ahead:
-            ahead.sent()
+        if write_behind:
+            write_behind.sent()
         if opcode in _RELEASES:
             self._write(reply(unique))
             _REQUEST.pack_into(request, 0, count, opcode, NO_ANSWER, node_id)
         elif opcode not in UNANSWERED:
-            self._due.add(unique)
-            return len(self._due) > 1
+            self._pending.add(unique)
+            return len(self._pending) > 1
         elif opcode == Opcode.FORGET and self._lazy_bytes < _LAZY_BYTES:
             self._lazy_bytes += count
         return True
 
     def fail(self, error: int) -> None:
-        """Give this errno to all who wait for home."""
-        with contextlib.suppress(Ended):  # unmounted: nobody waits
-            while self._due:
-                self._write(error_reply(self._due.pop(), error))
+        """Fail all outstanding requests with the errno `error`."""
+        with contextlib.suppress(Ended):  # unmounted: no process is waiting
+            while self._pending:
+                self._write(error_reply(self._pending.pop(), error))
 
     def send(self) -> None:
-        """Send what waits, as far as the stream takes it."""
+        """Send as much of the queued data as the stream accepts."""
         self._send_wants_read, self.more_soon, self._lazy_bytes = False, False, 0
-        if self._ahead:
-            self._ahead.sent()
-        if self._rosters and self.has_room() and (unused := self._rosters.give_back(time.monotonic())):
+        if self._write_behind:
+            self._write_behind.sent()
+        if self._dir_leases and self.has_room() and (unused := self._dir_leases.give_back(time.monotonic())):
             self.room()[: len(unused)] = unused
             self._out_end += len(unused)
         try:
@@ -195,7 +196,7 @@ class Line:
         self._out_start = self._out_end = 0
 
     def receive(self) -> bool:
-        """Take in what is there; True when there may be more without the stream becoming readable."""
+        """Process incoming messages. Returns True if more may be available without the stream becoming readable."""
         self._recv_wants_write = False
         for _ in range(_ROUNDS):
             try:
@@ -215,20 +216,20 @@ class Line:
                 return False
         return True
 
-    def _known(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
-        """The reply to a request; empty when home must be asked."""
-        if opcode in self._about_attributes:
-            return self._plain.answer(opcode, unique, node_id, request, now)
-        if opcode == Opcode.IOCTL:  # home has none, and Python asks every file whether it is a terminal
+    def _local_reply(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
+        """The reply to a request if it can be given locally, otherwise empty."""
+        if opcode in self._xattr_opcodes:
+            return self._xattrs.answer(opcode, unique, node_id, request, now)
+        if opcode == Opcode.IOCTL:  # MFS has no ioctls, and Python calls isatty() on every file
             return error_reply(unique, errno.ENOTTY)
-        if self._foretold and (answer := self._foretold.answer(opcode, unique, node_id, request, now)):
+        if self._prefetched and (answer := self._prefetched.answer(opcode, unique, node_id, request, now)):
             return answer
-        return self._rosters.answer(opcode, unique, node_id, request, now) if self._rosters else b""
+        return self._dir_leases.answer(opcode, unique, node_id, request, now) if self._dir_leases else b""
 
     def _deliver(self) -> None:
         inbox, end = self._inbox, self._in_end
         start = 0
-        self._heard_at = time.monotonic()
+        self._received_at = time.monotonic()
         while end - start >= REPLY_HEADER_BYTES:
             length, error, unique = _REPLY.unpack_from(inbox, start)
             if not REPLY_HEADER_BYTES <= length <= MAX_REQUEST_BYTES:
@@ -247,45 +248,45 @@ class Line:
             self._in_end = rest
 
     def _notify(self, code: int, message: memoryview) -> None:
-        """Home has changed what the kernel still believes: attributes, which take no lock, a name, or pages."""
+        """Handle an unsolicited message. Invalidating names or pages can block; invalidating attributes cannot."""
         if code in (Notify.INVAL_ENTRY, ECHO):
-            self._slowly(message)
+            self._write_blocking(message)
         elif code == NO_LIST:
-            self._plain.told(message, time.monotonic())
+            self._xattrs.told(message, time.monotonic())
         elif code == Notify.STORE:
-            with contextlib.suppress(OSError):  # an inode it has forgotten
+            with contextlib.suppress(OSError):  # the kernel has forgotten the inode
                 os.write(self._fuse_fd, message)
-        elif code == DONE and self._ahead:
-            self._ahead.done(message)
-        elif code == CREDIT and self._ahead:
-            self._ahead.told(message, time.monotonic())
+        elif code == DONE and self._write_behind:
+            self._write_behind.done(message)
+        elif code == CREDIT and self._write_behind:
+            self._write_behind.told(message, time.monotonic())
         elif code == FORETOLD:
-            self._foretold.told(message, time.monotonic())
+            self._prefetched.told(message, time.monotonic())
         elif code == ROSTER:
-            self._rosters.told(message, time.monotonic())
+            self._dir_leases.told(message, time.monotonic())
         elif code == AMENDMENT:
-            self._rosters.amended(message)
-        elif code == Notify.INVAL_INODE and len(message) == _ABOUT_INODE.size:
-            node_id, offset, _ = _ABOUT_INODE.unpack(message)
-            self._plain.forget(node_id)
-            self._foretold.forget(node_id)
-            self._rosters.forget(node_id)
+            self._dir_leases.amended(message)
+        elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
+            node_id, offset, _ = _INVAL_INODE.unpack(message)
+            self._xattrs.forget(node_id)
+            self._prefetched.forget(node_id)
+            self._dir_leases.forget(node_id)
             if offset >= 0:
-                self._slowly(message)
-                self._behind = True
+                self._write_blocking(message)
+                self._dropping_pages = True
                 return
-            with contextlib.suppress(OSError):  # an inode it has forgotten
+            with contextlib.suppress(OSError):  # the kernel has forgotten the inode
                 os.write(self._fuse_fd, message)
 
     def _reply(self, unique: int, message: memoryview) -> None:
-        if unique not in self._due:  # it may be another line's
+        if unique not in self._pending:  # it could answer a request of another connection
             self.refused += 1
             return
         self.replies += 1
-        self._due.remove(unique)
-        if self._behind:  # it is true only once the kernel has dropped the pages
-            self._behind = False
-            self._slowly(message)
+        self._pending.remove(unique)
+        if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
+            self._dropping_pages = False
+            self._write_blocking(message)
         else:
             self._write(message)
 

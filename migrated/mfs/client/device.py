@@ -1,7 +1,7 @@
-"""A FUSE descriptor on an event loop: whole requests in, whole replies out.
+"""Reads requests from /dev/fuse and writes replies, on an asyncio loop.
 
-Owns the traffic of /dev/fuse and the loop's turns.  The descriptor stays the caller's, who must not touch a path
-below the mount from the same loop: it would wait for itself.
+The caller keeps owning the descriptor. It must not touch a path below the mount from the same loop, which would
+deadlock.
 """
 
 from __future__ import annotations
@@ -18,13 +18,15 @@ from migrated.mfs.protocol.fuse_structs import Buffer
 log = logging.getLogger(__name__)
 
 REQUESTS_PER_TURN: Final = 32
-"""Requests taken before the loop gets its turn again."""
+"""Requests to read before yielding to the event loop."""
 _GONE: Final = (errno.ENODEV, errno.EBADF)
 
 
 class FuseDevice:
-    """`fd`: mounted and non-blocking.  `take` gets each request and must not raise; none exceeds `limit_bytes`.
-    It returns False to spare the look for another request when there is most likely none.
+    """A mounted, non-blocking FUSE descriptor whose requests are at most `limit_bytes` long.
+
+    `take` is called with each request and must not raise. It can return False to skip the next read when no further
+    request is likely.
     """
 
     def __init__(self, fd: int, limit_bytes: int, take: Callable[[bytes], bool | None]) -> None:
@@ -43,11 +45,11 @@ class FuseDevice:
             loop.remove_reader(self.fd)
 
     def send(self, message: Buffer) -> None:
-        """Give the kernel one reply.  One that nobody waits for any more is dropped."""
+        """Write one reply to the kernel. It is dropped if its request no longer exists."""
         try:
             os.write(self.fd, message)
         except OSError as error:
-            # ENOENT: the visitor was killed and its request is gone.
+            # ENOENT: the calling process was killed and its request is gone.
             if error.errno != errno.ENOENT and error.errno not in _GONE:
                 log.warning("fuse.write_failed", extra={"error": error.strerror})
 

@@ -1,7 +1,7 @@
-"""The guest end of MFS: moves whole FUSE messages between /dev/fuse and a stream (see line).
+"""The FUSE proxy, the host's end of MFS: copies whole FUSE messages between /dev/fuse and a stream.
 
-Owns: the descriptor it is given. It closes it in every case when it ends, which turns every request that waits into
-an error, so that no process of the guest hangs when home is gone.  Stop it rather than kill it (see slow_news).
+It always closes the FUSE descriptor when it ends. That fails all waiting requests, so no process hangs when home is
+gone. Stop the proxy through `stop_fd` rather than killing it (see blocking_notifications).
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from migrated.mfs.protocol.write_behind import SOON_S
 from omprotocol.timeouts import scaled
 
 STALL_S: Final = scaled(30.0)
-"""Default of how long home may owe an answer without sending anything."""
+"""Default for how long home may stay silent while a reply is outstanding."""
 _READ_AGAIN: Final = (errno.ENOENT, errno.EINTR)
 
 
 @dataclass(frozen=True, slots=True)
 class PumpEnd:
-    """Outcome of a pump: why, how many requests and replies passed, how many replies the kernel refused."""
+    """Why the proxy ended, and its counts of requests, forwarded replies and rejected replies."""
 
     reason: PumpReason
     requests: int
@@ -43,34 +43,37 @@ def pump(
     stall_s: float | None = STALL_S,
     order: Order | None = None,
 ) -> PumpEnd:
-    """Move messages until one side ends; blocks, meant for a process of its own.
+    """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
-    fuse_fd: from mount.open_device(), becomes non-blocking and is closed at the end; it must be the last copy for
-    waiting processes to be freed. stream: connected (TLS handshake done), becomes non-blocking, stays open.
-    stop_fd: ends the pump when readable. stall_s: seconds home may be silent while an answer is due, None: for ever.
-    order: small writes may be answered ahead, since whoever made it keeps them in order with all else.
-    Network errors are an outcome, not an exception.
+    * `fuse_fd` comes from `open_device`. It is made non-blocking and closed at the end. Waiting processes are released
+      only if it is the last copy.
+    * `stream` is connected, with the TLS handshake done. It is made non-blocking and left open.
+    * `stop_fd` ends the proxy when it becomes readable.
+    * `stall_s` limits home's silence while a reply is outstanding; None means no limit.
+    * `order` enables write-behind. Its creator keeps other messages from overtaking the writes.
+
+    Network errors are reported in the result, not raised.
     """
     try:
         os.set_blocking(fuse_fd, False)
         if stream.family in (socket.AF_INET, socket.AF_INET6):
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
-        news = SlowNews(fuse_fd)
-        line = Line(fuse_fd, stream, order, news.tell)
+        notifier = SlowNews(fuse_fd)
+        connection = Line(fuse_fd, stream, order, notifier.tell)
         try:
-            _run(line, fuse_fd, stream, news.echoes, stop_fd, stall_s)
+            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s)
         except Ended as end:
-            return PumpEnd(end.reason, line.requests, line.replies, line.refused)
+            return PumpEnd(end.reason, connection.requests, connection.replies, connection.refused)
         finally:
-            line.fail(errno.ENOTCONN)
-            news.end()
+            connection.fail(errno.ENOTCONN)
+            notifier.end()
     finally:
         os.close(fuse_fd)
 
 
 def _run(
-    line: Line, fuse_fd: int, stream: Stream, echoes: socket.socket, stop_fd: int | None, stall_s: float | None
+    connection: Line, fuse_fd: int, stream: Stream, echoes: socket.socket, stop_fd: int | None, stall_s: float | None
 ) -> NoReturn:
     poller, stream_fd = select.poll(), stream.fileno()
     if stop_fd is not None:
@@ -78,46 +81,46 @@ def _run(
     fuse_mask = stream_mask = -1
     more = True
     while True:
-        wanted = select.POLLIN if line.has_room() else 0
+        wanted = select.POLLIN if connection.has_room() else 0
         if wanted != fuse_mask:
             fuse_mask = wanted
             poller.register(fuse_fd, wanted)
             poller.register(echoes, wanted)
-        wanted = select.POLLIN | select.POLLOUT if line.wants_to_write() else select.POLLIN
+        wanted = select.POLLIN | select.POLLOUT if connection.wants_to_write() else select.POLLIN
         if wanted != stream_mask:
             stream_mask = wanted
             poller.register(stream_fd, wanted)
-        events = poller.poll(0 if more else _wait_ms(line, stall_s))
-        heard = more
+        events = poller.poll(0 if more else _wait_ms(connection, stall_s))
+        is_readable = more
         for fd, _ in events:
             if fd == fuse_fd:
-                _read_requests(line, fuse_fd)
+                _read_requests(connection, fuse_fd)
             elif fd == stream_fd:
-                heard = True
+                is_readable = True
             elif fd == stop_fd:
                 raise Ended(PumpReason.STOPPED)
-            elif line.has_room():
-                line.take(echoes.recv_into(line.room()))
-        if line.is_urgent() or not events:
-            line.send()
-        if heard or pending(stream):
-            more = line.receive()
-        elif stall_s is not None and (line.silent_s() or 0.0) >= stall_s:
+            elif connection.has_room():
+                connection.take(echoes.recv_into(connection.room()))
+        if connection.is_urgent() or not events:
+            connection.send()
+        if is_readable or pending(stream):
+            more = connection.receive()
+        elif stall_s is not None and (connection.silent_s() or 0.0) >= stall_s:
             raise Ended(PumpReason.STALLED)
 
 
-def _wait_ms(line: Line, stall_s: float | None) -> float | None:
-    if line.is_lazy():
+def _wait_ms(connection: Line, stall_s: float | None) -> float | None:
+    if connection.is_lazy():
         return LAZY_S * 1e3
-    if stall_s is None or (silent_s := line.silent_s()) is None:
+    if stall_s is None or (silent_s := connection.silent_s()) is None:
         return None
     return max(0.0, stall_s - silent_s) * 1e3 + 1
 
 
-def _read_requests(line: Line, fuse_fd: int) -> None:
-    while line.has_room():
+def _read_requests(connection: Line, fuse_fd: int) -> None:
+    while connection.has_room():
         try:
-            count = os.readv(fuse_fd, [line.room()])
+            count = os.readv(fuse_fd, [connection.room()])
         except BlockingIOError:
             return
         except OSError as error:
@@ -126,5 +129,5 @@ def _read_requests(line: Line, fuse_fd: int) -> None:
             raise Ended(PumpReason.UNMOUNTED) from error
         if count == 0:
             raise Ended(PumpReason.UNMOUNTED)
-        if not (line.take(count) or (line.more_soon and select.select([fuse_fd], [], [], SOON_S)[0])):
+        if not (connection.take(count) or (connection.more_soon and select.select([fuse_fd], [], [], SOON_S)[0])):
             return

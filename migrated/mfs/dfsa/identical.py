@@ -1,8 +1,8 @@
-"""Directories that are the same on two nodes (openMosix's DFSA): a guest then takes them from its host's own disk.
+"""Fingerprints of directory trees, for DFSA: a guest reads a tree from its host's disk if it is identical to home's.
 
-Owns the process that knows their fingerprints, as long as the daemon needs it.  A fingerprint is over names, kinds,
-owners, modes, sizes, times of change and links of everything below; what a program makes for itself (__pycache__) is
-left out.  It is withdrawn the moment that anything changes there, and nobody believes those of a process that is gone.
+A helper process of the daemon maintains the fingerprints. Each covers the names, types, owners, modes, sizes,
+modification times and link targets in a tree, except __pycache__. A fingerprint is withdrawn as soon as its tree
+changes, and all are ignored once the helper has exited.
 """
 
 from __future__ import annotations
@@ -26,32 +26,32 @@ from migrated.linux.syslog import log_to_syslog
 from migrated.mfs.dfsa.tree_changes import TreeChanges
 
 QUIET_S: Final = 5.0
-"""Nothing may have changed for so long before a tree is looked at again."""
+"""A changed tree is scanned again after this long without further changes."""
 LOOK_AGAIN_S: Final = 3600.0
-"""After so long everything is looked at again, for what is not heard of."""
+"""Interval of full rescans, which catch the changes that inotify misses."""
 MISSING_S: Final = 60.0
-"""The same for a directory that is not there, or could not be watched."""
-_LEFT_OUT: Final = "__pycache__"
-_REST: Final = 8.0
-"""Of the time spent looking, waits for the processor included: on a busy machine it takes nearly nothing."""
-_LOOKING, _LISTENING = 19, 0  # nice values: who listens has to be heard at once
+"""Retry interval for a directory that is missing or could not be watched."""
+_EXCLUDED: Final = "__pycache__"
+_PAUSE_FACTOR: Final = 8.0
+"""The scan pauses for this multiple of the wall time it has used, so it takes almost no CPU on a busy machine."""
+_SCAN_NICE, _WATCH_NICE = 19, 0  # the watcher must react to a change at once
 _log = logging.getLogger(__name__)
 
 
 class IdenticalSpec(msgspec.Struct):
-    """What the daemon tells the process."""
+    """The configuration that the daemon passes to the helper process."""
 
     directories: tuple[str, ...]
     run_dir: str
 
 
 def fingerprints(run_dir: Path) -> dict[str, str]:
-    """Digest of each directory that is known and unchanged on this node, by its path."""
+    """The current fingerprint of each directory on this node, by path. Empty if the helper is not running."""
     path = _file(run_dir)
     try:
         with open(path.with_suffix(".lock"), "rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        return {}  # nobody looks after them
+        return {}  # the helper does not hold its lock, so the file is stale
     except BlockingIOError:
         pass
     except OSError:
@@ -63,36 +63,36 @@ def fingerprints(run_dir: Path) -> dict[str, str]:
 
 
 def identical(theirs: dict[str, str], ours: dict[str, str]) -> list[str]:
-    """The directories that both have and that are the same."""
+    """The directories that have the same fingerprint on both nodes."""
     return [path for path, digest in ours.items() if theirs.get(path) == digest]
 
 
 class Fingerprints:
-    """Those of one node, kept true and told to `path`."""
+    """Keeps this node's fingerprints up to date and publishes them in the file `path`."""
 
     def __init__(self, path: Path, directories: tuple[str, ...]) -> None:
         self._path = path
         self._directories = directories
-        self._changes = TreeChanges(_LEFT_OUT)
+        self._changes = TreeChanges(_EXCLUDED)
         self._known: dict[str, str] = {}
 
     def keep(self) -> None:
-        """Look at all directories, and again whenever they have changed.  Does not return."""
-        self._tell()
+        """Scan all directories, and rescan each when it changes. Does not return."""
+        self._publish()
         is_due = True
         while True:
-            _run_at(_LOOKING)
+            _run_at(_SCAN_NICE)
             for top in self._directories:
                 if is_due or top not in self._known:
-                    self._look_at(top)
-            _run_at(_LISTENING)
+                    self._scan(top)
+            _run_at(_WATCH_NICE)
             are_known = len(self._known) == len(self._directories)
-            has_changed = bool(self._hear(LOOK_AGAIN_S if are_known else MISSING_S))
+            has_changed = bool(self._wait_for_changes(LOOK_AGAIN_S if are_known else MISSING_S))
             is_due = are_known and not has_changed
             while has_changed:
-                has_changed = bool(self._hear(QUIET_S))
+                has_changed = bool(self._wait_for_changes(QUIET_S))
 
-    def _look_at(self, top: str) -> None:
+    def _scan(self, top: str) -> None:
         try:
             digest = self._digest(top)
         except OSError as error:
@@ -102,63 +102,63 @@ class Fingerprints:
             return
         if digest:
             self._known[top] = digest
-            self._tell()
+            self._publish()
 
     def _digest(self, top: str) -> str:
-        """Empty when it has changed meanwhile.  Takes seconds; raises OSError."""
+        """Compute a tree's fingerprint; empty if the tree changed meanwhile. Takes seconds; raises OSError."""
         digest, left = hashlib.blake2b(digest_size=16), [top]
         while left:
             began_s = time.monotonic()
             directory = left.pop()
-            self._changes.add(directory, top)  # before it is read: what changes from here on is noticed
+            self._changes.add(directory, top)  # watch before reading, so that no change is missed
             with os.scandir(directory) as found:
                 entries = sorted(found, key=lambda entry: entry.name)
             for entry in entries:
-                if entry.name == _LEFT_OUT:
+                if entry.name == _EXCLUDED:
                     continue
                 status = entry.stat(follow_symlinks=False)
-                told = [entry.path[len(top) :], status.st_mode, status.st_uid, status.st_gid]
+                fields = [entry.path[len(top) :], status.st_mode, status.st_uid, status.st_gid]
                 if stat.S_ISDIR(status.st_mode):
                     left.append(entry.path)
                 elif stat.S_ISLNK(status.st_mode):
-                    told.append(os.readlink(entry.path))
+                    fields.append(os.readlink(entry.path))
                 else:
-                    told += [status.st_size, status.st_mtime_ns]
-                digest.update(repr(told).encode())
-            if top in self._hear(_REST * (time.monotonic() - began_s)):
+                    fields += [status.st_size, status.st_mtime_ns]
+                digest.update(repr(fields).encode())
+            if top in self._wait_for_changes(_PAUSE_FACTOR * (time.monotonic() - began_s)):
                 return ""
         return digest.hexdigest()
 
-    def _hear(self, for_s: float) -> set[str]:
-        """What has changed as soon as anything has; it is withdrawn by then."""
+    def _wait_for_changes(self, for_s: float) -> set[str]:
+        """Wait up to `for_s` for changes, withdraw the fingerprints of the changed trees, and return those trees."""
         changed = self._changes.wait(for_s)
         if changed & self._known.keys():
             self._known = {top: digest for top, digest in self._known.items() if top not in changed}
-            self._tell()
+            self._publish()
         return changed
 
-    def _tell(self) -> None:
-        draft = self._path.with_suffix(f".{os.getpid()}")  # one that is just being ended may write, too
+    def _publish(self) -> None:
+        draft = self._path.with_suffix(f".{os.getpid()}")  # an exiting predecessor may still be writing too
         draft.write_bytes(msgspec.json.encode(self._known))
         draft.rename(self._path)
 
 
 def main() -> int:
-    """Keep the fingerprints true until killed."""
+    """Maintain the fingerprints until killed."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=IdenticalSpec)
     log_to_syslog("omdiscd-identical")
-    _run_at(_LOOKING)
+    _run_at(_SCAN_NICE)
     sys.stdout.write(f"{os.getpid()}\n")
     sys.stdout.flush()
     path = _file(Path(spec.run_dir))
     with open(path.with_suffix(".lock"), "wb") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # once an earlier one is gone
+        fcntl.flock(lock, fcntl.LOCK_EX)  # waits for a predecessor to exit
         Fingerprints(path, spec.directories).keep()
     return 0
 
 
 def _run_at(nice: int) -> None:
-    with contextlib.suppress(PermissionError):  # in a container that may not: it is just not as quick
+    with contextlib.suppress(PermissionError):  # denied in some containers; changes are then noticed later
         os.setpriority(os.PRIO_PROCESS, 0, nice)
 
 

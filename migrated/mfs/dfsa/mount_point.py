@@ -1,7 +1,7 @@
-"""Where /mfs is mounted on this node.
+"""Records, finds and removes the /mfs mount of this node.
 
-Owns the file that tells it to the guests' shims, and taking the mount away.  Never touches the mount itself: whoever
-serves it may be gone.
+Guest shims learn the mount point from a file in the run directory. Nothing here accesses the mounted file system, since
+its server may be dead.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ _STACKED_MOUNTS: Final = 64
 
 
 def say_mounted(run_dir: Path, mount_point: str) -> None:
-    """Tell `mounted_here` from now on."""
+    """Record the mount point for `mounted_here`."""
     (run_dir / "mfs" / "mount_point").write_text(mount_point)
 
 
 def mounted_here(run_dir: Path) -> str | None:
-    """The path at which the files of all nodes are mounted, None when they are not."""
+    """The mount point of /mfs, or None if it is not mounted."""
     try:
         path = (run_dir / "mfs" / "mount_point").read_text()
     except OSError:
@@ -31,7 +31,7 @@ def mounted_here(run_dir: Path) -> str | None:
 
 
 def detach_ours(mount_point: str) -> None:
-    """Take away mounts of ours, living or dead; another file system there stays."""
+    """Detach the /mfs mounts at `mount_point`, live or stale. Other file systems stay mounted."""
     for _ in range(_STACKED_MOUNTS):
         if _kind_at(mount_point) != KIND or not detach(mount_point):
             return

@@ -1,12 +1,12 @@
-"""Files without an access list, capabilities or any other extended attribute, which are nearly all of them.
+"""Lets the proxy answer requests for extended attributes that a file does not have. Most files have none.
 
-A kernel asks for the list of every directory it steps through and every file it opens, each time that it has looked
-them up.  For capabilities it asks before a program is executed, and before a file is first written.  `ls -l`, `cp -a`
-and `tar` ask for labels and for all there is.  So home says what a file lacks when such a question is to be expected,
-and the guest's end answers its kernel itself for as long as that may believe the rest.
+After each lookup, the kernel asks for the ACL of every directory it traverses and every file it opens. It asks for
+capabilities before an exec and before the first write. `ls -l`, `cp -a` and `tar` ask for labels and for the full list.
+When such a request is likely, home reports in advance what the file lacks. The proxy then answers for as long as the
+file's other attributes may be cached.
 
-A home that keeps no SELinux labels says that they are not supported, as NFS does, and not that one file has none:
-no kernel remembers the answer, and `ls -l` would ask for each file.
+A home without SELinux labels reports them as unsupported, as NFS does, rather than as absent. The kernel caches neither
+reply, but only "unsupported" stops `ls -l` from asking for every file.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, er
 from migrated.mfs.protocol.inode import Node
 
 NO_LIST: Final = 1 << 16
-"""Code of the message, which is not for the kernel."""
+"""Code of the message that lists what files lack. The proxy consumes it."""
 ACCESS_LISTS: Final = b"system.posix_acl_"
 SELINUX: Final = b"security.selinux"
 LACKS_LIST, LACKS_CAPABILITY, LACKS_ALL, KNOWS_NO_LABELS = 1, 2, 4, 8
-_BARE: Final = LACKS_LIST | LACKS_CAPABILITY | LACKS_ALL
-_BEGINNINGS: Final = {ACCESS_LISTS: LACKS_LIST, b"security.capability": LACKS_CAPABILITY}
+_LACKS_EVERYTHING: Final = LACKS_LIST | LACKS_CAPABILITY | LACKS_ALL
+_PREFIXES: Final = {ACCESS_LISTS: LACKS_LIST, b"security.capability": LACKS_CAPABILITY}
 _LABELS: Final = b"security."
-"""Of other names, a file system may know some that it does not list, or refuse the question."""
+"""Outside this namespace, a file system may have attributes that it does not list, or may reject the request."""
 _RECORD: Final = struct.Struct("=QId")
 _NAME_AT: Final = HEADER_BYTES + GETXATTR_IN.size
 _REMEMBERED_MAX: Final = 1 << 16
@@ -48,9 +48,9 @@ def keeps_labels(root: Node) -> bool:
 
 
 def lacking(files: Iterable[tuple[Node, float]], *, has_labels: bool) -> bytes:
-    """The message of what these nodes lack, as far as that is known, each to be believed for so many seconds.
+    """Build the message of which extended attributes the nodes lack, where that is known.
 
-    `has_labels`: see `keeps_labels`.
+    `files` pairs each node with the seconds for which this may be cached. `has_labels` is the result of `keeps_labels`.
     """
     labels = 0 if has_labels else KNOWS_NO_LABELS
     records = [
@@ -60,7 +60,7 @@ def lacking(files: Iterable[tuple[Node, float]], *, has_labels: bool) -> bytes:
 
 
 def may_have_list(node: Node) -> bool:
-    """False when it is known to have no access list."""
+    """False if the node is known to have no ACL."""
     return not (_lacked(node) or 0) & LACKS_LIST
 
 
@@ -78,34 +78,34 @@ def _lacked(node: Node) -> int | None:
             return None
     except OSError as error:
         return LACKS_LIST | LACKS_CAPABILITY if error.errno == errno.EOPNOTSUPP else None
-    what = _BARE
+    what = _LACKS_EVERYTHING
     for name in names:
         what &= ~(LACKS_ALL | _kind_of(os.fsencode(name)))
     return what
 
 
 def lacks(node_id: int, what: int, believed_s: float) -> bytes:
-    """The message that a file lacks `what` (LACKS_*), in place of what was said of it before."""
+    """Build the message that a file lacks `what` (LACKS_*). It replaces earlier messages about the file."""
     return notification(NO_LIST, _RECORD.pack(node_id, what, believed_s))
 
 
 @functools.lru_cache(maxsize=16)
 def _kind_of(name: bytes) -> int:
-    """What a file must lack so as not to have this attribute; 0 when only home can tell."""
-    for beginning, kind in _BEGINNINGS.items():
-        if name.startswith(beginning):
+    """The LACKS_* bit that rules this attribute out, or 0 if only home can answer."""
+    for prefix, kind in _PREFIXES.items():
+        if name.startswith(prefix):
             return kind
     return LACKS_ALL if name.startswith(_LABELS) else 0
 
 
 class PlainFiles:
-    """What the guest's end has been told.  `now`: monotonic seconds."""
+    """The proxy's cache of which extended attributes each file lacks. `now` is in monotonic seconds."""
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[int, float]] = {}
 
     def told(self, message: memoryview, now: float) -> None:
-        """Take in a message of home's."""
+        """Store the records in a NO_XATTRS message."""
         records = message[REPLY_HEADER_BYTES:]
         if len(records) % _RECORD.size == 0:
             if len(self._known) >= _REMEMBERED_MAX:
@@ -114,11 +114,11 @@ class PlainFiles:
                 self._known[node_id] = what, now + believed_s
 
     def forget(self, node_id: int) -> None:
-        """It may have got an attribute."""
+        """Drop the record of a file, which may have gained an attribute."""
         self._known.pop(node_id, None)
 
     def answer(self, opcode: int, unique: int, node_id: int, request: Buffer, now: float) -> bytes:
-        """The reply to a GETXATTR or a LISTXATTR; empty when home must be asked."""
+        """The reply to a GETXATTR or LISTXATTR, or empty if the request must go to home."""
         what, until_s = self._known.get(node_id, (0, now))
         if now >= until_s:
             return b""

@@ -1,8 +1,7 @@
-"""The numbers of the kernel's FUSE protocol 7.x (include/uapi/linux/fuse.h).
+"""Opcodes, notification codes and flags of the kernel's FUSE protocol 7.x (include/uapi/linux/fuse.h).
 
-Owns: opcodes, notification codes and flag bits, each under the kernel's own name without its prefix.
-Pure: no I/O, so that both the file server of MFS and the hpc tree can use it.
-What every request is compared with is a plain number: a member of an enum takes ten times as long to come by.
+Each has the kernel's name without its prefix. The module is pure, and is shared by MFS and the hpc file system. Values
+that are compared on every request are plain integers, since accessing an enum member takes ten times as long.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""INIT: what kernel and file server agree on before the first real request.
-
-Owns: the two INIT structures and the choice made from the kernel's offer. Pure.
-"""
+"""The FUSE INIT handshake: its two structures, and the negotiation of version and flags. Pure."""
 
 from __future__ import annotations
 
@@ -54,10 +51,10 @@ class VersionRefused(WireError):
 
 @dataclass(frozen=True, slots=True)
 class InitChoice:
-    """What the file server would like; flags the kernel does not offer are left out.
+    """The settings that the file server asks for. Flags that the kernel does not offer are dropped.
 
-    Sizes in bytes; max_write is a multiple of 4096, at most 1 MiB unless fs.fuse.max_pages_limit was raised.
-    request_timeout_s 0 leaves the kernel's own limit off.
+    Sizes are in bytes. `max_write` is a multiple of 4096, and at most 1 MiB unless fs.fuse.max_pages_limit was raised.
+    A `request_timeout_s` of 0 leaves the kernel's request timeout off.
     """
 
     flags: InitFlag

@@ -1,7 +1,7 @@
-"""The structures of the kernel's FUSE protocol: bytes to named tuples and back.
+"""The structures of the kernel's FUSE protocol, converted between bytes and named tuples. Pure.
 
-Owns: the layout of every structure used here. Pure and without state. Numbers are in the machine's own byte
-order ("="), which every node of a cluster must share. Data that is too short raises WireError, nothing else.
+Numbers are in native byte order ("="), which all nodes of a cluster must share. Data that is too short raises WireError
+and nothing else.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Layout(Generic[T]):
 
 
 class Header(NamedTuple):
-    """Head of every request; `extlen` counts 8-byte units of extensions behind the body."""
+    """Header of every request. `extlen` is the size of the extensions after the body, in 8-byte units."""
 
     length: int
     opcode: int
@@ -53,7 +53,7 @@ class Header(NamedTuple):
 
 
 class ReplyHeader(NamedTuple):
-    """Head of every reply: `error` is 0 or a negative errno; a notification has `unique` 0."""
+    """Header of every reply. `error` is 0 or a negative errno; a notification has `unique` 0."""
 
     length: int
     error: int
@@ -82,7 +82,7 @@ class Attr(NamedTuple):
 
 
 class EntryHead(NamedTuple):
-    """Reply to LOOKUP and its like, before the Attr; nodeid 0 caches the absence of the name."""
+    """The part of a LOOKUP-style reply before the Attr. A `nodeid` of 0 caches the name as missing."""
 
     nodeid: int
     generation: int
@@ -219,7 +219,7 @@ class FallocateIn(NamedTuple):
 
 
 class DirentHead(NamedTuple):
-    """Entry of a directory, before its name; `off` is the position behind it."""
+    """The part of a directory entry before its name. `off` is the position of the next entry."""
 
     ino: int
     off: int
@@ -249,7 +249,7 @@ class ForgetOne(NamedTuple):
 
 
 class LockIn(NamedTuple):
-    """A lock asked for: bytes `start` to `end`, both included; `pid` is 0 when it is given back."""
+    """A lock request for bytes `start` to `end` inclusive. `pid` is 0 for an unlock."""
 
     fh: int
     owner: int

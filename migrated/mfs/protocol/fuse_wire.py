@@ -36,15 +36,15 @@ _ATTR: Final = "QQQqqqIIIIIIIIII"
 HEADER_BYTES: Final = HEADER.size
 REPLY_HEADER_BYTES: Final = REPLY_HEADER.size
 NO_ANSWER: Final = 0
-"""In place of the number of a request, which is never 0: the guest's end has answered it."""
+"""Replaces the id of a request that the proxy has already answered. Real ids are never 0."""
 ENTRY_BYTES: Final = ENTRY_HEAD.size + ATTR.size
 pack_entry: Final = struct.Struct("=QQQQII" + _ATTR).pack
 """EntryHead and Attr in one call: the 6 + 16 fields in order."""
 pack_entry_and_dirent: Final = struct.Struct("=QQQQII" + _ATTR + "QQII").pack
-"""The same and the 4 fields of a directory entry, which its padded name must follow."""
+"""EntryHead, Attr and the 4 fields of a directory entry in one call. The padded name must follow."""
 pack_attr_out: Final = struct.Struct("=QI4x" + _ATTR).pack
 """AttrHead and Attr in one call: the 2 + 16 fields in order."""
-_LOOKING: Final = frozenset(
+_READ_ONLY: Final = frozenset(
     {
         Opcode.LOOKUP, Opcode.FORGET, Opcode.BATCH_FORGET, Opcode.GETATTR, Opcode.STATX, Opcode.READLINK, Opcode.READ,
         Opcode.STATFS, Opcode.RELEASE, Opcode.FSYNC, Opcode.GETXATTR, Opcode.LISTXATTR, Opcode.FLUSH, Opcode.INIT,
@@ -53,7 +53,7 @@ _LOOKING: Final = frozenset(
         Opcode.ACCESS, Opcode.INTERRUPT, Opcode.BMAP, Opcode.DESTROY, Opcode.POLL, Opcode.LSEEK, Opcode.SYNCFS,
     }
 )  # fmt: skip
-"""Requests that leave everything at home as it is; an OPEN does unless it truncates."""
+"""Requests that modify nothing at home. OPEN is handled separately, since it can truncate."""
 MAKES_OR_REMOVES_NAMES: Final = {
     Opcode.UNLINK: (0, 1),
     Opcode.RMDIR: (0, 1),
@@ -65,7 +65,7 @@ MAKES_OR_REMOVES_NAMES: Final = {
     Opcode.RENAME: (RENAME_IN.size, 2),
     Opcode.RENAME2: (RENAME2_IN.size, 2),
 }
-"""Requests that change the directory which they name: where in the body the names begin, and how many there are."""
+"""For each request that changes a directory: the offset of the names in its body, and their number."""
 _NO_ENTRY: Final = bytes(ENTRY_BYTES)
 _INODE: Final = struct.Struct("=Qqq")
 _NAME: Final = struct.Struct("=QII")
@@ -100,26 +100,29 @@ def notification(code: int, body: Buffer = b"") -> bytes:
 
 
 def ask_for_name(directory: int, name: bytes, *, expire_only: bool = True) -> bytes:
-    """The message that makes the kernel look a name up again; it may have to wait for the directory."""
+    """Build the notification that invalidates a name. Writing it can block on the directory's lock."""
     flags = _EXPIRE_ONLY if expire_only else 0
     return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), flags) + name + b"\0")
 
 
 def forget_pages(node_id: int) -> bytes:
-    """The message that makes the kernel drop what it remembers of a file; an answer behind it waits until it has."""
+    """Build the notification that drops a file's cached pages and attributes. The next reply waits for it."""
     return notification(Notify.INVAL_INODE, _INODE.pack(node_id, 0, 0))
 
 
 def ask_for_attributes(node_id: int) -> bytes:
-    """The same for attributes alone.  To drop pages it might wait for a read that waits for us: it compares times."""
+    """Build the notification that invalidates only a file's attributes.
+
+    Dropping pages could deadlock with a pending read. The kernel drops them itself when it sees a new mtime.
+    """
     return notification(Notify.INVAL_INODE, _INODE.pack(node_id, -1, 0))
 
 
 def changes_something(opcode: int, body: memoryview) -> bool:
-    """Whether a request may leave anything at home other than it is."""
+    """Whether a request can modify anything at home."""
     if opcode == Opcode.OPEN:
         return bool(int.from_bytes(body[:4], "little") & O_TRUNC)
-    return opcode not in _LOOKING
+    return opcode not in _READ_ONLY
 
 
 def changed_names(opcode: int, body: memoryview) -> list[bytes]:
@@ -131,7 +134,7 @@ def changed_names(opcode: int, body: memoryview) -> list[bytes]:
 
 
 def name_at(body: Buffer, offset: int = 0) -> tuple[bytes, int]:
-    """The zero-terminated name at `offset` and the offset behind its zero; raises WireError without one."""
+    """The NUL-terminated name at `offset`, and the offset after it. Raises WireError if the NUL is missing."""
     head, zero, _ = bytes(body[offset:]).partition(b"\0")
     if not zero:
         raise WireError("a name without its end")

@@ -1,4 +1,4 @@
-"""One inode known to the guest's kernel, as the table of nodes has it.  Plain data."""
+"""The file server's record of one inode that the host's kernel knows. Plain data."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ Key = tuple[int, int]
 
 
 class Node:
-    """One inode: `fd` is -1 while it is closed; `refs` counts the kernel's lookups and closed children, `handles` the
-    guest's open files.
+    """One inode.
+
+    `fd` is -1 while the node is closed. `refs` counts the kernel's lookups plus closed children, and `handles` counts
+    the guest's open files.
     """
 
     __slots__ = (
@@ -26,12 +28,12 @@ class Node:
         self.name = name
         self.refs = 1
         self.handles = 0
-        self.is_uncached = self.is_read_cached = False  # by one of them, since there was none
+        self.is_uncached = self.is_read_cached = False  # how the current handles use the page cache
         self.used = False
-        self.listed = (0, 0.0)  # time of change at which the guest's kernel has listed it, and until when that is good
-        self.sent = (0, 0)  # time of change and size of what the guest's kernel was given of it
-        self.used_fd = -1  # of a file that the guest has open
+        self.listed = (0, 0.0)  # ctime at the kernel's last listing, and when that listing expires
+        self.sent = (0, 0)  # mtime and size of the contents last pushed to the kernel's cache
+        self.used_fd = -1  # the descriptor of one of the guest's open handles
 
     def is_like(self, status: os.stat_result) -> bool:
-        """Whether that tells of this inode, as far as can be known: numbers are used again."""
+        """Whether `status` appears to describe this inode. Not certain, since inode numbers are reused."""
         return (status.st_dev, status.st_ino) == self.key and status.st_mode & 0o170000 == self.kind

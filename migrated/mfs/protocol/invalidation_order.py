@@ -1,8 +1,9 @@
-"""What home says to a guest must not overtake the news of what home has changed in files before that.
+"""Keeps the home shim's messages from overtaking earlier cache invalidations.
 
-The news goes from the file server to the pump, pipes and signals from shim to shim.  So before the home shim says
-something it looks whether there may be news that the guest's kernel has not had; that is one system call, and mostly
-there is none.  Else it asks the file server, which sends all news and an echo behind it, and waits for that to return.
+Invalidations travel from the file server to the proxy, while pipe data and signals travel between the shims. Before it
+sends, the home shim checks whether an invalidation may be outstanding. That costs one system call, and usually none is.
+Otherwise it asks the file server for a flush: the server sends all invalidations followed by an echo request, and the
+shim's message waits for the echo.
 """
 
 from __future__ import annotations
@@ -21,76 +22,80 @@ from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, re
 from migrated.mfs.protocol.sequence import Order
 
 ECHO: Final = NO_LIST << 4
-"""Code of the message that the pump is to answer when its kernel has had all before it."""
+"""Code of the message that the proxy echoes once its kernel has received all earlier messages."""
 _NUMBER: Final = struct.Struct("=Q")
 _WATCH_FD, _IS_UNSETTLED = 0, 1
 
 
 def echo_of(message: bytes) -> bytes:
-    """The pump's answer."""
+    """Build the proxy's response to an ECHO message."""
     return request(Opcode.NOTIFY_REPLY, int.from_bytes(message[REPLY_HEADER_BYTES:][: _NUMBER.size], "little"), 0)
 
 
 class NewsOrder(Order):
-    """Counts the home shim's questions.  The shim makes it, forks the file server, and sets `server_pid`.
+    """Counts the flushes that the home shim has requested, and those that are complete.
 
-    `believed_s`: how long the guest's kernel believes what it was told; nobody need wait longer for news.
+    The shim creates this object, forks the file server and sets `server_pid`. `believed_s` is the cache timeout of the
+    host's kernel, and so the longest that a message needs to wait.
     """
 
     def __init__(self, believed_s: float) -> None:
         super().__init__(patience_s=believed_s)
         self.server_pid = 0
         self.asked = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        """Readable when the file server is to `answer`."""
-        self._facts = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("i")
-        self._facts[_WATCH_FD] = self._watch_fd = -1
-        self._has_news = False
+        """An eventfd that is readable when the shim has requested a flush."""
+        self._shared = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("i")
+        self._shared[_WATCH_FD] = self._watch_fd = -1
+        self._has_invalidations = False
         self._last_echo = 0
 
     def look(self) -> None:
-        """In the shim: ask if need be.  Events are in the kernel's queue or in the server's hands, in this order."""
-        if self._watch_fd < 0 <= self._facts[_WATCH_FD]:
-            with contextlib.suppress(OSError):  # the server has ended, and the guest will
-                self._watch_fd = copy_descriptor(self.server_pid, self._facts[_WATCH_FD])
-        if self._watch_fd >= 0 and (readable([self._watch_fd], 0) or self._facts[_IS_UNSETTLED]):
+        """In the shim: request a flush if an invalidation may be outstanding.
+
+        Events pass from the inotify queue to the server, so the two are checked in that order.
+        """
+        if self._watch_fd < 0 <= self._shared[_WATCH_FD]:
+            with contextlib.suppress(OSError):  # the server has exited, and the guest will follow
+                self._watch_fd = copy_descriptor(self.server_pid, self._shared[_WATCH_FD])
+        if self._watch_fd >= 0 and (readable([self._watch_fd], 0) or self._shared[_IS_UNSETTLED]):
             self.begins(1)
             os.eventfd_write(self.asked, 1)
 
     def close(self) -> None:
-        """In the shim.  Idempotent."""
+        """In the shim: close the descriptors. Idempotent."""
         for fd in {self.asked, self.changed, self._watch_fd} - {-1}:
             os.close(fd)
-        self.asked = self.changed = self._watch_fd = self._facts[_WATCH_FD] = -1
+        self.asked = self.changed = self._watch_fd = self._shared[_WATCH_FD] = -1
 
     def watches(self, fd: int) -> None:
-        """In the server, as all that follows: this is its inotify descriptor."""
-        self._facts[_WATCH_FD] = fd
+        """Publish the server's inotify descriptor. This and the following methods run in the server."""
+        self._shared[_WATCH_FD] = fd
 
     def takes_events(self) -> None:
-        """Before that is read."""
-        self._facts[_IS_UNSETTLED] = True
+        """Mark invalidations as outstanding. Call this before reading inotify events."""
+        self._shared[_IS_UNSETTLED] = True
 
     def has_taken(self, *, is_news: bool) -> None:
-        """Afterwards."""
-        self._has_news |= is_news
-        self._facts[_IS_UNSETTLED] = self._has_news or self.done < self._last_echo
+        """Call this after reading inotify events. `is_news` says whether they caused an invalidation."""
+        self._has_invalidations |= is_news
+        self._shared[_IS_UNSETTLED] = self._has_invalidations or self.done < self._last_echo
 
     def question(self) -> int:
-        """The number of the last one; events are to be taken after this, and before its `answer`."""
+        """The number of the latest flush request. Read the inotify events after this call and before `answer`."""
         os.eventfd_read(self.asked)
         return self.begun
 
     def answer(self, question: int) -> bytes:
-        """What is to be sent behind the news."""
-        if not self._facts[_IS_UNSETTLED]:
+        """The ECHO to send after the invalidations. Empty if there are none, which completes the flush at once."""
+        if not self._shared[_IS_UNSETTLED]:
             self.is_done(question)
             return b""
         if question == self._last_echo:
-            return b""  # it was seen before the shim had woken us for it
-        self._has_news, self._last_echo = False, question
+            return b""  # already handled, before the shim's wake-up arrived
+        self._has_invalidations, self._last_echo = False, question
         return notification(ECHO, _NUMBER.pack(question))
 
     def echoed(self, question: int) -> None:
-        """The pump has answered."""
+        """Complete a flush whose echo has returned from the proxy."""
         self.is_done(question)
         self.has_taken(is_news=False)

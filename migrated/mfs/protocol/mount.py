@@ -1,8 +1,7 @@
-"""Mounting a FUSE file system without libfuse, and taking it away again.
+"""Mounts and unmounts FUSE file systems without libfuse.
 
-Owns: opening /dev/fuse, mount(2) with the descriptor, detaching. The descriptor is the file system: when its
-last copy is closed the kernel aborts the connection and every waiting process gets an error, none hangs.
-Only `show_inner_root` touches a path below the mount point, which waits for whoever serves it.
+When the last copy of a mount's /dev/fuse descriptor is closed, the kernel aborts the connection and every waiting
+process gets an error. Only `show_inner_root` accesses a path below the mount point, which waits for the server.
 """
 
 from __future__ import annotations
@@ -52,7 +51,10 @@ def mount_fuse(
 
 
 def show_inner_root(mountpoint: str | os.PathLike[str]) -> None:
-    """Put the inner root (see there) in the place of the mount.  Waits for whoever serves that; raises OSError."""
+    """Replace the mount by its subdirectory INNER_ROOT (see core/fuse_root.py).
+
+    Waits for the server; raises OSError.
+    """
     root_fd = fs_syscalls.clone_tree(os.path.join(mountpoint, INNER_ROOT))
     try:
         detach(mountpoint)
@@ -73,9 +75,9 @@ def detach(mountpoint: str | os.PathLike[str]) -> bool:
 
 
 def detach_stale(mountpoint: str | os.PathLike[str]) -> int:
-    """Detach mounts left behind by a dead server at `mountpoint`; how many there were.
+    """Detach the mounts that a dead server left at `mountpoint`, and return their number.
 
-    Only mounts that answer ENOTCONN are taken away, so a living server is left alone (and must answer: it is asked).
+    Only mounts that fail with ENOTCONN are detached. The test is a statvfs(2), which waits for a live server.
     """
     count = 0
     while True:

@@ -18,19 +18,19 @@ from migrated.mfs.protocol.fuse_wire import (
 )
 
 FORETOLD: Final = NO_LIST << 1
-"""Code of the message, which is not for the kernel."""
+"""Code of the message that carries a prefetched reply. The proxy consumes it."""
 HELD_S: Final = 10.0
-"""Longer than any restore takes before it has looked everything up, also on a node that is full."""
+"""Lifetime of a prefetched reply: longer than the lookups of any restore, even on a fully loaded node."""
 TOUCHED_S: Final = 0.25
-"""The same for a directory that was just changed, which home may be unable to watch."""
+"""The shorter lifetime for a directory that has just changed, which home may be unable to watch."""
 _HEAD: Final = struct.Struct("=Qid")
 _NODE_ID: Final = struct.Struct("=Q")
 ATTRIBUTES: Final = b""
-"""In place of a name: the attributes of the node."""
+"""Pseudo-name of a prefetched GETATTR reply."""
 END_OF_DIRECTORY: Final = b"/"
-"""In place of a name: where an open directory ends."""
+"""Pseudo-name of the position at which an open directory ends."""
 LINK_TARGET: Final = b"//"
-"""In place of a name: what a symbolic link says."""
+"""Pseudo-name of a prefetched READLINK reply."""
 READDIR_POSITION: Final = struct.Struct("=QQ")
 """Handle and offset, with which a READDIR begins."""
 
@@ -40,16 +40,16 @@ def prefetch_message(node_id: int, name: bytes, error: int, answer: bytes, held_
 
 
 class Foretold:
-    """What the guest's end has been told, and has not given to its kernel yet.  `now`: monotonic seconds."""
+    """Prefetched replies that the proxy has not yet passed to the kernel. `now` is in monotonic seconds."""
 
     def __init__(self) -> None:
         self._names: dict[tuple[int, bytes], tuple[float, int, bytes]] = {}
         self._attributes: dict[int, tuple[float, int, bytes]] = {}
         self._end: tuple[float, int, bytes] | None = None
-        self._target: dict[int, tuple[float, int, bytes]] = {}  # of the last link
+        self._target: dict[int, tuple[float, int, bytes]] = {}  # only the most recent link
 
     def told(self, message: memoryview, now: float) -> None:
-        """Take in a message of home's."""
+        """Store the reply in a PREFETCH message."""
         if len(message) > REPLY_HEADER_BYTES + _HEAD.size:
             node_id, error, held_s = _HEAD.unpack_from(message, REPLY_HEADER_BYTES)
             name, _, body = bytes(message[REPLY_HEADER_BYTES + _HEAD.size :]).partition(b"\0")
@@ -67,16 +67,16 @@ class Foretold:
         return bool(self._names or self._attributes or self._end or self._target)
 
     def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
-        """The reply to a request of the kernel, empty when home must be asked."""
+        """The reply to a kernel request, or empty if it must go to home."""
         if opcode == Opcode.LOOKUP:
-            told = self._names.pop((node_id, name_at(request, HEADER_BYTES)[0]), None)
+            cached = self._names.pop((node_id, name_at(request, HEADER_BYTES)[0]), None)
         elif opcode == Opcode.GETATTR:
-            told = self._attributes.pop(node_id, None)
+            cached = self._attributes.pop(node_id, None)
         elif opcode == Opcode.READLINK:
-            told = self._target.pop(node_id, None)
+            cached = self._target.pop(node_id, None)
         elif opcode in (Opcode.READDIR, Opcode.READDIRPLUS):
             end, self._end = self._end, None
-            told = (end[0], 0, b"") if end and request[HEADER_BYTES:][: READDIR_POSITION.size] == end[2] else None
+            cached = (end[0], 0, b"") if end and request[HEADER_BYTES:][: READDIR_POSITION.size] == end[2] else None
         else:
             if opcode == Opcode.WRITE:
                 self._names.clear()
@@ -86,13 +86,13 @@ class Foretold:
                 self._attributes.clear()
                 self._end = None
             return b""
-        if told is None or now >= told[0]:
+        if cached is None or now >= cached[0]:
             return b""
-        _, error, body = told
+        _, error, body = cached
         return error_reply(unique, error) if error else reply(unique, body)
 
     def forget(self, node_id: int) -> None:
-        """Home has changed a file, or what is in a directory."""
+        """Drop the replies that a change to this file or directory makes stale."""
         self._attributes.pop(node_id, None)
         self._end = None
         about = _NODE_ID.pack(node_id)

@@ -1,7 +1,7 @@
-"""How far the connection for files has got with what a shim's messages must not overtake.
+"""Progress counters that keep a shim's messages from overtaking MFS traffic.
 
-Two counters in memory that a shim shares with the process that it forks for files: bytes written ahead at the guest
-(written_ahead), questions for news at home (news_order).
+They are in memory that a shim shares with the MFS process it forks. On the host they count write-behind bytes (see
+write_behind), and at home flushes of invalidations (see invalidation_order).
 """
 
 from __future__ import annotations
@@ -13,39 +13,40 @@ import os
 
 
 class Counts:
-    """The two counters."""
+    """Two shared counters: work begun and work completed."""
 
     def __init__(self) -> None:
         self._counts = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("Q")
 
     @property
     def begun(self) -> int:
-        """So far."""
+        """The total amount of work begun."""
         return self._counts[0]
 
     @property
     def done(self) -> int:
-        """What the other node has dealt with of that."""
+        """The part of it that the other node has completed."""
         return self._counts[1]
 
     @property
     def behind(self) -> int:
-        """What it has yet to deal with."""
+        """The part of it that is outstanding."""
         return self._counts[0] - self._counts[1]
 
     def begins(self, count: int) -> None:
-        """So much more; before anybody can know of it."""
+        """Add `count` to the work begun. Call this before any process can observe that work."""
         self._counts[0] += count
 
     def is_done(self, count: int) -> None:
-        """So much since the beginning."""
+        """Set the total amount of completed work."""
         self._counts[1] = count
 
 
 class Order(Counts):
-    """Made before that fork.  `patience_s`: how long a message waits at most.
+    """Counters whose progress a shim can wait for. Create them before forking the MFS process.
 
-    `changed`: a descriptor that is readable when more may be done, and at its end when nobody has `tell` any more.
+    `patience_s` is the longest that a message waits. `changed` is a pipe that becomes readable on progress, and reaches
+    EOF when all copies of its write end `tell` are closed.
     """
 
     def __init__(self, patience_s: float = math.inf) -> None:
@@ -54,10 +55,10 @@ class Order(Counts):
         self.changed, self.tell = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
 
     def look(self) -> None:
-        """A message is about to be sent: bring `begun` up to date, where that is not always so."""
+        """Hook called before a message is sent, for subclasses that update `begun` on demand."""
 
     def is_done(self, count: int) -> None:
-        """As in Counts, and whoever waits for `changed` wakes."""
+        """Set the total amount of completed work, and wake the reader of `changed`."""
         super().is_done(count)
-        with contextlib.suppress(BlockingIOError, BrokenPipeError):  # enough is said, or nobody listens any more
+        with contextlib.suppress(BlockingIOError, BrokenPipeError):  # the pipe is full, or has no reader
             os.write(self.tell, b"d")

@@ -1,12 +1,11 @@
-"""Small writes that the guest's end answers before home has carried them out.
+"""Write-behind: the proxy acknowledges small writes before home has carried them out.
 
-A program that writes 4 KiB at a time would wait for a round trip each time.  So home says, when a file is opened and
-with the answer to a write, how much more of it there is room for, and for a moment such writes are answered at once and
-sent on.  Nobody can tell: what the program does next reaches home behind its writes, by this connection, which is in
-order, or by the shim, which waits until they are done (`Order`).  Should one fail against all expectation, the
-file's next write, fsync or close tells of it, as with every disk that is written behind.
+Otherwise a program that writes 4 KiB at a time would wait for a round trip each time. Home grants a short-lived credit
+of bytes when a file is opened and with its reply to a write. Whatever the program does next reaches home after its
+writes: this connection is ordered, and the shim holds its messages until the writes are done (`Order`). If a write
+fails nevertheless, the file's next write, fsync or close reports the error, as on a local disk.
 
-Below /mfs no shim keeps order: there a write is on the other node in a moment, and for sure after fsync or close.
+Below /mfs there is no shim to keep that order. A write reaches the other node shortly, and certainly by fsync or close.
 """
 
 from __future__ import annotations
@@ -22,17 +21,17 @@ from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, no
 from migrated.mfs.protocol.sequence import Counts
 
 CREDIT: Final = NO_LIST << 2
-"""Code of the message that a file may be written ahead, which is not for the kernel."""
+"""Code of the message that grants write-behind credit for a file. The proxy consumes it."""
 DONE: Final = NO_LIST << 3
-"""Code of the message how many bytes of such writes were carried out since the beginning."""
+"""Code of the message with the total of write-behind bytes that home has carried out."""
 ANSWERED: Final = 1 << 31
-"""Among the flags of a write: nobody waits for an answer."""
+"""Write flag: the proxy has already replied."""
 GOOD_FOR_S: Final = 0.25
 SMALL_BYTES: Final = 32 << 10
 JOINED_BYTES: Final = 128 << 10
-"""Writes that follow each other become one of at most this size."""
+"""Consecutive writes are merged up to this size."""
 UNDER_WAY_BYTES: Final = 1 << 20
-"""Home may be so much behind: what the shim has to say waits for it."""
+"""Limit on acknowledged bytes that home has yet to write, since the shim's messages wait for them."""
 SOON_S: Final = 0.0002
 _WAITS_FOR_DISK: Final = os.O_SYNC | os.O_DSYNC | os.O_DIRECT
 _SIZE_AT: Final = HEADER_BYTES + 16
@@ -44,12 +43,12 @@ _DONE: Final = struct.Struct("=Q")
 
 
 def done(size: int) -> bytes:
-    """The message that so many bytes were carried out."""
+    """Build the message that `size` bytes have been written in total."""
     return notification(DONE, _DONE.pack(size))
 
 
 class WrittenAhead:
-    """The pump's side.  `now`: monotonic seconds."""
+    """The proxy's side of write-behind. `now` is in monotonic seconds."""
 
     def __init__(self, order: Counts) -> None:
         self._order = order
@@ -57,51 +56,52 @@ class WrittenAhead:
         self._answered_s = 0.0
         self._last_at = 0
         self._next: tuple[int, ...] = ()
-        """What a write must be like to go on with the last one."""
+        """The handle, offset, flags and owner that a write needs to be merged with the previous one."""
         self.more_soon = False
-        """Whether writes come so fast that it is better to wait for the next before they are sent."""
+        """Whether writes are arriving so fast that sending should wait for the next one."""
 
     @property
     def is_behind(self) -> bool:
-        """Home has not carried out everything yet."""
+        """Whether home has yet to carry out some acknowledged writes."""
         return self._order.behind > 0
 
     def told(self, message: memoryview, now: float) -> None:
-        """Take in a credit."""
+        """Store the credit in a CREDIT message."""
         handle, size = CREDIT_BODY.unpack(message[REPLY_HEADER_BYTES:])
-        self._answered_s = now  # who writes as soon as he has opened closes as soon, mostly
+        self._answered_s = now  # a write right after the open is usually followed at once by the close
         self._credits.pop(handle, None)
         self._credits[handle] = size, now + GOOD_FOR_S
         while next(iter(self._credits.values()))[1] <= now:  # the oldest is the first
             del self._credits[next(iter(self._credits))]
 
     def done(self, message: memoryview) -> None:
-        """Home has carried out more."""
+        """Apply a DONE message."""
         (size,) = _DONE.unpack(message[REPLY_HEADER_BYTES:])
         self._order.is_done(size)
 
     def answer(self, unique: int, request: memoryview, now: float) -> bytes:
-        """The reply to a write, which is marked as answered; empty when home must answer."""
-        wish = WRITE_IN.unpack(request, HEADER_BYTES)
-        left, until_s = self._credits.get(wish.fh, (0, 0.0))
+        """The reply to a write that the credit covers, or empty if home must reply."""
+        args = WRITE_IN.unpack(request, HEADER_BYTES)
+        left, until_s = self._credits.get(args.fh, (0, 0.0))
         if not left:
             return b""
-        if now >= until_s or wish.size > left:
-            del self._credits[wish.fh]
+        if now >= until_s or args.size > left:
+            del self._credits[args.fh]
             return b""
-        if wish.size > SMALL_BYTES or wish.write_flags & WRITE_CACHE or wish.flags & _WAITS_FOR_DISK:
+        if args.size > SMALL_BYTES or args.write_flags & WRITE_CACHE or args.flags & _WAITS_FOR_DISK:
             return b""
         if self._order.behind > UNDER_WAY_BYTES:
             return b""
-        self._credits[wish.fh] = left - wish.size, until_s
+        self._credits[args.fh] = left - args.size, until_s
         self.more_soon = now - self._answered_s < SOON_S
         self._answered_s = now
-        self._order.begins(wish.size)
-        return reply(unique, WRITE_OUT.pack(wish.size))
+        self._order.begins(args.size)
+        return reply(unique, WRITE_OUT.pack(args.size))
 
     def append(self, out: memoryview, start: int, end: int) -> int:
-        """Put the write that was read to `start` behind those to be sent, if it can be made part of the last of them;
-        where they end now.
+        """Queue the write at `out[start:end]`, merged with the previous one if possible.
+
+        Returns the queue's new end.
         """
         handle, offset, size, write_flags, owner, flags = WRITE_IN.unpack(out, start + HEADER_BYTES)
         follows = self._next == (handle, offset, write_flags, owner, flags)
@@ -117,5 +117,5 @@ class WrittenAhead:
         return end
 
     def sent(self) -> None:
-        """Nothing can be joined to what is on its way, or has something else behind it."""
+        """Stop merging into the last write, because it is being sent or another request follows it."""
         self._next = ()

@@ -1,9 +1,9 @@
-"""Names and attributes that the guest's kernel may believe for long, because home looks at them again in its stead.
+"""Attribute leases: the host's kernel caches names and attributes for long, and home checks them on its behalf.
 
-Whoever asks again every second pays a round trip for each file; to look at it here takes a fiftieth of that.  So of a
-file that has been left alone for a while the kernel is told to believe what it hears for `PROMISED_S`, and meanwhile
-home compares it as often as the kernel would have asked.  Unlike inotify that also finds what comes by another link, a
-mapping, a mount or another client of a network file system.  `now`: monotonic seconds.
+Revalidating a file from the host costs a round trip; a stat at home costs a fiftieth of that. So the kernel may cache a
+file that has not changed recently for `ATTR_LEASE_S`, and home checks it as often as the kernel would have asked.
+Unlike inotify, this also finds changes made through another hard link, a mapping, a mount or another client of a
+network file system. `now` is in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from migrated.mfs.server.inode_table import NodeTable
 
 PROMISED_S: Final = 20
 MAX_PROMISES: Final = 8192
-"""Looking at so many takes a twentieth of a processor; of further files the kernel asks itself."""
+"""Checking this many files takes 5 % of a CPU. Further files get no lease."""
 SETTLED_NS: Final = 1_000_000_000
-"""A file that was changed less long ago may be changed again within the same tick of its file system's clock."""
+"""A file that changed more recently could change again within the same tick of its file system's clock."""
 _EARLY: Final = 0.1
-"""Part of the period by which a look may come early, so that one waking serves many."""
-_LOOKS_IN_A_ROW: Final = 256
+"""Fraction of the period by which a check may run early, so that one wake-up serves many files."""
+_CHECK_BATCH: Final = 256
 
 Slot = tuple[int, bytes]
-"""A directory's node and a name in it."""
+"""A directory's node id and a name in that directory."""
 Facts = tuple[int, ...]
 
 
 def is_settled(status: os.stat_result) -> bool:
-    """Whether any further change will show in the file's time of change."""
+    """Whether the file's ctime is old enough that any further change will alter it."""
     return time.time_ns() - status.st_ctime_ns > SETTLED_NS
 
 
@@ -48,8 +48,8 @@ def _slot_of(node: Node) -> Slot:
     return 0 if node.parent is None else node.parent.id, node.name
 
 
-class _Promise:
-    """That a name leads to `node`; and, unless `facts` is empty, that this stays as it is."""
+class _Lease:
+    """A lease on a name that leads to `node`. It also covers the attributes `facts`, unless that is empty."""
 
     __slots__ = ("facts", "node", "until_s")
 
@@ -60,107 +60,108 @@ class _Promise:
 
 
 class Promises:
-    """For one connection.  `period_s`: a change is found within so long."""
+    """The attribute leases of one connection. A change is detected within `period_s`."""
 
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
         self.are_of_use = 0 < period_s < PROMISED_S
         self.expiry = NameExpiry(nodes)
         self._nodes = nodes
         self._period_s = period_s
-        self._given: dict[Slot, _Promise | None] = {}
-        self._due: deque[tuple[float, Slot]] = deque()  # each slot of `_given` once, the next first
-        self._news = bytearray()
+        self._leases: dict[Slot, _Lease | None] = {}
+        self._due: deque[tuple[float, Slot]] = deque()  # one item per slot in `_leases`, by time of next check
+        self._invalidations = bytearray()
 
     def told(self, node: Node, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
-        """The kernel is told of a name that leads to `node`, which is like `status`; whether that is promised.
+        """Record that the kernel is being sent `node` with `status`. Returns whether the reply gets a lease.
 
-        `found_at`: the name, if it may be.  A file that the guest has open is not: that is about to change.
+        `found_at` is the name, or None if it must not be leased. A file that the guest has open gets no lease, since it
+        is likely to change.
         """
         slot = found_at or _slot_of(node)
-        promise = self._given.get(slot)
-        promises = found_at is not None and not node.handles and is_settled(status)
-        if promise is None:
-            if not promises or len(self._given) >= MAX_PROMISES:
+        lease = self._leases.get(slot)
+        is_leased = found_at is not None and not node.handles and is_settled(status)
+        if lease is None:
+            if not is_leased or len(self._leases) >= MAX_PROMISES:
                 return False
-            self._keep(slot, _Promise(node, _facts(status), now + PROMISED_S), now)
+            self._keep(slot, _Lease(node, _facts(status), now + PROMISED_S), now)
             return True
-        if promise.node is not node or promise.facts[:1] != (status.st_ctime_ns,):
-            self._withdraw_facts(promise)
-            promise.node = node
-        if promises:
-            promise.facts, promise.until_s = _facts(status), now + PROMISED_S
-        return promises
+        if lease.node is not node or lease.facts[:1] != (status.st_ctime_ns,):
+            self._invalidate_attributes(lease)
+            lease.node = node
+        if is_leased:
+            lease.facts, lease.until_s = _facts(status), now + PROMISED_S
+        return is_leased
 
     def told_again(self, node: Node, status: os.stat_result, now: float) -> bool:
-        """As `told`, for attributes alone: they are promised where the name is."""
+        """Like `record`, for a reply with attributes only. They get a lease only if the name has one."""
         slot = _slot_of(node)
         return self.node_at(slot) == node.id and self.told(node, status, slot, now)
 
     def node_at(self, slot: Slot) -> int | None:
-        """The node that the kernel may still believe that name to lead to."""
-        promise = self._given.get(slot)
-        return None if promise is None else promise.node.id
+        """The node id that the kernel may have cached for this name under a lease."""
+        lease = self._leases.get(slot)
+        return None if lease is None else lease.node.id
 
     def left_s(self, node: Node, now: float) -> float:
-        """For how long a change of `node` will be told; 0 when it will not."""
-        promise = self._given.get(_slot_of(node))
-        return max(0.0, promise.until_s - now) if promise and promise.node is node and promise.facts else 0.0
+        """Seconds left on the lease for the attributes of `node`; 0 if there is none."""
+        lease = self._leases.get(_slot_of(node))
+        return max(0.0, lease.until_s - now) if lease and lease.node is node and lease.facts else 0.0
 
     def has_any(self, slots: Iterable[Slot]) -> bool:
-        """Whether the kernel may still believe one of these names."""
-        return any(map(self._given.get, slots))
+        """Whether any of these names is under a lease."""
+        return any(map(self._leases.get, slots))
 
     def renamed(self, old: Slot, new: Slot, now: float) -> None:
-        """The guest has renamed or exchanged: its kernel believes of each name what it did of the other."""
-        for slot, promise in ((new, self._given.get(old)), (old, self._given.get(new))):
-            if promise is not None or slot in self._given:
-                self._keep(slot, promise, now)
+        """Swap the leases of two names after the guest has renamed or exchanged them."""
+        for slot, lease in ((new, self._leases.get(old)), (old, self._leases.get(new))):
+            if lease is not None or slot in self._leases:
+                self._keep(slot, lease, now)
 
     def wait_s(self, now: float) -> float | None:
-        """Until `look` has something to do; None when nothing is promised."""
+        """Seconds until `poll` has a check to run; None if there are no leases."""
         return max(0.0, self._due[0][0] - now) if self._due else None
 
     def look(self, now: float) -> bytes:
-        """Compare some of what is due; the messages for the kernel.  Blocks as long as stat(2) does."""
+        """Check a batch of due leases, and return the invalidations to send. Blocks as long as stat(2) does."""
         if self._due and self._due[0][0] <= now:
-            for _ in range(min(len(self._due), _LOOKS_IN_A_ROW)):
+            for _ in range(min(len(self._due), _CHECK_BATCH)):
                 if self._due[0][0] > now + _EARLY * self._period_s:
                     break
                 slot = self._due.popleft()[1]
-                promise = self._given.pop(slot)
-                # The kernel counts from when the answer came, which is later.
-                if promise and now < promise.until_s + self._period_s and self._holds(slot, promise):
-                    self._keep(slot, promise, now)
-        news = bytes(self._news)
-        self._news.clear()
-        return news
+                lease = self._leases.pop(slot)
+                # The lease ends later for the kernel, which counts from the arrival of the reply.
+                if lease and now < lease.until_s + self._period_s and self._revalidate(slot, lease):
+                    self._keep(slot, lease, now)
+        invalidations = bytes(self._invalidations)
+        self._invalidations.clear()
+        return invalidations
 
-    def _keep(self, slot: Slot, promise: _Promise | None, now: float) -> None:
-        if slot not in self._given:
+    def _keep(self, slot: Slot, lease: _Lease | None, now: float) -> None:
+        if slot not in self._leases:
             self._due.append((now + self._period_s, slot))
-        self._given[slot] = promise
+        self._leases[slot] = lease
 
-    def _holds(self, slot: Slot, promise: _Promise) -> bool:
-        """Whether the kernel goes on believing the name; what is wrong with it becomes news."""
+    def _revalidate(self, slot: Slot, lease: _Lease) -> bool:
+        """Queue invalidations for whatever has changed. Returns whether the name is still valid."""
         directory, name = slot
-        if self._nodes.known(promise.node.id) is None:
+        if self._nodes.known(lease.node.id) is None:
             return False
         try:
             status = os.stat(name, dir_fd=self._nodes.get(directory).fd, follow_symlinks=False)
-        except OSError:  # the kernel will ask, and hear why
+        except OSError:  # the kernel's own lookup will get the error
             status = None
-        if status is None or not promise.node.is_like(status):
-            self._news += self.expiry.message(directory, name, promise.node.id)
-            self._withdraw_facts(promise)
+        if status is None or not lease.node.is_like(status):
+            self._invalidations += self.expiry.message(directory, name, lease.node.id)
+            self._invalidate_attributes(lease)
             return False
-        if _facts(status) != promise.facts:
-            self._withdraw_facts(promise)
+        if _facts(status) != lease.facts:
+            self._invalidate_attributes(lease)
         return True
 
-    def _withdraw_facts(self, promise: _Promise) -> None:
-        if promise.facts:
-            promise.facts = ()
-            self._news += ask_for_attributes(promise.node.id)
+    def _invalidate_attributes(self, lease: _Lease) -> None:
+        if lease.facts:
+            lease.facts = ()
+            self._invalidations += ask_for_attributes(lease.node.id)
 
 
 class NameExpiry:
@@ -178,7 +179,7 @@ class NameExpiry:
         self._nodes = nodes
 
     def message(self, directory: int, name: bytes, node_id: int) -> bytes:
-        """What to send when `name`, which the kernel has cached as `node_id`, may have changed; can be empty."""
+        """The invalidation for `name`, cached as `node_id`, which may have changed. Empty if none must be sent."""
         if not self.has_expire_only and self._is_in_use_and_unchanged(directory, name, node_id):
             return b""
         return ask_for_name(directory, name, expire_only=self.has_expire_only)

@@ -1,8 +1,8 @@
-"""Home's side of rosters: which are out, and what must be said for them to stay true.
+"""Tracks the directory leases that home has granted, and produces their amendments and revocations.
 
-Each is watched by inotify from before its directory is read until it is withdrawn.  The kernel queues an event within
-the call that causes it, so whoever looks at the events last, and sends what `take` gives first, never lets the guest
-know of a change while a roster denies it.  `now`: monotonic seconds.
+inotify watches a leased directory from before it is read until the lease is revoked. The kernel queues an event during
+the system call that causes it. So if the server reads the events after preparing its replies, and sends the result of
+`take` before them, the guest never learns of a change that a lease contradicts. `now` is in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _NOBODY: Final = 65534
 
 
 def keeper_for_everybody(held_s: float) -> RosterKeeper | None:
-    """One with an inotify instance of its own; None when there is none to be had.  The caller is root.
+    """Create a table with its own inotify instance, or return None if none is available. The caller must be root.
 
-    That counts as nobody's: root may have 128, and there is a file server for each other node.
+    The instance is charged to the user nobody: root may have only 128, and every other node needs a file server.
     """
     try:
         os.seteuid(_NOBODY)
@@ -38,7 +38,7 @@ def keeper_for_everybody(held_s: float) -> RosterKeeper | None:
 
 
 class Given(NamedTuple):
-    """A roster that is out.  `asked_for`: names on it for which the guest's end has no answer."""
+    """A granted lease. `asked_for` holds the listed names whose lookups must go to home."""
 
     directory: int
     until_s: float
@@ -46,9 +46,9 @@ class Given(NamedTuple):
 
 
 class RosterKeeper:
-    """For one connection.  `fd`: inotify; unless it is owned, its owner passes all events to `heard`.
+    """The directory leases of one connection, each valid for `held_s`.
 
-    `held_s`: how long a roster is good for.
+    `fd` is an inotify descriptor. Unless `owns_fd` is set, its owner must pass every event to `handle_event`.
     """
 
     def __init__(self, fd: int, held_s: float, *, owns_fd: bool) -> None:
@@ -56,67 +56,70 @@ class RosterKeeper:
         self.held_s = held_s
         self.owns_fd = owns_fd
         self.given: dict[int, Given] = {}
-        """By the number of the watch, the oldest first."""
-        self._news = bytearray()
+        """The leases by watch descriptor, oldest first."""
+        self._messages = bytearray()
         self._poller = select.poll()
         self._poller.register(fd, select.POLLIN)
 
     def close(self) -> None:
-        """Give an owned descriptor back."""
+        """Close the inotify descriptor if this table owns it."""
         if self.owns_fd:
             os.close(self.fd)
 
     def begin(self, directory: Node, now: float, *, with_files: bool) -> Given:
-        """Changes count from now on; an earlier roster of the directory ends.  Raises OSError."""
+        """Start tracking changes for a new lease, and revoke the directory's previous one. Raises OSError."""
         number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), _OF_FILES if with_files else _OF_NAMES)
         if (earlier := self.given.pop(number, None)) is not None:
-            self._news += withdrawal(earlier.directory)
+            self._messages += withdrawal(earlier.directory)
         if len(self.given) >= ROSTERS_MAX:
-            self._withdraw(next(iter(self.given)))
+            self._revoke(next(iter(self.given)))
         self.given[number] = given = Given(directory.id, now + self.held_s, set())
         return given
 
     def tell(self, message: bytes) -> None:
-        """Have the roster sent that was begun last, before any event is heard."""
-        self._news += message
+        """Queue a message for the lease that was begun last. Call this before handling any further event."""
+        self._messages += message
 
     def has_events(self) -> bool:
-        """Whether some wait to be heard."""
+        """Whether inotify events are waiting."""
         return bool(self._poller.poll(0))
 
     def look(self) -> None:
-        """Hear the events of an owned descriptor."""
+        """Read and handle the events of an inotify descriptor that this table owns."""
         for event in fs_syscalls.inotify_events(self.fd):
             self.heard(*event)
 
     def heard(self, number: int, _mask: int, name: bytes) -> bool:
-        """Take in an event; whether the guest's end must be told."""
-        if number < 0:  # more has happened than the kernel could tell
+        """Handle one inotify event. Returns whether it produced a message for the proxy."""
+        if number < 0:  # the event queue overflowed
             for one in list(self.given):
-                self._withdraw(one)
+                self._revoke(one)
             return True
         given = self.given.get(number)
         if given is None or name in given.asked_for:
             return False
         if name:
             given.asked_for.add(name)
-            self._news += amendment(given.directory, name)
-        else:  # of the directory itself: its rights may be others
-            self._withdraw(number)
+            self._messages += amendment(given.directory, name)
+        else:  # the directory itself changed, perhaps its permissions
+            self._revoke(number)
         return True
 
     def take(self, now: float) -> bytes:
-        """The messages for the guest's end.  That counts the time from when a roster came, so its end is told, too."""
-        while self.given and now >= self.given[oldest := next(iter(self.given))].until_s:
-            self._withdraw(oldest)
-        if not self._news:
-            return b""
-        news = bytes(self._news)
-        self._news.clear()
-        return news
+        """Take the messages for the proxy.
 
-    def _withdraw(self, number: int) -> None:
-        self._news += withdrawal(self.given.pop(number).directory)
+        Expired leases are revoked explicitly, since the proxy's timer starts later.
+        """
+        while self.given and now >= self.given[oldest := next(iter(self.given))].until_s:
+            self._revoke(oldest)
+        if not self._messages:
+            return b""
+        messages = bytes(self._messages)
+        self._messages.clear()
+        return messages
+
+    def _revoke(self, number: int) -> None:
+        self._messages += withdrawal(self.given.pop(number).directory)
         if self.owns_fd:
             with contextlib.suppress(OSError):  # the directory is gone, and its watch with it
                 fs_syscalls.inotify_rm_watch(self.fd, number)

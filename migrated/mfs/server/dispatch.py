@@ -1,6 +1,6 @@
-"""What the home end of MFS answers to each request, whatever stream that has come by.
+"""Dispatches FUSE requests to their operations and buffers the replies, independently of the transport.
 
-Owns the dispatch of requests, and the replies until they are taken.  What arrives malformed gets an error.
+A malformed request gets an error reply.
 """
 
 from __future__ import annotations
@@ -57,18 +57,18 @@ FLAGS: Final = (
     | InitFlag.HANDLE_KILLPRIV_V2
     | InitFlag.DIRECT_IO_ALLOW_MMAP
 )
-"""What the operations here can do, whoever agrees with the kernel about it."""
+"""The INIT flags that the operations support. Also used where other code answers INIT."""
 _OPTIONAL: Final = {
     FuseFeature.EXPIRE_ONLY: InitFlag.HAS_EXPIRE_ONLY,
     FuseFeature.DIRECT_IO_MMAP: InitFlag.DIRECT_IO_ALLOW_MMAP,
 }
 _SLACK_BYTES: Final = 64 << 10
-"""Room for the head of a request or reply around its data, and for the longest xattr."""
+"""Room for the headers of a request or reply, and for the longest xattr."""
 REQUESTS_AHEAD: Final = 4
-_NOBODYS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
-"""Requests that the kernel makes in no user's name, and that need no rights."""
-_REVEALING_NOTHING: Final = _NOBODYS | {Opcode.FLUSH}
-"""From their answers the guest cannot learn what others have done at home."""
+_USERLESS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
+"""Requests that the kernel makes on behalf of no user, and that need no permissions."""
+_REVEALING_NOTHING: Final = _USERLESS | {Opcode.FLUSH}
+"""Requests whose replies reveal nothing about changes at home."""
 
 _OPERATIONS: Final[dict[int, Operation]] = {
     **ops_names.OPERATIONS,
@@ -80,7 +80,7 @@ _OPERATIONS: Final[dict[int, Operation]] = {
 
 
 class Connection:
-    """Requests in, replies out, for one session; knows nothing of the stream they travel on."""
+    """Turns the requests of one session into replies. The caller does the network I/O."""
 
     def __init__(self, session: Session, before_change: Callable[[], None] | None = None) -> None:
         self.session = session
@@ -92,34 +92,34 @@ class Connection:
         self._view = buffer(REQUESTS_AHEAD * limit)
         self._used = 0
         self._has_revealed = False
-        self._retelling = _OPERATIONS | Retelling(session.chronicle).operations
+        self._replay_operations = _OPERATIONS | Retelling(session.chronicle).operations
 
     @property
     def full(self) -> bool:
-        """True when replies must be taken away before the next request."""
+        """Whether `take` must be called before the next request."""
         return self._used + self.max_message > len(self._view)
 
     def take(self) -> memoryview:
         """The replies made since the last take(); valid until the next answer()."""
         session = self.session
-        if session.told_ahead != session.done_ahead and not self.full:  # else with the next, which follows at once
+        if session.told_ahead != session.done_ahead and not self.full:  # if full, the next call follows at once
             session.told_ahead = session.done_ahead
-            self._add_asides(bytearray(done(session.done_ahead)))
+            self._add_messages(bytearray(done(session.done_ahead)))
         replies = self._view[: self._used]
         self._used = 0
         if self._has_revealed:
-            self._hear_for_rosters()
-        news = self._news_of_rosters()
-        return memoryview(news + replies) if news else replies
+            self._amend_dir_leases()
+        messages = self._dir_lease_messages()
+        return memoryview(messages + replies) if messages else replies
 
-    def _hear_for_rosters(self) -> None:
-        """Have rosters amended by all that has happened until now."""
+    def _amend_dir_leases(self) -> None:
+        """Apply all pending inotify events to the directory leases."""
         rosters, self._has_revealed = self.session.rosters, False
         if rosters is not None and rosters.keeper.given and rosters.keeper.has_events():
             (self.session.watch or rosters.keeper).look()
 
-    def _news_of_rosters(self) -> bytes:
-        """What must go before all else that is sent."""
+    def _dir_lease_messages(self) -> bytes:
+        """Pending directory lease messages, which must be sent before anything else."""
         rosters = self.session.rosters
         return b"" if rosters is None else rosters.keeper.take(time.monotonic())
 
@@ -143,17 +143,17 @@ class Connection:
         changes = opcode == Opcode.WRITE or (header.uid != TELLER and changes_something(opcode, body))
         if changes and self.before_change is not None:
             self.before_change()
-        is_heard = session.chronicle.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
-        if is_heard:
+        is_logged = session.chronicle.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
+        if is_logged:
             session.chronicle.hear()
         if opcode != Opcode.WRITE or not ops_files.write_answered(session, header, body):
             session.nodes.trim(len(session.files) + len(session.directories))
             self._carry_out(header, body)
             self._has_revealed |= opcode not in _REVEALING_NOTHING
             if session.asides:
-                self._add_asides(session.asides)
-        if is_heard:
-            self._hear_own(header, body)
+                self._add_messages(session.asides)
+        if is_logged:
+            self._skip_own_events(header, body)
         if watch is None:
             return
         if opcode == Opcode.WRITE:
@@ -164,8 +164,8 @@ class Connection:
             if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
                 watch.told(node)
 
-    def _hear_own(self, header: Header, body: memoryview) -> None:
-        """The request was just carried out."""
+    def _skip_own_events(self, header: Header, body: memoryview) -> None:
+        """Update the inotify log after a request, leaving out the events that the request itself caused."""
         chronicle = self.session.chronicle
         if names := changed_names(header.opcode, body):
             chronicle.hear_of_names(names)
@@ -173,20 +173,18 @@ class Connection:
             chronicle.hear_of_file(COPY_FILE_RANGE_IN.unpack(body).nodeid_out, MODIFY | ATTRIB)
         elif header.opcode != Opcode.RELEASE:
             chronicle.hear_of_file(header.nodeid, MODIFY | ATTRIB)
-        elif len(body) >= RELEASE_IN.size and (wish := RELEASE_IN.unpack(body)).fh and wish.flags & os.O_ACCMODE:
+        elif len(body) >= RELEASE_IN.size and (args := RELEASE_IN.unpack(body)).fh and args.flags & os.O_ACCMODE:
             chronicle.hear_of_file(header.nodeid, CLOSE_WRITE)
 
-    def _add_asides(self, asides: bytearray) -> None:
+    def _add_messages(self, asides: bytearray) -> None:
         end = self._used + len(asides)
-        if end <= len(self._view):  # else the kernel just has to ask
+        if end <= len(self._view):  # otherwise drop them; the kernel will ask
             self._view[self._used : end] = asides
             self._used = end
         asides.clear()
 
     def late(self) -> bytes:
-        """What nobody asks for at this moment: what home has changed, and answers that had to wait.  Send it behind
-        what take() has given.
-        """
+        """Messages outside the request cycle: invalidations and deferred replies. Send them after those of `take`."""
         watch, locks = self.session.watch, self.session.locks
         late = bytearray(watch.take() if watch is not None else b"")
         late += self.session.promises.look(time.monotonic())
@@ -201,20 +199,20 @@ class Connection:
         for unique, entry in self.session.doors.take() if self.session.doors is not None else ():
             late += reply(unique, entry)
         if late:
-            self._hear_for_rosters()
+            self._amend_dir_leases()
             late += watch.take() if watch is not None else b""
-        return self._news_of_rosters() + late
+        return self._dir_lease_messages() + late
 
     def _carry_out(self, header: Header, body: memoryview) -> None:
         session, opcode = self.session, header.opcode
         try:
-            if session.asker is not None and opcode not in _NOBODYS:
+            if session.asker is not None and opcode not in _USERLESS:
                 session.asker.become(header.uid, header.gid)
             if opcode == Opcode.READ:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
                 self._reply(header, ops_files.read_into(session, body, room), 0)
                 return
-            operation = (_OPERATIONS if header.uid != TELLER else self._retelling).get(opcode)
+            operation = (_OPERATIONS if header.uid != TELLER else self._replay_operations).get(opcode)
             if operation is not None:
                 answer = operation(session, header, body)
             elif opcode == Opcode.INIT:
@@ -229,7 +227,7 @@ class Connection:
             if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES and header.uid != TELLER:
                 tell_directory(session, header.nodeid)
             if session.ahead:
-                self._add_asides(session.ahead)
+                self._add_messages(session.ahead)
             size = len(answer)
             start = self._used + REPLY_HEADER_BYTES
             if start + size > len(self._view):

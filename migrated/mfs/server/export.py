@@ -1,8 +1,8 @@
-"""What a file server exports: the tree a process sees, with the rights of its user.
+"""Confines a file server to the file tree that a process sees, with the permissions of that process's user.
 
-Owns: entering the process's mount namespace and root, a private copy of its mounts without those that must not be
-exported (kernel file systems, and our own FUSE mounts: the server would wait for itself), and becoming the user.
-It is one way: the process that enters stays there. It must be single-threaded then.
+The server enters the process's mount namespace and root, makes a private copy of the mounts, and drops its privileges.
+The copy omits kernel file systems, and openMosix's own FUSE mounts, on which the server would deadlock. This cannot be
+undone, and the server must be single-threaded at the time.
 """
 
 from __future__ import annotations
@@ -49,20 +49,23 @@ NETWORK_TYPES: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "afs", 
 SHARED_MEMORY: Final = "/dev/shm"
 """Where POSIX shared memory has its names: the one part of /dev that is exported."""
 _FOR_EVERYBODY: Final = 0b11011111
-"""CHOWN, DAC_OVERRIDE, DAC_READ_SEARCH, FOWNER, FSETID (which setfsuid(2) takes and gives back), SETGID, SETUID."""
+"""Capabilities of a multi-user server: CHOWN, DAC_OVERRIDE, DAC_READ_SEARCH, FOWNER, FSETID, SETGID and SETUID.
+
+setfsuid(2) drops and restores the first five.
+"""
 _NO_ACCOUNT: Final = 65535
 """No account has this uid, which is -1 in 16 bits."""
 _ROUNDS: Final = 64
-"""A mount may hide others at the same place; so many layers are taken away."""
+"""Mounts can be stacked on one path; at most this many layers are removed."""
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The tree of process `pid` (None: of the calling process), or only `root` inside of it.
+    """What to export: the directory `root` as process `pid` sees it (None: the calling process).
 
-    `credentials` are those of the user whose files they are; None stays who the caller is, `for_everybody` can become
-    whoever asks and has no rights of root beyond files. The caller makes sure that
-    `pid` is still the process it means (it holds a pidfd, or is its deputy's keeper).
+    The server takes on `credentials`, or keeps its own if that is None. With `for_everybody` it can act as any
+    requesting user, and keeps only the capabilities needed for that and for file access. The caller must make sure that
+    `pid` is not reused, by holding a pidfd or by being in charge of that deputy.
     """
 
     pid: int | None = None
@@ -72,19 +75,19 @@ class View:
     hidden_types: frozenset[str] = field(default=HIDDEN_TYPES)
 
     def enter(self, as_root: Callable[[], None] = lambda: None) -> tuple[int, bool]:
-        """Enter for good: a descriptor of the root (O_PATH), and whether close() may report errors here.
+        """Enter the export for good. Returns an O_PATH descriptor of its root, and whether close() can report errors.
 
-        Afterwards the working directory is /proc/self/fd, the root is the view's, the user its user.
-        `as_root` is called when only the last is still to come. Raises OSError.
+        Afterwards the process has the export's root and user, and /proc/self/fd as its working directory. `as_root` is
+        called just before privileges are dropped. Raises OSError.
         """
         proc_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         fds_fd = os.open("/proc/self/fd", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             if self.pid is not None:
-                _stand_at_root_of(self.pid)
+                _enter_root_of(self.pid)
             else:
                 os.chdir("/")
-            _only_this_tree(os.path.join(".", self.root.lstrip("/")))
+            _isolate_tree(os.path.join(".", self.root.lstrip("/")))
             types = _hide(proc_fd, self.hidden_types)
             root_fd = os.open("/", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
             os.fchdir(fds_fd)
@@ -103,7 +106,7 @@ class View:
         return root_fd, network
 
 
-def _stand_at_root_of(pid: int) -> None:
+def _enter_root_of(pid: int) -> None:
     """Enter the mount namespace of `pid`; the working directory is that process's root afterwards."""
     namespace_fd = os.open(f"/proc/{pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
     root_fd = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -116,11 +119,11 @@ def _stand_at_root_of(pid: int) -> None:
         os.close(root_fd)
 
 
-def _only_this_tree(root: str) -> None:
-    """A mount namespace of our own that has nothing but what is mounted at and below `root`.
+def _isolate_tree(root: str) -> None:
+    """Move to a new mount namespace that contains only the mounts at and below `root`.
 
-    Mounts are slaves: what is unmounted at home later does not stay busy because of us, and what is mounted there is
-    seen by the guest, too.
+    They are slave mounts, so later mounts and unmounts at home propagate: the guest sees new file systems, and the
+    server does not keep unmounted ones busy.
     """
     fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS)
     tree_fd = fs_syscalls.clone_tree(root)
@@ -136,7 +139,7 @@ def _only_this_tree(root: str) -> None:
 
 
 def _hide(proc_fd: int, hidden: frozenset[str]) -> set[str]:
-    """Take away the mounts below / of hidden types; the types that are left."""
+    """Unmount the file systems of the `hidden` types below /. Returns the types that remain."""
     shared = fs_syscalls.clone_tree(SHARED_MEMORY) if (SHARED_MEMORY, "tmpfs") in _mounts(proc_fd) else -1
     for _ in range(_ROUNDS):
         mounts = _mounts(proc_fd)
@@ -144,9 +147,9 @@ def _hide(proc_fd: int, hidden: frozenset[str]) -> set[str]:
         if not wrong:
             break
         for point in reversed(wrong):
-            _take_away(point)
+            _unmount_or_cover(point)
     if shared >= 0:
-        if (SHARED_MEMORY, "tmpfs") not in mounts:  # it went with the devices around it
+        if (SHARED_MEMORY, "tmpfs") not in mounts:  # it was unmounted along with /dev
             fs_syscalls.mount("none", "/dev", "tmpfs", 0, "size=4k,mode=755,nr_inodes=4")
             os.mkdir(SHARED_MEMORY)
             fs_syscalls.attach_tree(shared, SHARED_MEMORY)
@@ -154,7 +157,7 @@ def _hide(proc_fd: int, hidden: frozenset[str]) -> set[str]:
     return {kind for _, kind in mounts}
 
 
-def _take_away(point: str) -> None:
+def _unmount_or_cover(point: str) -> None:
     try:
         fs_syscalls.umount(point, fs_syscalls.MNT_DETACH | fs_syscalls.UMOUNT_NOFOLLOW)
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""Locks by flock(2) that a file server holds for the guest, each by a description opened for it.
+"""The flock(2) locks that a file server holds for its guest, each on a dedicated open file description.
 
-When the process comes home it gets this description as its open file: there is no other way to hand such a lock over.
-So it is opened among the mounts of home, not among the server's own: a process could not migrate with such a file.
+When the process returns home it receives that description as its open file, the only way to hand such a lock over. The
+file is therefore opened through home's mounts. A file in the server's private mounts would prevent later moves.
 """
 
 from __future__ import annotations
@@ -15,51 +15,52 @@ from migrated.core.file_locks import NONE, READ, WRITE
 from migrated.mfs.protocol.fuse_structs import LockIn
 from migrated.mfs.server.open_file import OpenFile
 
-_WORDS: Final = {READ: fcntl.LOCK_SH, WRITE: fcntl.LOCK_EX, NONE: fcntl.LOCK_UN}
-_CAREFUL: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
+_OPERATIONS: Final = {READ: fcntl.LOCK_SH, WRITE: fcntl.LOCK_EX, NONE: fcntl.LOCK_UN}
+_REOPEN_FLAGS: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
 class Flocks:
-    """All of one connection.  `home`: descriptor of the root directory among home's mounts, -1 for the server's own."""
+    """The flock locks of one connection. `home` is a descriptor of home's root, or -1 to use the server's mounts."""
 
     def __init__(self, home: int) -> None:
         self._home = home
-        self._held: dict[OpenFile, tuple[int, int]] = {}  # the descriptor, and the PID of who took the lock
+        self._held: dict[OpenFile, tuple[int, int]] = {}  # the descriptor, and the PID that took the lock
 
     def holders(self) -> dict[int, int]:
-        """The descriptors that hold locks, and the PID of who took each."""
+        """The PID that took each lock, by the descriptor that holds it."""
         return dict(self._held.values())
 
     def adopt(self, file: OpenFile, lock: LockIn, fd: int) -> None:
-        """Go on holding a lock that the description behind `fd` has already.  Owns `fd`."""
+        """Take over a lock that `fd` already holds. Takes ownership of `fd`."""
         self.released(file)
         self._held[file] = fd, lock.pid
 
     def change(self, file: OpenFile, lock: LockIn) -> None:
-        """Take, convert or give back, without waiting.  Raises OSError, EAGAIN for a lock that somebody else has; a
-        conversion that fails costs the lock, as it does in the kernel.
+        """Acquire, convert or release a lock without waiting.
+
+        Raises OSError, EAGAIN on a conflict. A failed conversion loses the lock, as it does in the kernel.
         """
         fd, _ = self._held.pop(file, (-1, 0))
         if lock.type != NONE:
             fd = fd if fd >= 0 else self._open_again(file)
             try:
-                fcntl.flock(fd, _WORDS[lock.type] | fcntl.LOCK_NB)
+                fcntl.flock(fd, _OPERATIONS[lock.type] | fcntl.LOCK_NB)
             except OSError:
                 os.close(fd)
                 raise
             self._held[file] = fd, lock.pid
         elif fd >= 0:
-            fcntl.flock(fd, fcntl.LOCK_UN)  # whoever else has the description
+            fcntl.flock(fd, fcntl.LOCK_UN)  # explicitly, since another process may share the description
             os.close(fd)
 
     def released(self, file: OpenFile) -> None:
-        """An open file is closed for good."""
+        """Drop the lock of a file whose last descriptor the guest has closed."""
         fd, _ = self._held.pop(file, (-1, 0))
         if fd >= 0:
             os.close(fd)
 
     def close(self) -> None:
-        """Give back everything."""
+        """Drop all locks."""
         for file in list(self._held):
             self.released(file)
 
@@ -68,7 +69,7 @@ class Flocks:
         if self._home >= 0:
             try:
                 path = os.readlink(str(file.fd))  # the working directory is /proc/self/fd
-                fd = os.open(path.lstrip("/"), mode | _CAREFUL, dir_fd=self._home)
+                fd = os.open(path.lstrip("/"), mode | _REOPEN_FLAGS, dir_fd=self._home)
             except OSError:
                 fd = -1  # deleted, renamed, or not to be opened twice
             if fd >= 0:

@@ -1,7 +1,7 @@
-"""Signs of life of a file server whose one request takes long (a slow disk, a large fsync).
+"""Sends heartbeats while the file server is busy with one long request, such as a large fsync.
 
-Owns: a thread that sends an empty unsolicited message while the server is inside one request for longer than the
-interval. The server holds `stream_lock` whenever it uses the stream itself, so the two never use it at once.
+A thread sends an empty notification whenever a request has lasted longer than the interval. The server holds
+`stream_lock` while it uses the stream, so the two never write at once.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from migrated.linux.resumable_stream import Stream
 from migrated.mfs.protocol.fuse_wire import notification
 
 BUSY_LIMIT_S: Final = 600.0
-"""After so long in one request this node counts as hung, whatever the reason, and is silent."""
+"""Heartbeats stop after this long in one request, so that the host treats the server as hung."""
 ALIVE: Final = notification(0)
-"""A message that says nothing but that this node is there."""
+"""The heartbeat message."""
 
 
 class Heartbeat:

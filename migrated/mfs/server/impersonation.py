@@ -1,7 +1,7 @@
-"""Acting as the user who asks, request by request, as a file server for many users must.
+"""Lets a multi-user file server run each request with the identity of the requesting user.
 
-Owns the file system identity of its thread: user, group and the groups this node gives that user.  The kernel takes
-root's rights over files away with the identity and gives them back with it.
+Sets the thread's file system uid and gid, and the groups that this node gives the user. The kernel drops root's file
+capabilities with that identity and restores them when it is reset.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from migrated.mfs.protocol.empty_xattrs import may_have_list
 from migrated.mfs.protocol.inode import Node
 
 REMEMBERED_S: Final = 60.0
-"""How long the groups of a user are believed."""
+"""How long a user's groups are cached."""
 MAX_REMEMBERED: Final = 4096
 NO_GROUP: Final = 65534
 
 
 def is_searched_by_mode(directory: Node) -> bool:
-    """Whether another node's kernel, which does not know who is in which group here, can tell who may search it."""
+    """Whether another node can check search permission on the directory without knowing this node's groups."""
     searchers = os.stat(directory.fd).st_mode & (stat.S_IXGRP | stat.S_IXOTH)
     return not searchers or (searchers == stat.S_IXGRP | stat.S_IXOTH and not may_have_list(directory))
 
 
 class Asker:
-    """The identity of the calling thread, root's at first.  Group numbers of other nodes are worth nothing here."""
+    """The file system identity of the calling thread, initially root. Another node's group ids are not trusted."""
 
     def __init__(self) -> None:
         self._now = (0, 0)
@@ -39,11 +39,14 @@ class Asker:
 
     @property
     def uid(self) -> int:
-        """Who it is now."""
+        """The user that the thread currently acts as."""
         return self._now[0]
 
     def become(self, uid: int, gid: int) -> None:
-        """Act as user `uid`; with group `gid` if the user is in it here, else with the user's own.  Raises OSError."""
+        """Act as user `uid`, with group `gid` if the user belongs to it here, else the primary group.
+
+        Raises OSError.
+        """
         if (uid, gid) == self._now and time.monotonic() - self._since_s <= REMEMBERED_S:
             return
         self._now = (-1, -1)
@@ -54,7 +57,7 @@ class Asker:
         self._now = (uid, gid)
 
     def _groups(self, uid: int) -> tuple[float, int, list[int]]:
-        """Since when they are known, the user's own group, and all."""
+        """The time at which the user's groups were looked up, the primary group, and all groups."""
         now = time.monotonic()
         known = self._known.get(uid)
         if known is None or now - known[0] > REMEMBERED_S:

@@ -1,9 +1,10 @@
-"""Inodes known to the guest's kernel: node number to file at home.
+"""The inode table: maps the node ids that the host's kernel knows to files at home.
 
-Owns: one O_PATH descriptor per node in use, the kernel's lookup counts, and the cap on descriptors. At the cap
-the descriptors of nodes that have not been used lately are closed; such a node is opened again by its parent and
-name and must then be the same inode, else ESTALE. A node whose name no longer leads to it keeps its descriptor.
-The process must have /proc/self/fd as working directory: "17" is then the path of descriptor 17.
+It keeps the kernel's lookup counts and one O_PATH descriptor per node in use. At the descriptor limit, nodes not used
+recently are *closed*. A closed node is reopened by its parent and name, and fails with ESTALE if that leads to a
+different inode. A node whose name no longer leads to it keeps its descriptor.
+
+The working directory must be /proc/self/fd, so that "17" is the path of descriptor 17.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ MAX_NODES: Final = 2_000_000
 FD_MARGIN: Final = 128
 """Descriptors of the process's limit that stay free for one request's needs."""
 MAX_DEPTH: Final = 4096
-"""Directories in each other that are opened again one after the other; a path has fewer."""
+"""Limit on the chain of closed ancestors to reopen. No real path is this deep."""
 _CONTESTED_MAX: Final = 8
 _DOTS: Final = (b".", b"..")
 _FOR_EVER: Final = 1 << 62
@@ -37,8 +38,9 @@ _PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 class NodeTable:
     """All nodes of one connection.
 
-    max_fds: O_PATH descriptors kept open between requests, None for as many as the process may have. first_id: by
-    which the root is asked for until it has been looked up (see inner_root); its own number and others follow.
+    `max_fds` limits the O_PATH descriptors kept between requests; None uses the process's limit. `first_id` is the id
+    under which the kernel addresses the root before looking it up (see core/fuse_root.py). The root's own id and all
+    others follow it.
     """
 
     def __init__(
@@ -59,14 +61,14 @@ class NodeTable:
         self._making_room = False
         self.grants = Grants()
         self.contested: deque[tuple[int, bytes]] = deque(maxlen=_CONTESTED_MAX)
-        """Directory and name of the last files that home has replaced between a lookup and their use."""
+        """Directory and name of the latest files that were replaced at home between their lookup and their use."""
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     @property
     def crowded(self) -> bool:
-        """True when a request that would open many nodes should open no more."""
+        """Whether the descriptor limit is reached, so that a bulk request should open no more nodes."""
         return len(self._open) >= self.max_fds
 
     def get(self, number: int) -> Node:
@@ -92,9 +94,9 @@ class NodeTable:
         return str(self.get(number).fd)
 
     def lookup(self, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
-        """Find `name` in `parent` and count one lookup of the kernel; raises OSError.
+        """Look up `name` in `parent` and increment the node's lookup count. Raises OSError.
 
-        Only directories get a descriptor at once: they are what a process stands in when home renames them.
+        Only directories get a descriptor at once, since a working directory must survive being renamed at home.
         """
         try:
             status = os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
@@ -122,7 +124,7 @@ class NodeTable:
         return node, status
 
     def hold(self, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
-        """As lookup(), and what is found stays of use whatever becomes of the name."""
+        """Like `lookup`, but opens the node, so that it stays usable if the name changes."""
         return self._adopt(self._open_path(name, parent.fd), parent, name)
 
     def status(self, number: int) -> os.stat_result:
@@ -136,14 +138,14 @@ class NodeTable:
         return os.stat(self.get(number).fd)
 
     def open_file(self, number: int, flags: int) -> int | None:
-        """A closed regular file opened by its name, which must still lead to it; None when that is not the way."""
+        """Open a closed node's regular file directly by name. Returns None if the caller must go through `get`."""
         node = self._by_id.get(number)
         if node is None or node.fd >= 0 or node.parent is None or node.parent.fd < 0:
             return None
         try:
             fd = os.open(node.name, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=node.parent.fd)
         except OSError:
-            return None  # whoever does it the long way finds out why
+            return None  # the slow path will report the error
         if node.is_like(os.stat(fd)):
             return fd
         os.close(fd)
@@ -158,7 +160,7 @@ class NodeTable:
         return self._adopt(os.open(str(fd), os.O_PATH | os.O_CLOEXEC), parent, name)
 
     def add_unknown(self, status: os.stat_result, parent: Node, name: bytes) -> Node | None:
-        """As lookup(), for a regular file that was found to be like `status`; None when it or its name is known."""
+        """Like `lookup`, for a regular file whose `status` is at hand. Returns None if the inode or name is known."""
         key = (status.st_dev, status.st_ino)
         return None if self._is_known(key, parent, name) else self._add_closed(key, _REGULAR, parent, name)
 
@@ -169,7 +171,7 @@ class NodeTable:
         return node, status
 
     def second(self, directory: Node) -> Node:
-        """Another node for a directory, which the kernel takes for another one.  It is never forgotten."""
+        """Create a second node for a directory, which the kernel treats as a separate inode. It is never forgotten."""
         node = Node(self._next, os.dup(directory.fd), (0, 0), _DIRECTORY, None, b"")
         node.refs = _FOR_EVER
         self._next += 1
@@ -192,12 +194,12 @@ class NodeTable:
                 return
 
     def unused(self, parent: Node, name: bytes) -> Node | None:
-        """The closed node of a regular file that the guest has not open: nobody comes back to it without its name."""
+        """The node at this name if it is a closed regular file without handles, and so reachable only by the name."""
         node = self._closed_names.get((parent.id, name))
         return node if node is not None and node.kind == _REGULAR and not node.handles else None
 
     def removed(self, node: Node) -> None:
-        """The name of an unused node is gone. The next file with its inode number is another one."""
+        """Record that an unused node was unlinked, so that a file which reuses its inode number gets a new node."""
         parent = node.parent
         if parent is None:
             return
@@ -208,7 +210,7 @@ class NodeTable:
         self._unref(parent, 1)
 
     def close(self) -> None:
-        """Close every descriptor; the table is of no use afterwards."""
+        """Close all descriptors. The table cannot be used afterwards."""
         for node in self._by_id.values():
             if node.fd >= 0:
                 os.close(node.fd)
@@ -220,7 +222,7 @@ class NodeTable:
         self._closed_names.clear()
 
     def trim(self, others: int) -> None:
-        """Between requests: get below the cap when `others` descriptors are in use beside the nodes'."""
+        """Close nodes to get below the descriptor limit, given `others` further descriptors. Call between requests."""
         cap = min(self.max_fds, self._limit - FD_MARGIN - others)
         if len(self._open) > cap:
             self.make_room(len(self._open) - cap + cap // 8)
@@ -291,7 +293,7 @@ class NodeTable:
         return node, status
 
     def _move_closed(self, node: Node, parent: Node, name: bytes) -> None:
-        """The closed node was just seen under another name."""
+        """Update a closed node that has been found under another name."""
         before = node.parent
         parent.refs += 1
         if before is not None:
@@ -346,7 +348,7 @@ class NodeTable:
             item.used = True
 
     def _find_again(self, node: Node, above: Node) -> int:
-        """By its name, else, where that is gone or out of reach, through a file that the guest has open."""
+        """Open a node by name or, if that fails, through a handle that the guest has open."""
         with contextlib.suppress(FileNotFoundError if node.used_fd < 0 else OSError):
             fd = self._open_path(node.name, above.fd)
             if node.is_like(os.stat(fd)):

@@ -1,7 +1,7 @@
-"""The inotify objects that a family has left at home: they go on collecting what happens there.
+"""The inotify instances that a migrated process tree left at home, where they keep collecting events.
 
-So they have what no copy of them was told, which a file server takes for the next one (see `chronicle`).  And they are
-the family's again when it is home in place: what it has heard away by then is thrown out of them.
+They hold the events that no body has received, which a file server passes to the next body (see inotify_log). After a
+restore in place the tree reads them again, so events that it received while away are discarded from them.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from migrated.probe.inotify_marks import inotify_descriptors, read_marks
 from migrated.ptrace.fd_state import is_same_open_file
 
 KEPT_S = 5.0
-"""Longer than it takes to come home in place."""
+"""How long events are kept: longer than a restore in place takes."""
 
 Event = tuple[int, int, int, bytes]
-"""A number for what is watched, mask, cookie, name."""
+"""An event: the id of the watched file, mask, cookie and name."""
 
 
 class OldEvents:
-    """Our copies of those of one family.  Nothing here blocks."""
+    """Duplicates of the inotify descriptors of one process tree. Never blocks."""
 
     def __init__(self) -> None:
         self._noted_bytes: dict[int, int] = {}
-        self._inodes: dict[tuple[int, int], int] = {}  # by descriptor and number of the watch
+        self._inodes: dict[tuple[int, int], int] = {}  # by inotify descriptor and watch descriptor
         self._looked_s = 0.0
         self.inodes: set[int] = set()
-        """The numbers of those that are watched."""
+        """The inode numbers of the watched files."""
 
     @classmethod
     def take(cls, family: Iterable[int], *, is_news: bool = True) -> OldEvents:
-        """Those of these processes.  Raises OSError when one goes meanwhile.
+        """Duplicate the inotify descriptors of these processes. Raises OSError if one exits meanwhile.
 
-        Not `is_news`: nobody knows how much of what is in them was heard, and none of it is to be told.
+        Pass `is_news=False` if it is unknown which queued events were already delivered. None are then replayed.
         """
         taken, us = cls(), os.getpid()
         for pid in family:
@@ -48,17 +48,17 @@ class OldEvents:
         return taken
 
     def events(self) -> Iterator[Event]:
-        """Take all out of them; by inode number."""
+        """Drain the queues. Each event names its file by inode number."""
         for fd in self._noted_bytes:
             for number, mask, cookie, name in fs_syscalls.waiting_inotify_events(fd):
                 yield self._inodes.get((fd, number), 0), mask, cookie, name
 
     def note(self) -> None:
-        """Remember how much is in them now."""
+        """Record the current length of each queue for `drop_noted`."""
         self._noted_bytes = {fd: fs_syscalls.waiting_bytes(fd) for fd in self._noted_bytes}
 
     def drop_noted(self, kept_bytes: int = 0) -> None:
-        """Throw that away, but for the events that its last `kept_bytes` belong to."""
+        """Discard the events recorded by `note`, except those that overlap the last `kept_bytes` of them."""
         for fd, noted_bytes in self._noted_bytes.items():
             if (size := min(noted_bytes, fs_syscalls.waiting_bytes(fd)) - kept_bytes) > 0:
                 try:
@@ -68,9 +68,7 @@ class OldEvents:
                         raise
 
     def look(self, now_s: float, *, is_served: bool) -> None:
-        """Throw away what was there KEPT_S ago already, unless the family `is_served` by a file server, which knows
-        better.
-        """
+        """Discard events older than KEPT_S, unless the tree `is_served` by a file server, which does that precisely."""
         if is_served:
             self._noted_bytes = dict.fromkeys(self._noted_bytes, 0)
         elif now_s - self._looked_s >= KEPT_S:
@@ -79,7 +77,7 @@ class OldEvents:
             self.note()
 
     def close(self) -> None:
-        """Let go of them."""
+        """Close the descriptors."""
         for fd in self._noted_bytes:
             os.close(fd)
         self._noted_bytes.clear()

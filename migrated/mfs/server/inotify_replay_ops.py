@@ -1,9 +1,9 @@
-"""Requests that change nothing: with them a guest's node makes its kernel tell of what has happened at home.
+"""No-op requests with which a host makes its kernel emit inotify events for changes at home.
 
-Whoever watches by inotify hears of what the own kernel has done.  So the node does once more what home has done already
-(see `teller`), as a user that nobody else is, and home says that it is done.  That was a while ago, and a name may lead
-to another file by now, which the kernel must not take for removed or renamed.  So it is *phantoms* that are made,
-removed and renamed: inodes that home invents, under names that the kernel is to believe for no time at all.
+inotify reports only operations of the local kernel. So the host repeats each operation under a reserved uid (see
+resources/inotify), and the server reports success without doing anything. By then the name may belong to another file,
+which the kernel must not consider removed or renamed. The operations therefore act on *phantoms*: inodes that the
+server invents, under names that the kernel may not cache.
 """
 
 from __future__ import annotations
@@ -22,56 +22,59 @@ from migrated.mfs.server.inotify_log import Chronicle
 from migrated.mfs.server.session import DIRECTORY, REGULAR, Operation, Session, checked_name
 
 TELLER: Final = 0xFFFFFFE0
-"""User id of such requests.  Their group id is that, and what of the following is wished."""
+"""The uid of replay requests. Their gid is this value combined with the flags below."""
 OF_DIRECTORY, UNREAL, ABSENT, IN_VAIN = 1, 2, 4, 8
-"""A phantom is a directory; a name leads to a phantom even if it exists; to nothing; nothing is to be made there."""
+"""Flags: the phantom is a directory; lookups give a phantom even for a real name; lookups fail; creation fails."""
 ASKING: Final = "trusted."
-"""A phantom's attributes `watch.NODE.IS_LATE`, `forget.NODE.0` and `fetch.0.UNREAD_BYTES` ask the chronicle."""
+"""Prefix of a phantom's xattrs `watch.NODE.IS_LATE`, `forget.NODE.0` and `fetch.0.UNREAD_BYTES`.
+
+Reading one calls the method of that name on the inotify log.
+"""
 _PHANTOM: Final = 1 << 62
 _FOR_LONG_S: Final = 1 << 20
 _MTIME_S: Final = 4
 
 
 class Retelling:
-    """For one connection.  `operations` answer the requests of TELLER, as those of ops_*.py do the guest's."""
+    """The replay state of one connection. `operations` replaces the handlers in ops_*.py for requests by REPLAY_UID."""
 
     def __init__(self, chronicle: Chronicle) -> None:
         self._chronicle = chronicle
         self._last = _PHANTOM
-        self._unreal: set[tuple[int, bytes]] = set()
-        """Where the kernel has found phantoms for the call that it is in."""
+        self._phantom_names: set[tuple[int, bytes]] = set()
+        """The names that resolved to phantoms during the host's current system call."""
         self.operations: dict[int, Operation] = {
             Opcode.LOOKUP: self._lookup,
-            **dict.fromkeys((Opcode.MKNOD, Opcode.MKDIR), self._made),
-            **dict.fromkeys((Opcode.UNLINK, Opcode.RMDIR, Opcode.RENAME), self._gone),
+            **dict.fromkeys((Opcode.MKNOD, Opcode.MKDIR), self._create),
+            **dict.fromkeys((Opcode.UNLINK, Opcode.RMDIR, Opcode.RENAME), self._remove),
             **dict.fromkeys((Opcode.GETATTR, Opcode.SETATTR), _attributes),
             Opcode.OPEN: lambda *_: OPEN_OUT.pack(0, OpenReply.KEEP_CACHE | OpenReply.NOFLUSH, 0),
             Opcode.FLUSH: lambda *_: b"",
-            Opcode.GETXATTR: self._asked,
+            Opcode.GETXATTR: self._getxattr,
         }
 
     def _lookup(self, session: Session, header: Header, body: memoryview) -> bytes:
         name, _ = checked_name(body, 0)
-        if name == b".":  # by a handle, of a node that the kernel has forgotten
+        if name == b".":  # open by handle, of a node that the kernel has forgotten
             raise OSError(errno.ESTALE, "nobody watches it")
         if header.nodeid < _PHANTOM and not header.gid & (UNREAL | ABSENT):
             with contextlib.suppress(FileNotFoundError):
                 return session.entry(*session.nodes.lookup(session.nodes.get(header.nodeid), name))
         if header.gid & ABSENT:
             raise OSError(errno.ENOENT, "it is about to be made")
-        self._unreal.add((header.nodeid, name))
+        self._phantom_names.add((header.nodeid, name))
         return self._phantom(header)
 
-    def _made(self, session: Session, header: Header, body: memoryview) -> bytes:
-        self._unreal.clear()
+    def _create(self, session: Session, header: Header, body: memoryview) -> bytes:
+        self._phantom_names.clear()
         if header.gid & IN_VAIN:
             raise OSError(errno.ECANCELED, "the kernel has forgotten the name, and that is all")
         return self._phantom(header)
 
-    def _gone(self, session: Session, header: Header, body: memoryview) -> bytes:
+    def _remove(self, session: Session, header: Header, body: memoryview) -> bytes:
         directories = [header.nodeid, *([RENAME_IN.unpack(body).value] if header.opcode == Opcode.RENAME else [])]
-        unreal, self._unreal = self._unreal, set()
-        if not unreal.issuperset(zip(directories, changed_names(header.opcode, body), strict=True)):
+        phantom_names, self._phantom_names = self._phantom_names, set()
+        if not phantom_names.issuperset(zip(directories, changed_names(header.opcode, body), strict=True)):
             raise OSError(errno.EBUSY, "the guest has just found a real file there")
         return b""
 
@@ -80,7 +83,7 @@ class Retelling:
         number = self._last | header.gid & OF_DIRECTORY
         return pack_entry(number, 0, 0, _FOR_LONG_S, 0, 0, *_attributes_of_phantom(number))
 
-    def _asked(self, session: Session, header: Header, body: memoryview) -> bytes:
+    def _getxattr(self, session: Session, header: Header, body: memoryview) -> bytes:
         name = name_at(body, GETXATTR_IN.size)[0].decode()
         match name.removeprefix(ASKING).split(".") if header.nodeid >= _PHANTOM else None:
             case ["watch", node_id, is_late]:
@@ -99,7 +102,7 @@ def _attributes(session: Session, header: Header, body: memoryview) -> bytes:
         return pack_attr_out(_FOR_LONG_S, 0, *_attributes_of_phantom(header.nodeid))
     if header.opcode == Opcode.GETATTR:
         return ops_attributes.getattr_(session, header, body)
-    # The kernel would take the true time of change for its own doing, and keep old pages: it is to ask for that.
+    # Given the real mtime, the kernel would attribute it to this call and keep stale pages. Make it ask again.
     attributes = list(session.attributes(session.nodes.status(header.nodeid)))
     attributes[_MTIME_S] = 0
     return pack_attr_out(0, 0, *attributes)

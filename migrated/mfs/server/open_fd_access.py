@@ -1,12 +1,11 @@
-"""Files that processes have in use and that their user may not open again.
+"""Access to files that a process has open but that its user could not open again.
 
-A process that has given up root, or was started with its output going to somebody else's file, uses at home what it
-could not open now.  The other node must open just that to restore it.  So whoever starts the file server collects, as
-root, these files and the names that lead to them; the server falls back to them where its user is refused.
-Nothing is granted that the process does not have at home anyway.
+A process may have dropped root, or have its output redirected to another user's file. The restore on the host must
+reopen such files. So they are collected as root before the file server starts, along with the names that lead to them,
+and the server falls back to them when access is denied. This grants nothing that the process does not already have.
 
-What it opened while away is open at home in its file server, and that is the proof for the next one, and for the
-process itself when it comes home: a file made read-only is written to by who made it, and by nobody who opens it anew.
+Files opened while away are open in the file server. That proves the right of access to the next server, and when the
+process returns home. For example, the creator of a read-only file can keep writing to it, though a new open fails.
 """
 
 from __future__ import annotations
@@ -21,13 +20,15 @@ from typing import NamedTuple
 from migrated.probe.fds import open_flags
 
 _PATH_FLAGS = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
-# 3 is what open(2) makes of a file that is neither read nor written, only asked.
+# Access mode 3 opens a file for neither reading nor writing.
 _MODES = {3: os.F_OK, os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK, os.O_RDWR: os.R_OK | os.W_OK}
 
 
 class Grants:
-    """`names`: device, inode of a directory and a name in it -> O_PATH descriptor; `files`: device, inode and access
-    mode -> descriptor, opened anew.
+    """Descriptors that the server falls back to when its user is denied access.
+
+    `names` maps a directory's device and inode, and a name, to an O_PATH descriptor. `files` maps device, inode and
+    access mode to a newly opened descriptor.
     """
 
     def __init__(self) -> None:
@@ -38,9 +39,10 @@ class Grants:
     def collect(
         cls, in_use: Iterable[Use], uid: int, gid: int, groups: tuple[int, ...], server: int | None = None
     ) -> Grants:
-        """What is `in_use` and the user may not open; the caller is root, has one thread and shares the mounts.
+        """Open those files of `in_use` that the user may not open. Raises OSError.
 
-        `server`: the file server of their copies until now.  Raises OSError.
+        The caller must be root and single-threaded, and share the processes' mounts. `server` is the PID of their
+        previous file server, whose open files are included.
         """
         made = cls()
         if not uid:
@@ -64,7 +66,7 @@ class Grants:
         return None if flags & os.O_TRUNC else _copy(self.files.get((*key, flags & os.O_ACCMODE)))
 
     def close(self) -> None:
-        """Give everything back."""
+        """Close all descriptors."""
         for descriptor in (*self.names.values(), *self.files.values()):
             os.close(descriptor)
         self.names.clear()
@@ -85,7 +87,7 @@ class Grants:
 
 
 class Use(NamedTuple):
-    """A file in use: its path as we see it, the link in /proc that leads to it, the access mode."""
+    """A file in use: its path as seen by the caller, its link in /proc, and its access mode."""
 
     path: str
     link: str
@@ -93,7 +95,10 @@ class Use(NamedTuple):
 
 
 def uses_of(pid: int) -> Iterator[Use]:
-    """Program, directory, files and mappings of a process.  An O_PATH descriptor proves no right."""
+    """A process's executable, working directory, open files and mapped files.
+
+    O_PATH proves no access and is skipped.
+    """
     base = f"/proc/{pid}"
     links = {f"{base}/exe": os.O_RDONLY, f"{base}/cwd": os.O_RDONLY}
     with contextlib.suppress(OSError):
@@ -110,8 +115,9 @@ def uses_of(pid: int) -> Iterator[Use]:
 
 
 def open_served(server: int, pid: int, path: str, flags: int) -> int | None:
-    """Open `path` as process `pid` sees it; None when the file server `server` has not the same open so for its guest.
-    Raises OSError.
+    """Open `path` as process `pid` sees it, provided that the file server `server` has it open in the same mode.
+
+    Returns None otherwise. Raises OSError.
     """
     served = {_key(use.link) for use in _served(server) if use.path == path and use.access == flags & os.O_ACCMODE}
     if not served:
@@ -138,7 +144,7 @@ def _key(file: int | str) -> tuple[int, int]:
 
 
 def _served(server: int) -> list[Use]:
-    """What a file server has open for its guest.  What it holds only for a name is not among that."""
+    """The regular files that a file server has open for its guest, without O_PATH descriptors."""
     found = []
     for number in os.listdir(f"/proc/{server}/fd"):
         link = f"/proc/{server}/fd/{number}"
@@ -150,7 +156,7 @@ def _served(server: int) -> list[Use]:
 
 
 def _refused(root: int, uses: list[Use], uid: int, gid: int, groups: tuple[int, ...]) -> list[Use]:
-    """What the user may not open so; asks the kernel as that user.  `root`: where the paths begin."""
+    """The `uses` that the user is denied, by an access check as that user. Paths are resolved from `root`."""
     own_groups, own_gid = os.getgroups(), os.getegid()
     os.setgroups(groups)
     os.setegid(gid)

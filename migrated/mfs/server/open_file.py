@@ -9,8 +9,10 @@ from migrated.mfs.server.shared_descriptions import CommonFile
 
 
 class OpenFile:
-    """An open regular file of the guest.  `is_restored`: it may be one that the original has open as well;
-    `late_error`: that of a write which was answered ahead; `log`: see common_files.
+    """A regular file that the guest has open.
+
+    `is_restored` means that the deputy may have it open too. `late_error` is the errno of a failed write-behind write.
+    `log` is set if the offset is shared with processes at home (see shared_descriptions).
     """
 
     __slots__ = ("fd", "is_restored", "late_error", "log", "node")
@@ -23,7 +25,10 @@ class OpenFile:
         self.log: CommonFile | None = None
 
     def write(self, data: memoryview, offset: int, how: int) -> int:
-        """Write what the guest's kernel has for `offset`; `how`: os.RWF_*.  The number of bytes; raises OSError."""
+        """Write `data` at `offset` with the os.RWF_* flags `how`, and return the byte count. Raises OSError.
+
+        A sequential write to a shared log goes to the shared offset instead.
+        """
         if self.log is None or offset != self.log.next_offset or not self.log.is_at_end():
             return os.pwritev(self.fd, [data], offset, how)
         count = os.pwritev(self.log.fd, [data], -1, how)
@@ -31,7 +36,7 @@ class OpenFile:
         return count
 
     def tell_late_error(self) -> None:
-        """Raise OSError once for a write that was answered ahead, and failed."""
+        """Raise the OSError of a failed write-behind write, once."""
         if self.late_error:
             error, self.late_error = self.late_error, 0
             raise OSError(error, "an earlier write failed")

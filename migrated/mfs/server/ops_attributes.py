@@ -1,4 +1,4 @@
-"""Operations on what is known about a file: attributes, extended attributes, file system figures."""
+"""FUSE operations on metadata: attributes, extended attributes and file system statistics."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ _V: Final = SetattrValid
 
 
 def getattr_(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = GETATTR_IN.unpack(body)
-    file = session.files.get(wish.fh) if wish.flags & GETATTR_FH else None
+    args = GETATTR_IN.unpack(body)
+    file = session.files.get(args.fh) if args.flags & GETATTR_FH else None
     node = session.nodes.known(header.nodeid)
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
     if node is not None:
@@ -46,42 +46,42 @@ def getattr_(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def setattr_(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = SETATTR_IN.unpack(body)
-    valid = wish.valid
+    args = SETATTR_IN.unpack(body)
+    valid = args.valid
     node = session.nodes.get(header.nodeid)
     path = str(node.fd)
     if valid & _V.MODE:
-        os.chmod(path, wish.mode & 0o7777)
+        os.chmod(path, args.mode & 0o7777)
     if valid & _OWNER:
-        os.chown(path, wish.uid if valid & _V.UID else -1, wish.gid if valid & _V.GID else -1)
+        os.chown(path, args.uid if valid & _V.UID else -1, args.gid if valid & _V.GID else -1)
     if valid & _V.SIZE:
-        if valid & _V.FH and wish.fh in session.files:
-            os.ftruncate(session.files[wish.fh].fd, wish.size)
+        if valid & _V.FH and args.fh in session.files:
+            os.ftruncate(session.files[args.fh].fd, args.size)
         else:
-            os.truncate(path, wish.size)
+            os.truncate(path, args.size)
         if valid & _V.KILL_SUIDGID:
             kill_suidgid(session, path)
     if valid & _TIMES:
-        fs_syscalls.utimens(path, *_times(wish))
+        fs_syscalls.utimens(path, *_times(args))
     return session.attr_out(os.stat(node.fd))
 
 
-def _times(wish: SetattrIn) -> tuple[tuple[int, int], tuple[int, int]]:
-    valid = wish.valid
+def _times(args: SetattrIn) -> tuple[tuple[int, int], tuple[int, int]]:
+    valid = args.valid
     atime = mtime = _KEEP
     if valid & _V.ATIME_NOW:
         atime = _NOW
     elif valid & _V.ATIME:
-        atime = (wish.atime - 2 * (wish.atime & _SIGN), wish.atimensec)
+        atime = (args.atime - 2 * (args.atime & _SIGN), args.atimensec)
     if valid & _V.MTIME_NOW:
         mtime = _NOW
     elif valid & _V.MTIME:
-        mtime = (wish.mtime - 2 * (wish.mtime & _SIGN), wish.mtimensec)
+        mtime = (args.mtime - 2 * (args.mtime & _SIGN), args.mtimensec)
     return atime, mtime
 
 
 def kill_suidgid(session: Session, path: str | int) -> None:
-    """Drop set-uid and set-gid as a write by an ordinary user does; for such a server the kernel did it already."""
+    """Clear set-uid and set-gid as an unprivileged write would. For an unprivileged server the kernel has done so."""
     if not session.privileged:
         return
     mode = os.stat(path).st_mode
@@ -97,8 +97,8 @@ def statfs(session: Session, header: Header, body: memoryview) -> bytes:
     return STATFS_OUT.pack(v.f_blocks, v.f_bfree, v.f_bavail, v.f_files, v.f_ffree, v.f_bsize, v.f_namemax, v.f_frsize)
 
 
-def _tell_lacking(session: Session, node_id: int) -> None:
-    """The guest's end did not know of this file: spare it the next questions."""
+def _report_missing_xattrs(session: Session, node_id: int) -> None:
+    """Report which xattrs this file and the files listed with it lack, so that the proxy can answer next time."""
     if node_id in session.listed and (node := session.nodes.known(node_id)) is not None:
         session.listed.remove(node_id)
         session.expect_questions(node.parent)
@@ -110,11 +110,11 @@ def _tell_lacking(session: Session, node_id: int) -> None:
 def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
     size = GETXATTR_IN.unpack(body).value
     name, _ = name_at(body, GETXATTR_IN.size)
-    _tell_lacking(session, header.nodeid)
+    _report_missing_xattrs(session, header.nodeid)
     try:
         return _sized(os.getxattr(session.nodes.path(header.nodeid), name), size)
     except OSError as error:
-        # The kernel takes this answer for a failed check of permissions, not for a file without such a list.
+        # The kernel would treat EOPNOTSUPP as a failed permission check, not as a file without an ACL.
         if error.errno == errno.EOPNOTSUPP and name.startswith(ACCESS_LISTS):
             raise OSError(errno.ENODATA, "this file system has no access lists") from error
         if error.errno == errno.ENODATA and name == SELINUX and not session.has_labels:
@@ -124,7 +124,7 @@ def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
 
 def listxattr(session: Session, header: Header, body: memoryview) -> bytes:
     size = GETXATTR_IN.unpack(body).value
-    _tell_lacking(session, header.nodeid)
+    _report_missing_xattrs(session, header.nodeid)
     names = os.listxattr(session.nodes.path(header.nodeid))
     return _sized(b"".join(os.fsencode(name) + b"\0" for name in names), size)
 
@@ -138,12 +138,12 @@ def _sized(value: bytes, size: int) -> bytes:
 
 
 def setxattr(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = SETXATTR_IN.unpack(body)
+    args = SETXATTR_IN.unpack(body)
     name, end = name_at(body, SETXATTR_IN.size)
-    value = bytes(body[end : end + wish.size])
-    if len(value) != wish.size:
+    value = bytes(body[end : end + args.size])
+    if len(value) != args.size:
         raise WireError("an attribute shorter than announced")
-    os.setxattr(session.nodes.path(header.nodeid), name, value, wish.flags)
+    os.setxattr(session.nodes.path(header.nodeid), name, value, args.flags)
     session.ahead += lacks(header.nodeid, 0, 0.0)
     return b""
 

@@ -1,7 +1,6 @@
-"""Reading directories.
+"""FUSE operations that read directories.
 
-Positions are the home file system's own, so that a process migrated in the middle of a directory goes on where it
-was, on either node.
+Offsets are those of home's file system, so a process that migrates in the middle of a listing can continue on any node.
 """
 
 from __future__ import annotations
@@ -37,8 +36,8 @@ def opendir(session: Session, header: Header, body: memoryview) -> bytes:
     try:
         fd = session.open_retrying(str(node.fd), os.O_RDONLY | os.O_DIRECTORY)
     except PermissionError:
-        # The guest's kernel has checked its user's rights: this is CRIU, for a process that stands in the directory.
-        # What it gets cannot be read.
+        # The host's kernel has checked the user's permissions, so this is CRIU opening a process's working directory.
+        # The descriptor that it gets cannot be read.
         fd = os.dup(node.fd)
         caching = 0
     else:
@@ -53,7 +52,7 @@ def opendir(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def _caching(session: Session, node: Node) -> int:
-    """The kernel keeps a listing no longer than the attributes that came with it, or it would ask for each of those."""
+    """The cache flags for OPENDIR. A listing must not outlive its attributes, or the kernel would ask for each one."""
     if not session.options.keep_cache:
         return 0
     now, status = time.monotonic(), os.stat(node.fd)
@@ -72,9 +71,9 @@ def releasedir(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def fsyncdir(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = FSYNC_IN.unpack(body)
-    fd = session.directory(wish.fh).fd
-    if wish.fsync_flags & FSYNC_FDATASYNC:
+    args = FSYNC_IN.unpack(body)
+    fd = session.directory(args.fh).fd
+    if args.fsync_flags & FSYNC_FDATASYNC:
         os.fdatasync(fd)
     else:
         os.fsync(fd)
@@ -82,29 +81,29 @@ def fsyncdir(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def readdir(session: Session, header: Header, body: memoryview) -> bytes:
-    wish, directory = _wished(session, body)
-    return b"".join(dirent(*entry) for entry in _read(session, wish, directory, 0)[0])
+    args, directory = _parse_read(session, body)
+    return b"".join(dirent(*entry) for entry in _read(session, args, directory, 0)[0])
 
 
 def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
-    wish, directory = _wished(session, body)
+    args, directory = _parse_read(session, body)
     parent, walk = session.nodes.get(directory.node.id), session.walk
     may_promise = session.may_promise(parent)
     if session.watch is not None:
         session.watch.enter(parent)
-    if wish.offset == 0 and (made := walk.enters(parent, wish.size, time.monotonic(), may_promise=may_promise)):
+    if args.offset == 0 and (made := walk.enters(parent, args.size, time.monotonic(), may_promise=may_promise)):
         listing, is_end = made.listing, made.is_end
         _seek(directory, made.position)
         if is_end:
-            tell_end(session, parent.id, wish.fh, made.position)
+            tell_end(session, parent.id, args.fh, made.position)
     else:
-        entries, is_end = _read(session, wish, directory, ENTRY_BYTES)
+        entries, is_end = _read(session, args, directory, ENTRY_BYTES)
         listing = look_up_all(session, parent, entries, may_promise=may_promise)
-        _may_be_asked_about(session, listing)
+        _expect_xattr_requests(session, listing)
     if listing.nodes:
         if session.watch is not None:
             session.watch.listed(listing.ids)
-        # To ask for a few does no harm.
+        # The median is enough: it does no harm if a few entries expire before the listing.
         believed_s = statistics.median_low(map(session.believed_s, listing.nodes[:_SAMPLE]))
         parent.listed = parent.listed[0], min(parent.listed[1], time.monotonic() + believed_s)
     if len(directory.inner) < GUESSES_MAX:
@@ -116,7 +115,7 @@ def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def list_ahead(session: Session) -> None:
-    """Make the listing that a walk is about to ask for (see walks).  Blocks as long as to read a directory does."""
+    """Prefetch the listing that a tree walk will ask for next (see readdir_prefetch). Blocks to read the directory."""
     walk, node_id = session.walk, session.walk.next
     walk.next = None
     if node_id is None:
@@ -131,39 +130,39 @@ def list_ahead(session: Session) -> None:
             entries, is_end = _fitting(session, directory, walk.read_bytes, ENTRY_BYTES)
         finally:
             os.close(directory.fd)
-    except OSError:  # who asks will hear why
+    except OSError:  # the real request will report the error
         return
-    # A promise is compared with what the kernel was told last, and this it may never be told.
+    # An existing attribute lease must match what the kernel last saw, and it may never see this listing.
     if not session.promises.has_any([(node_id, entry[3]) for entry in entries]):
         now = time.monotonic()
         listing = look_up_all(session, parent, entries, may_promise=may_promise)
-        _may_be_asked_about(session, listing)
+        _expect_xattr_requests(session, listing)
         walk.keep(Made(parent, status, may_promise, listing, directory.position, is_end, is_quiet), now)
 
 
-def _may_be_asked_about(session: Session, listing: Listing) -> None:
-    told = session.listed
+def _expect_xattr_requests(session: Session, listing: Listing) -> None:
+    queue = session.listed
     if listing.nodes and session.listings_to_tell:
         session.listings_to_tell -= 1
-        told = session.to_tell
-    told.extend(listing.ids.values())
+        queue = session.to_tell
+    queue.extend(listing.ids.values())
 
 
-def _wished(session: Session, body: memoryview) -> tuple[ReadIn, OpenDirectory]:
-    """The request, and its directory at the position that it names.  Raises OSError for one that cannot be read."""
-    wish = READ_IN.unpack(body)
-    if wish.size > _MAX_READ_BYTES:
+def _parse_read(session: Session, body: memoryview) -> tuple[ReadIn, OpenDirectory]:
+    """Parse a READDIR request and seek its directory to the requested offset. Raises OSError."""
+    args = READ_IN.unpack(body)
+    if args.size > _MAX_READ_BYTES:
         raise WireError("a directory read larger than agreed")
-    directory = session.directory(wish.fh)
-    if wish.offset != directory.position or wish.offset == 0:
-        _seek(directory, wish.offset)
-    return wish, directory
+    directory = session.directory(args.fh)
+    if args.offset != directory.position or args.offset == 0:
+        _seek(directory, args.offset)
+    return args, directory
 
 
-def _read(session: Session, wish: ReadIn, directory: OpenDirectory, extra_bytes: int) -> tuple[list[Entry], bool]:
-    entries, is_end = _fitting(session, directory, wish.size, extra_bytes)
+def _read(session: Session, args: ReadIn, directory: OpenDirectory, extra_bytes: int) -> tuple[list[Entry], bool]:
+    entries, is_end = _fitting(session, directory, args.size, extra_bytes)
     if entries and is_end:
-        tell_end(session, directory.node.id, wish.fh, directory.position)
+        tell_end(session, directory.node.id, args.fh, directory.position)
     return entries, is_end
 
 
@@ -176,7 +175,7 @@ def _seek(directory: OpenDirectory, position: int) -> None:
 
 
 def _fitting(session: Session, directory: OpenDirectory, room_bytes: int, extra_bytes: int) -> tuple[list[Entry], bool]:
-    """The next entries that there is room for when each takes `extra_bytes` more, and whether they are the last."""
+    """The next entries that fit `room_bytes`, each with `extra_bytes` added, and whether they are the last."""
     entries: list[Entry] = []
     while True:
         if directory.index >= len(directory.entries):

@@ -62,7 +62,7 @@ _DROPPED: Final = (
     | os.O_NONBLOCK
     | FMODE_EXEC
 )
-"""Flags the kernel of the guest deals with itself, or that every single write repeats."""
+"""Open flags that the host's kernel handles itself, or that come again with every write."""
 SENT_ALONG_BYTES: Final = 64 << 10
 _STORED: Final = struct.Struct("=QQI4x")
 COPY_MAX_BYTES: Final = 64 << 20
@@ -88,7 +88,7 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
         file.log = common
     if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles:
-        _send_along(session, fd, node)
+        _push_contents(session, fd, node)
     elif flags & os.O_ACCMODE != os.O_RDONLY and session.credits is not None:
         session.ahead += session.credits.of(handle, file, time.monotonic())
     node.handles += 1
@@ -97,40 +97,41 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
         session.tells_of(node)  # the kernel is about to ask for its capabilities
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
-        how |= OpenReply.NOFLUSH  # locks taken through it end with its last descriptor
-    if _passes_cache(session, file, flags):
+        how |= OpenReply.NOFLUSH  # locks taken through it are released at the last close
+    if _bypasses_cache(session, file, flags):
         how |= OpenReply.DIRECT_IO
     return OPEN_OUT.pack(handle, how, 0)
 
 
-def _passes_cache(session: Session, file: OpenFile, flags: int) -> bool:
-    """Whether a file that is being opened is used without the cache of the guest's kernel.
+def _bypasses_cache(session: Session, file: OpenFile, flags: int) -> bool:
+    """Decide whether a file being opened bypasses the host's page cache.
 
-    That would cut an appended line at the end of a page, and others' come in between.  But who reads from the cache
-    while another appends past it gets zeros: so all of the guest do as the first who has opened the file.
+    The cache would split an append at a page boundary, letting other writers' data in between. But a cached read
+    returns zeros if another descriptor appends past the cache. So all of the guest's opens follow the choice made for
+    the first.
     """
     node, access = file.node, flags & os.O_ACCMODE
     if node.handles == 1:
         node.is_uncached = node.is_read_cached = False
     appends = access != os.O_RDONLY and bool(flags & os.O_APPEND) and not node.is_read_cached
     may = access == os.O_WRONLY or session.maps_uncached
-    passes = file.log is not None or (may and (appends or node.is_uncached))
-    node.is_uncached |= passes
-    node.is_read_cached |= not passes and access != os.O_WRONLY
-    return passes
+    bypasses = file.log is not None or (may and (appends or node.is_uncached))
+    node.is_uncached |= bypasses
+    node.is_read_cached |= not bypasses and access != os.O_WRONLY
+    return bypasses
 
 
-def _send_along(session: Session, fd: int, node: Node) -> None:
-    """Who opens a small file reads it, so all of it goes before the answer, into the cache of the guest's kernel.
+def _push_contents(session: Session, fd: int, node: Node) -> None:
+    """Push a small file's contents into the host's page cache before the OPEN reply, since a read usually follows.
 
-    Only while the guest has it open nowhere: the kernel would wait for reads, which wait for us.
+    The guest must not have the file open already: the kernel could block on a pending read and deadlock.
     """
     status = os.fstat(fd)
     version = status.st_mtime_ns, status.st_size
     if version == node.sent or not 0 < status.st_size <= min(SENT_ALONG_BYTES, session.options.max_write):
         return
     if session.watch is None and time.time() - status.st_ctime < 2 * session.options.attr_timeout_s:
-        return  # the kernel may still believe in another size
+        return  # the kernel may still have another size cached
     data = os.pread(fd, status.st_size, 0)
     if len(data) == status.st_size:
         session.ahead += notification(Notify.STORE, _STORED.pack(node.id, 0, len(data)) + data)
@@ -138,9 +139,9 @@ def _send_along(session: Session, fd: int, node: Node) -> None:
 
 
 def open_(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = OPEN_IN.unpack(body)
-    flags = _home_flags(session, wish.flags)
-    asked = flags | wish.flags & (FMODE_EXEC | os.O_APPEND)
+    args = OPEN_IN.unpack(body)
+    flags = _home_flags(session, args.flags)
+    asked = flags | args.flags & (FMODE_EXEC | os.O_APPEND)
     node = session.nodes.known(header.nodeid)
     if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
         quickly = session.nodes.open_file(header.nodeid, flags)
@@ -156,31 +157,31 @@ def open_(session: Session, header: Header, body: memoryview) -> bytes:
         granted = session.nodes.grants.open_file(node.key, flags)
         if granted is not None:
             return _opened(session, granted, node, asked)
-        if error.errno != errno.EPERM or not wish.flags & os.O_APPEND:
+        if error.errno != errno.EPERM or not args.flags & os.O_APPEND:
             raise
         fd = session.open_retrying(path, flags | os.O_APPEND)
-    if wish.open_flags & OPEN_KILL_SUIDGID and wish.flags & os.O_TRUNC:
+    if args.open_flags & OPEN_KILL_SUIDGID and args.flags & os.O_TRUNC:
         kill_suidgid(session, fd)
     return _opened(session, fd, node, asked)
 
 
 def create(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = CREATE_IN.unpack(body)
+    args = CREATE_IN.unpack(body)
     name, _ = checked_name(body, CREATE_IN.size)
     parent = session.nodes.get(header.nodeid)
-    session.create_as(header, wish.umask)
-    flags = _home_flags(session, wish.flags) | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
-    fd = session.open_retrying(name, flags | wish.flags & os.O_EXCL, wish.mode & 0o7777, parent.fd)
-    answer = _created(session, fd, parent, name, flags | wish.flags & os.O_APPEND)
-    is_restored = header.uid == 0 != session.uid and session.asker is None and wish.flags & os.O_EXCL
-    return _as_roots_for_a_moment(answer) if is_restored else answer
+    session.create_as(header, args.umask)
+    flags = _home_flags(session, args.flags) | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
+    fd = session.open_retrying(name, flags | args.flags & os.O_EXCL, args.mode & 0o7777, parent.fd)
+    answer = _created(session, fd, parent, name, flags | args.flags & os.O_APPEND)
+    is_restored = header.uid == 0 != session.uid and session.asker is None and args.flags & os.O_EXCL
+    return _with_root_as_owner(answer) if is_restored else answer
 
 
-def _as_roots_for_a_moment(answer: bytes) -> bytes:
-    """The answer to CREATE with root as the owner, in attributes that expire at once.
+def _with_root_as_owner(answer: bytes) -> bytes:
+    """Rewrite a CREATE reply to show root as the owner, in attributes that expire at once.
 
-    CRIU makes deleted files again as root, and they become the user's.  Under fs.protected_regular, which systemd sets,
-    the guest's kernel would refuse root such a file in /tmp or /dev/shm, although it has just created it.
+    CRIU recreates deleted files as root, but they end up owned by the user. Under fs.protected_regular, which systemd
+    sets, the host's kernel would deny root such a file in /tmp or /dev/shm, although root has just created it.
     """
     head = ENTRY_HEAD.unpack(answer)._replace(attr_valid=0, attr_valid_nsec=0)
     attributes = ATTR.unpack(answer, ENTRY_HEAD.size)._replace(uid=0)
@@ -188,18 +189,21 @@ def _as_roots_for_a_moment(answer: bytes) -> bytes:
 
 
 def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = CREATE_IN.unpack(body)
+    args = CREATE_IN.unpack(body)
     parent = session.nodes.get(header.nodeid)
     if session.doors is not None and parent is session.doors.directory:
         return _tmpfile_again(session, parent)
-    session.create_as(header, wish.umask)
-    flags = _home_flags(session, wish.flags) | os.O_TMPFILE | wish.flags & os.O_EXCL
-    fd = session.open_retrying(str(parent.fd), flags, wish.mode & 0o7777)
+    session.create_as(header, args.umask)
+    flags = _home_flags(session, args.flags) | os.O_TMPFILE | args.flags & os.O_EXCL
+    fd = session.open_retrying(str(parent.fd), flags, args.mode & 0o7777)
     return _created(session, fd, parent, b"", flags)
 
 
 def _tmpfile_again(session: Session, parent: Node) -> bytes:
-    """The next tmpfile that the guest has come with: a kernel gives a name only to one that it has seen being made."""
+    """Answer TMPFILE with the next O_TMPFILE file that the guest had before the move.
+
+    The kernel allows linking such a file only if it has seen it being created.
+    """
     file = next((file for file in session.common.values() if file.is_tmpfile and not file.is_made_again), None)
     if file is None:
         raise OSError(errno.ENOENT, "it has come with no more")
@@ -225,35 +229,35 @@ def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -
 
 def read_into(session: Session, body: memoryview, room: memoryview) -> int:
     """READ straight into `room`; the number of bytes read. Raises WireError when `room` is too small."""
-    wish = READ_IN.unpack(body)
-    if wish.size > len(room):
+    args = READ_IN.unpack(body)
+    if args.size > len(room):
         raise WireError("a read larger than agreed")
-    return os.preadv(session.file(wish.fh).fd, [room[: wish.size]], wish.offset)
+    return os.preadv(session.file(args.fh).fd, [room[: args.size]], args.offset)
 
 
-def _data_of(wish: WriteIn, body: memoryview) -> memoryview:
-    data = body[WRITE_IN.size : WRITE_IN.size + wish.size]
-    if len(data) != wish.size:
+def _data_of(args: WriteIn, body: memoryview) -> memoryview:
+    data = body[WRITE_IN.size : WRITE_IN.size + args.size]
+    if len(data) != args.size:
         raise WireError("a write shorter than announced")
     return data
 
 
 def write_answered(session: Session, header: Header, body: memoryview) -> bool:
-    """Carry out a WRITE if it is one that the guest's end has answered; whether it is.  Never raises."""
+    """Carry out a WRITE if the proxy has already acknowledged it, and return whether it had. Never raises."""
     try:
-        wish = WRITE_IN.unpack(body)
-        if not wish.write_flags & ANSWERED:
+        args = WRITE_IN.unpack(body)
+        if not args.write_flags & ANSWERED:
             return False
-        data, file = _data_of(wish, body), session.file(wish.fh)
+        data, file = _data_of(args, body), session.file(args.fh)
     except (WireError, OSError):
-        return False  # `write` says what is wrong
-    session.done_ahead += wish.size
+        return False  # `write` will report the error
+    session.done_ahead += args.size
     try:
         if session.asker is not None:
             session.asker.become(header.uid, header.gid)
-        if wish.write_flags & WRITE_KILL_SUIDGID:
+        if args.write_flags & WRITE_KILL_SUIDGID:
             kill_suidgid(session, file.fd)
-        if file.write(data, wish.offset, os.RWF_APPEND if wish.flags & os.O_APPEND else 0) < len(data):
+        if file.write(data, args.offset, os.RWF_APPEND if args.flags & os.O_APPEND else 0) < len(data):
             file.late_error = errno.ENOSPC
     except OSError as error:
         file.late_error = error.errno or errno.EIO
@@ -263,22 +267,22 @@ def write_answered(session: Session, header: Header, body: memoryview) -> bool:
 
 
 def write(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = WRITE_IN.unpack(body)
-    data, file = _data_of(wish, body), session.file(wish.fh)
+    args = WRITE_IN.unpack(body)
+    data, file = _data_of(args, body), session.file(args.fh)
     file.tell_late_error()
     how = 0
-    if not wish.write_flags & WRITE_CACHE:
-        if wish.flags & os.O_APPEND:
+    if not args.write_flags & WRITE_CACHE:
+        if args.flags & os.O_APPEND:
             how = os.RWF_APPEND
-        if wish.flags & os.O_SYNC == os.O_SYNC:
+        if args.flags & os.O_SYNC == os.O_SYNC:
             how |= os.RWF_SYNC
-        elif wish.flags & os.O_DSYNC:
+        elif args.flags & os.O_DSYNC:
             how |= os.RWF_DSYNC
-    written = file.write(data, wish.offset, how)
-    if wish.write_flags & WRITE_KILL_SUIDGID:
+    written = file.write(data, args.offset, how)
+    if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
-    if session.credits is not None and wish.size <= SMALL_BYTES:
-        session.ahead += session.credits.of(wish.fh, file, time.monotonic())
+    if session.credits is not None and args.size <= SMALL_BYTES:
+        session.ahead += session.credits.of(args.fh, file, time.monotonic())
     return WRITE_OUT.pack(written)
 
 
@@ -286,12 +290,12 @@ def flush(session: Session, header: Header, body: memoryview) -> bytes:
     """Close of one of the guest's descriptors: record locks end, and network file systems report late errors."""
     if not session.flush:
         raise OSError(errno.ENOSYS, "closing needs no word from home")
-    wish = FLUSH_IN.unpack(body)
-    file = session.file(wish.fh)
+    args = FLUSH_IN.unpack(body)
+    file = session.file(args.fh)
     file.tell_late_error()
     if session.hears_errors:
         os.close(os.dup(file.fd))
-    if session.locks is not None and session.locks.closes(header.unique, file, wish.lock_owner):
+    if session.locks is not None and session.locks.closes(header.unique, file, args.lock_owner):
         raise AnsweredLater
     return b""
 
@@ -303,8 +307,8 @@ def release(session: Session, header: Header, body: memoryview) -> bytes:
             session.locks.released(file)
         os.close(file.fd)
         file.node.handles -= 1
-        is_given_up = not file.node.handles and session.locks is not None and not session.locks.is_arriving
-        if is_given_up and (common := session.common.pop(file.node.key, None)):
+        is_last_close = not file.node.handles and session.locks is not None and not session.locks.is_arriving
+        if is_last_close and (common := session.common.pop(file.node.key, None)):
             os.close(common.fd)
         if file.node.used_fd == file.fd:
             others = session.files.values() if file.node.handles else ()
@@ -313,11 +317,11 @@ def release(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def fsync(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = FSYNC_IN.unpack(body)
-    file = session.file(wish.fh)
+    args = FSYNC_IN.unpack(body)
+    file = session.file(args.fh)
     file.tell_late_error()
     fd = file.fd
-    if wish.fsync_flags & FSYNC_FDATASYNC:
+    if args.fsync_flags & FSYNC_FDATASYNC:
         os.fdatasync(fd)
     else:
         os.fsync(fd)
@@ -325,23 +329,23 @@ def fsync(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def fallocate(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = FALLOCATE_IN.unpack(body)
-    fs_syscalls.fallocate(session.file(wish.fh).fd, wish.mode, wish.offset, wish.length)
+    args = FALLOCATE_IN.unpack(body)
+    fs_syscalls.fallocate(session.file(args.fh).fd, args.mode, args.offset, args.length)
     return b""
 
 
 def lseek(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = LSEEK_IN.unpack(body)
-    return LSEEK_OUT.pack(os.lseek(session.file(wish.fh).fd, wish.offset, wish.whence))
+    args = LSEEK_IN.unpack(body)
+    return LSEEK_OUT.pack(os.lseek(session.file(args.fh).fd, args.offset, args.whence))
 
 
 def copy_file_range(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = COPY_FILE_RANGE_IN.unpack(body)
-    source, target = session.file(wish.fh_in), session.file(wish.fh_out)
-    size = min(wish.length, COPY_MAX_BYTES)
+    args = COPY_FILE_RANGE_IN.unpack(body)
+    source, target = session.file(args.fh_in), session.file(args.fh_out)
+    size = min(args.length, COPY_MAX_BYTES)
     if target.log is not None:
         raise OSError(errno.EOPNOTSUPP, "the guest's kernel is to read and write instead")
-    return WRITE_OUT.pack(os.copy_file_range(source.fd, target.fd, size, wish.off_in, wish.off_out))
+    return WRITE_OUT.pack(os.copy_file_range(source.fd, target.fd, size, args.off_in, args.off_out))
 
 
 OPERATIONS: Final[dict[int, Operation]] = {

@@ -1,4 +1,4 @@
-"""Requests about locks on files; the answers come when they are there (see `locks`)."""
+"""FUSE operations on file locks. Their replies are deferred (see `locks`)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def setlk(session: Session, header: Header, body: memoryview) -> NoReturn:
 
 
 def interrupt(session: Session, header: Header, body: memoryview) -> bytes:
-    """Only locks are waited for: everything else is answered by the time this is read."""
+    """Interrupt a blocking lock request. Any other request has been answered by the time this arrives."""
     if session.locks is not None:
         session.locks.interrupt(INTERRUPT_IN.unpack(body).value)
     return b""

@@ -32,7 +32,7 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         name = b"."
     if name == b"." or (name == b".." and parent is nodes.root):
         return session.entry(*nodes.again(parent))
-    is_contested = (parent.id, name) in nodes.contested  # after ESTALE the kernel tries once more, and no more
+    is_contested = (parent.id, name) in nodes.contested  # after ESTALE the kernel retries only once
     try:
         node, status = nodes.hold(parent, name) if is_contested else nodes.lookup(parent, name)
     except FileNotFoundError:
@@ -46,7 +46,7 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         raise
     slot = (parent.id, name) if name != b".." and session.may_promise(parent) else None
     entry = session.entry(node, status, slot, is_passing=is_contested)
-    if node.kind == stat.S_IFLNK and node.refs == 1:  # the kernel remembers what it has been told once
+    if node.kind == stat.S_IFLNK and node.refs == 1:  # only at the first lookup: the kernel caches the target
         tell_target(session, node)
     elif node.kind == stat.S_IFREG and node.refs == 1 and session.rosters is not None:
         session.rosters.found(parent, (header.uid, header.gid), time.monotonic())
@@ -80,24 +80,24 @@ def symlink(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def mknod(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = MKNOD_IN.unpack(body)
+    args = MKNOD_IN.unpack(body)
     name, _ = checked_name(body, MKNOD_IN.size)
     parent = session.nodes.get(header.nodeid)
     if session.doors is not None and session.doors.has(parent):
         return session.entry(*session.doors.made(parent, name))
-    session.create_as(header, wish.umask)
-    if session.doors is not None and wish.mode & 0o170000 == SOCKET and len(name) <= BOUND_NAME_MAX:
-        return session.entry(*session.doors.bind(parent, name, wish.mode))
-    os.mknod(name, wish.mode, os.makedev(*decode_dev(wish.rdev)), dir_fd=parent.fd)
+    session.create_as(header, args.umask)
+    if session.doors is not None and args.mode & 0o170000 == SOCKET and len(name) <= BOUND_NAME_MAX:
+        return session.entry(*session.doors.bind(parent, name, args.mode))
+    os.mknod(name, args.mode, os.makedev(*decode_dev(args.rdev)), dir_fd=parent.fd)
     return session.entry(*session.nodes.lookup(parent, name))
 
 
 def mkdir(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = MKDIR_IN.unpack(body)
+    args = MKDIR_IN.unpack(body)
     name, _ = checked_name(body, MKDIR_IN.size)
     parent = session.nodes.get(header.nodeid)
-    session.create_as(header, wish.umask)
-    os.mkdir(name, wish.mode & 0o7777, dir_fd=parent.fd)
+    session.create_as(header, args.umask)
+    os.mkdir(name, args.mode & 0o7777, dir_fd=parent.fd)
     return session.entry(*session.nodes.lookup(parent, name))
 
 
@@ -126,8 +126,8 @@ def rename(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def rename2(session: Session, header: Header, body: memoryview) -> bytes:
-    wish = RENAME2_IN.unpack(body)
-    return _rename(session, header.nodeid, wish.newdir, wish.flags, body[RENAME2_IN.size :])
+    args = RENAME2_IN.unpack(body)
+    return _rename(session, header.nodeid, args.newdir, args.flags, body[RENAME2_IN.size :])
 
 
 def _rename(session: Session, source: int, target: int, flags: int, names: memoryview) -> bytes:

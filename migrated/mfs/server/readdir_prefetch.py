@@ -1,9 +1,10 @@
-"""Who walks down a tree in the order of its names, as `ls -R` does, finds the next listing made.
+"""Prefetches the next directory listing for a process that walks a tree in name order, as `ls -R` does.
 
-Home makes it while the guest is busy with the last one, and only after a right guess.  It is no older than one that
-is made on demand: before it is given the directory and each file are compared, which takes a tenth as long.  For a
-moment inotify vouches for plain files instead, as it does for those of a roster.
-Owns the lookups of the one listing that waits.  `now`: monotonic seconds.
+Home builds the listing while the guest processes the previous one, and only after a correct prediction. Before it is
+used, the directory and each file are checked for changes, which takes a tenth as long as listing them. For a short
+time, inotify replaces that check for regular files, as with a directory lease.
+
+At most one listing is kept, along with its lookup counts. `now` is in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from migrated.mfs.server.attr_leases import Slot, is_settled
 from migrated.mfs.server.inode_table import NodeTable
 
 GUESSES_MAX: Final = 1024
-_VOUCHED_S: Final = 0.1
-"""What inotify does not hear of, a change by a mapping say, is to be seen within a second all the same."""
+_TRUST_INOTIFY_S: Final = 0.1
+"""Short, because changes that inotify misses, such as writes through a mapping, must still show within a second."""
 
 
 class Listing(NamedTuple):
-    """`body`: of the answer.  The rest is of the entries with attributes in it, each counted as a lookup."""
+    """A READDIRPLUS reply `body`. The other fields describe its entries with attributes, each counted as a lookup."""
 
     body: bytes
     ids: dict[Slot, int]
@@ -33,10 +34,10 @@ class Listing(NamedTuple):
 
 
 class Made(NamedTuple):
-    """The beginning of a directory, which nobody has asked for yet.
+    """The first part of a directory's listing, built before it was requested.
 
-    `status`: of the directory, before it was read; `position`: behind the last entry; `is_end`: there are no more;
-    `is_quiet`: whether it is sure that inotify has had nothing to tell of it since.
+    `status` is the directory's from before it was read. `position` is the offset after the last entry, and `is_end`
+    says that no entries follow. `is_quiet()` is true if inotify has certainly reported no change since.
     """
 
     directory: Node
@@ -49,68 +50,71 @@ class Made(NamedTuple):
 
 
 class Walk:
-    """For one connection.  `kept_s`: how long a listing may wait."""
+    """Predicts the tree walk on one connection. A prefetched listing is kept for `kept_s`."""
 
     def __init__(self, nodes: NodeTable, kept_s: float) -> None:
         self._nodes = nodes
         self._kept_s = kept_s
-        self._to_come: deque[int] = deque(maxlen=GUESSES_MAX)  # the next is the last
+        self._predicted: deque[int] = deque(maxlen=GUESSES_MAX)  # a stack: the next directory is at the end
         self._was_right = False
-        self._made: Made | None = None
+        self._prefetched: Made | None = None
         self._until_s = 0.0
         self.next: int | None = None
-        """The directory to be listed ahead, as soon as there is time."""
+        """The directory to prefetch when the server is idle."""
         self.read_bytes = 0
-        """How much of a listing the kernel takes at once."""
+        """The size of the kernel's directory reads."""
 
     def enters(self, directory: Node, read_bytes: int, now: float, *, may_promise: bool) -> Made | None:
-        """The guest begins to read a directory.  What was made of it, if still true; its lookups are the caller's."""
-        self._was_right = bool(self._to_come) and self._to_come[-1] == directory.id
-        if directory.id in self._to_come:
-            while self._to_come.pop() != directory.id:
+        """Record that the guest starts to read a directory. Returns its prefetched listing if that is still valid.
+
+        The caller takes over the listing's lookup counts.
+        """
+        self._was_right = bool(self._predicted) and self._predicted[-1] == directory.id
+        if directory.id in self._predicted:
+            while self._predicted.pop() != directory.id:
                 pass
-        made, fits = self._made, read_bytes >= self.read_bytes and now < self._until_s
+        made, fits = self._prefetched, read_bytes >= self.read_bytes and now < self._until_s
         self.next, self.read_bytes = None, read_bytes
         fits = fits and made is not None and made.directory is directory and made.may_promise == may_promise
-        if made and fits and _is_true(made, is_fresh=now < self._until_s - self._kept_s + _VOUCHED_S):
-            self._made = None
+        if made and fits and _is_current(made, is_fresh=now < self._until_s - self._kept_s + _TRUST_INOTIFY_S):
+            self._prefetched = None
             return made
         self._drop()
         return None
 
     def leaves(self, directory: Node, inner: list[Node]) -> None:
-        """It has been told all of that; `inner`: the directories in it."""
-        # Hidden ones are mostly left out, and another file system may be one that does not answer.
+        """Record that a directory has been listed to its end, and predict the next from its subdirectories `inner`."""
+        # Walks usually skip hidden directories, and another file system might hang.
         shown = [node for node in inner if node.key[0] == directory.key[0] and not node.name.startswith(b".")]
-        self._to_come += (node.id for node in sorted(shown, key=lambda node: node.name, reverse=True))
-        if self._was_right and self._to_come:
-            self.next = self._to_come[-1]
+        self._predicted += (node.id for node in sorted(shown, key=lambda node: node.name, reverse=True))
+        if self._was_right and self._predicted:
+            self.next = self._predicted[-1]
         self._was_right = False
 
     def keep(self, made: Made, now: float) -> None:
-        """Have it wait, in place of any other, if each change of its files is sure to show."""
+        """Replace the prefetched listing. The new one is kept only if any change to its files will be detectable."""
         self._drop()
-        self._made, self._until_s = made, now + self._kept_s
+        self._prefetched, self._until_s = made, now + self._kept_s
         statuses, nodes = (made.status, *made.listing.statuses), made.listing.nodes
         if not all(map(is_settled, statuses)) or any(node.handles for node in nodes):
             self._drop()
 
     def _drop(self) -> None:
-        made, self._made = self._made, None
+        made, self._prefetched = self._prefetched, None
         for node in made.listing.nodes if made is not None else ():
             self._nodes.forget(node.id, 1)
 
 
-def _is_true(made: Made, *, is_fresh: bool) -> bool:
-    fd, is_vouched_for = made.directory.fd, is_fresh and made.is_quiet()
+def _is_current(made: Made, *, is_fresh: bool) -> bool:
+    fd, trusts_inotify = made.directory.fd, is_fresh and made.is_quiet()
     try:
         if os.stat(fd).st_ctime_ns != made.status.st_ctime_ns:
             return False
         for (_, name), before in zip(made.listing.ids, made.listing.statuses, strict=True):
-            if is_vouched_for and before.st_nlink == 1 and stat.S_ISREG(before.st_mode):
+            if trusts_inotify and before.st_nlink == 1 and stat.S_ISREG(before.st_mode):
                 continue
             status = os.stat(name, dir_fd=fd, follow_symlinks=False)
-            if status != before or status.st_ctime_ns != before.st_ctime_ns:  # the first compares whole seconds
+            if status != before or status.st_ctime_ns != before.st_ctime_ns:  # `!=` compares only whole seconds
                 return False
     except OSError:
         return False

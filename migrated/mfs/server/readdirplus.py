@@ -1,6 +1,6 @@
-"""The entries of a directory with their attributes, as READDIRPLUS has them.
+"""Builds READDIRPLUS replies: directory entries with their attributes.
 
-What is done here is done for each file of a directory while somebody waits, so nothing is asked twice.
+The loop runs once per file while a process waits, so it avoids repeating any lookup or system call.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from migrated.mfs.server.readdir_prefetch import Listing
 from migrated.mfs.server.session import Entry, Session
 
 _DOTS: Final = (b".", b"..")
-_PROMISED: Final = PROMISED_S, PROMISED_S, 0, 0
+_LEASED: Final = PROMISED_S, PROMISED_S, 0, 0
 _PADDING: Final = [bytes(-size % 8) for size in range(8)]
 
 
 def look_up_all(session: Session, directory: Node, entries: list[Entry], *, may_promise: bool) -> Listing:
-    """Look the entries up in `directory`, which has its descriptor.  Those that cannot be are listed by name alone."""
+    """Look up the entries in the open node `directory`. Those that fail are listed without attributes."""
     table, now = session.nodes, time.monotonic()
-    lookup, promise, attributes = table.lookup, session.promises.told, session.attributes
+    lookup, lease, attributes = table.lookup, session.promises.told, session.attributes
     entry_s, attr_s = split_seconds(session.options.entry_timeout_s), split_seconds(session.options.attr_timeout_s)
-    believed, passing = (entry_s[0], attr_s[0], entry_s[1], attr_s[1]), (0, attr_s[0], 0, attr_s[1])
+    cached, uncached = (entry_s[0], attr_s[0], entry_s[1], attr_s[1]), (0, attr_s[0], 0, attr_s[1])
     parts: list[bytes] = []
     ids, nodes, statuses = {}, [], []
     is_crowded = table.crowded
@@ -39,11 +39,11 @@ def look_up_all(session: Session, directory: Node, entries: list[Entry], *, may_
             parts.append(dirent_plus(None, ino, position, kind, name))
             continue
         node, status = found
-        is_passing = node.kind == stat.S_IFSOCK  # see Session.entry
-        if promise(node, status, slot if may_promise and not is_passing else None, now):
-            times = _PROMISED
+        is_uncached = node.kind == stat.S_IFSOCK  # see Session.entry
+        if lease(node, status, slot if may_promise and not is_uncached else None, now):
+            times = _LEASED
         else:
-            times = passing if is_passing else believed
+            times = uncached if is_uncached else cached
         if node.fd >= 0:
             is_crowded = table.crowded
         if node.kind == stat.S_IFDIR:

@@ -1,7 +1,7 @@
-"""Record locks that a file server holds for the guest: each owner has a description of its own for each file.
+"""The record locks that a file server holds for its guest, as open file description (OFD) locks.
 
-Several owners may use one open file of the guest, and the kernel tells owners apart by the description ("open file
-description locks").  Never waits for a lock.
+Several owners can use one open file of the guest, and the kernel tells OFD locks apart by description. So each owner
+gets its own description of each file. Nothing here waits for a lock.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
 from migrated.mfs.server.open_file import OpenFile
 
 Place = tuple[int, tuple[int, int]]
-"""A lock owner as the guest's kernel numbers them, and a file by device and inode."""
+"""A lock owner id from the host's kernel, and a file's device and inode."""
 
 
 class _Record:
@@ -29,7 +29,7 @@ class _Record:
 
 
 class RecordLocks:
-    """All of one connection."""
+    """The record locks of one connection."""
 
     def __init__(self) -> None:
         self._records: dict[Place, _Record] = {}
@@ -39,7 +39,7 @@ class RecordLocks:
         return {record.fd: record.pid for record in self._records.values()}
 
     def adopt(self, place: Place, file: OpenFile, lock: LockIn, fd: int) -> None:
-        """Go on holding a lock of this owner, which the description behind `fd` has already.  Owns `fd`."""
+        """Take over a lock of this owner that `fd` already holds. Takes ownership of `fd`."""
         record = self._records.get(place)
         if record is None:
             record = self._records[place] = _Record(fd, lock.pid)
@@ -49,10 +49,10 @@ class RecordLocks:
         record.ranges = with_range(record.ranges, lock.start, lock.end)
 
     def change(self, place: Place, file: OpenFile, lock: LockIn) -> None:
-        """Take, convert or give back.  Raises OSError, EAGAIN for a lock that somebody else has."""
-        record, gives_back = self._records.get(place), lock.type == NONE
+        """Acquire, convert or release a lock. Raises OSError, EAGAIN on a conflict."""
+        record, is_unlock = self._records.get(place), lock.type == NONE
         if record is None:
-            if gives_back:
+            if is_unlock:
                 return
             mode = fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE
             fd = os.open(str(file.fd), mode | os.O_CLOEXEC)  # the working directory is /proc/self/fd
@@ -61,30 +61,30 @@ class RecordLocks:
         try:
             fcntl.fcntl(record.fd, OFD_SETLK, to_kernel(lock.type, lock.start, lock.end))
             record.files.add(file)
-            record.ranges = (without_range if gives_back else with_range)(record.ranges, lock.start, lock.end)
+            record.ranges = (without_range if is_unlock else with_range)(record.ranges, lock.start, lock.end)
         finally:
             if not record.ranges:
                 self.drop(place)
 
     def test(self, place: Place, file: OpenFile, lock: LockIn) -> bytes:
-        """What is in the way, as the body of an answer.  Raises OSError."""
+        """The body of a GETLK reply, which describes the conflicting lock if there is one. Raises OSError."""
         record = self._records.get(place)
         fd = file.fd if record is None else record.fd
         kind, start, end, pid = from_kernel(fcntl.fcntl(fd, OFD_GETLK, to_kernel(lock.type, lock.start, lock.end)))
         return LOCK_OUT.pack(start, end, kind, max(pid, 0))
 
     def drop(self, place: Place) -> None:
-        """The owner gives back all that it has on the file."""
+        """Release all of an owner's locks on a file."""
         record = self._records.pop(place, None)
         if record is not None:
             os.close(record.fd)
 
     def released(self, file: OpenFile) -> None:
-        """An open file is closed for good, and with it go the locks taken through it."""
+        """Release the locks taken through an open file after its last close."""
         for place in [place for place, record in self._records.items() if file in record.files]:
             self.drop(place)
 
     def close(self) -> None:
-        """Give back everything."""
+        """Release all locks."""
         for place in list(self._records):
             self.drop(place)

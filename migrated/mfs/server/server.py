@@ -1,8 +1,7 @@
-"""The home end of MFS: answers a guest kernel's requests from the files of this node.
+"""The main loop of the file server, home's end of MFS.
 
-Owns: the loop of one connection in one process. Everything is done inline, in order: a slow disk delays this guest and
-nobody else. It never serves two connections, and never gives the guest more rights than the process it runs in has.
-What arrives malformed gets an error, or ends this connection only.
+One process serves one connection and handles its requests in order, so a slow disk delays only that guest. The guest
+never gets more permissions than the server process has. Malformed input gets an error reply or ends the connection.
 """
 
 from __future__ import annotations
@@ -37,13 +36,13 @@ from migrated.mfs.server.shared_descriptions import CommonFile
 from migrated.mfs.server.socket_files import Doors
 
 _TABLE_FDS: Final = 4096
-"""A power of two, as the size of that table is; 8 bytes each."""
+"""Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
 _NEW_OBJECTS_MAX: Final = 50_000
-"""Between two looks for garbage: those of nodes stay, and a listing makes a thousand."""
+"""Allocations between garbage collections. It is high because nodes are long-lived and a listing creates a thousand."""
 
 
 class ServeEnd(enum.Enum):
-    """Why serve() came back."""
+    """Why `serve` returned."""
 
     GUEST_GONE = "the guest's node closed the connection"
     UNMOUNTED = "the guest's node unmounted the file system"
@@ -62,25 +61,28 @@ def serve(
     common: Sequence[CommonFile] = (),
     old_events: OldEvents | None = None,
 ) -> ServeEnd:
-    """Serve the guest at the other end of `stream` until it is gone. Blocks; needs a process of its own.
+    """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
-    The process becomes the user of `view` and enters its root for good, keeps /proc/self/fd as its working directory
-    and must have no other thread. `stream` is blocking and stays open. `before_change` is called before each request
-    that can change anything at home is carried out. `grants`: what the user may open beyond its rights; `locks`: those
-    of the guest, None leaves them to its kernel; `doors`, `news`, `common`, `old_events`: see doors, news_order,
-    common_files and old_events.  Raises OSError or MosixError when the view cannot be entered.
+    The process permanently takes on the user and root of `view`, with /proc/self/fd as its working directory. `stream`
+    is blocking and stays open. Raises OSError or MosixError if the export cannot be entered.
+
+    * `before_change` is called before each request that can modify anything at home.
+    * `grants` are files that the user may open despite their permissions.
+    * `locks` holds the guest's locks; None leaves locking to the host's kernel.
+    * For `doors`, `news`, `common` and `old_events`, see the modules socket_files, invalidation_order,
+      shared_descriptions and inotify_backlog.
     """
     options = options or ServerOptions()
     _make_room_for_descriptors(stream.fileno())
-    gc.freeze()  # or a collection copies each page that is shared with the parent
+    gc.freeze()  # otherwise a collection would copy every page shared with the parent
     gc.set_threshold(_NEW_OBJECTS_MAX)
 
-    def take_files_along() -> None:
+    def reopen_shared_files() -> None:
         for file in common:
             file.enter_view()
 
     parent, death_signal = os.getppid(), parent_death_signal()
-    root_fd, flush_matters = view.enter(take_files_along)
+    root_fd, flush_matters = view.enter(reopen_shared_files)
     set_parent_death_signal(death_signal)  # a change of user has cleared it
     if death_signal and os.getppid() != parent:
         return ServeEnd.GUEST_GONE
@@ -177,14 +179,14 @@ def _poller(stream: Stream, session: Session) -> select.poll:
 
 
 def _await_request(stream: Stream, connection: Connection, poller: select.poll) -> None:
-    """Wait until the guest asks, and tell it meanwhile what home has changed, and what it waits for."""
+    """Wait for the next request. Meanwhile, send invalidations, deferred replies and heartbeats."""
     watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
-    sign_s, rosters = connection.session.options.heartbeat_s, connection.session.rosters
-    told_at = time.monotonic()
+    interval_s, rosters = connection.session.options.heartbeat_s, connection.session.rosters
+    sent_at = time.monotonic()
     while not pending(stream):
         if watch is not None and doors is not None:
             doors.tell_renamed(watch.take_renamed())
-        waits_s = [] if locks is None or not locks.waiting else [sign_s, locks.wait_s()]
+        waits_s = [] if locks is None or not locks.waiting else [interval_s, locks.wait_s()]
         timeout_s = connection.session.promises.wait_s(time.monotonic())
         if waits_s:
             timeout_s = min(one for one in (*waits_s, timeout_s) if one is not None)
@@ -200,17 +202,17 @@ def _await_request(stream: Stream, connection: Connection, poller: select.poll) 
         if doors is not None and doors.channel.fileno() in ready:
             doors.look()
         late = connection.late()
-        if not late and waits_s and time.monotonic() - told_at >= sign_s:
-            late = ALIVE  # or this node would count as hung, since it owes an answer
+        if not late and waits_s and time.monotonic() - sent_at >= interval_s:
+            late = ALIVE  # otherwise the host would take the outstanding reply for a hang
         if late:
             stream.sendall(late)
-            told_at = time.monotonic()
+            sent_at = time.monotonic()
         if stream.fileno() in ready:
             return
 
 
 def _make_room_for_descriptors(any_fd: int) -> None:
-    """Once there is a second thread, the kernel waits 15 ms or more each time that it doubles their table."""
+    """Raise the descriptor limit and grow the table now. With a second thread, each doubling takes 15 ms or more."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     os.close(fcntl.fcntl(any_fd, fcntl.F_DUPFD_CLOEXEC, min(hard, _TABLE_FDS) // 2))

@@ -1,7 +1,7 @@
-"""State of one file server connection: options, nodes, open files, and the identity it acts under.
+"""The state of one file server connection: options, nodes, open files and identity.
 
-Owns: what the operations share, and the forms of answers common to several of them. The operations themselves
-are in ops_*.py; each takes (session, header, body) and returns the body of the answer or raises OSError.
+It also builds the replies that several operations share. The operations are in ops_*.py. Each takes (session, header,
+body) and returns the reply's body or raises OSError.
 """
 
 from __future__ import annotations
@@ -42,28 +42,30 @@ MAX_OPEN_FILES: Final = 1 << 20
 DIRECTORY: Final = 0o040000
 REGULAR: Final = 0o100000
 SETTLED_S: Final = 60.0
-"""A directory that was changed less long ago may be changed again in a moment."""
+"""A directory that changed more recently is considered likely to change again."""
 _LISTED_MAX: Final = 1024
-_TOLD_AT_ONCE: Final = 32
+_XATTR_BATCH: Final = 32
 _NS: Final = 1_000_000_000
 _NODE_SHIFT: Final = 47
 Entry = tuple[int, int, int, bytes]
-"""Inode number as it is shown, position behind the entry, DT_*, name."""
+"""A directory entry: the inode number shown to the guest, the next entry's offset, DT_* type and name."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerOptions:
-    """Policy of a file server; times in seconds, sizes in bytes.
+    """The policy of a file server. Times are in seconds, sizes in bytes.
 
-    entry_timeout_s, attr_timeout_s: how long the guest's kernel may believe names and attributes that
-    are not promised (see promises).
-    keep_cache: file pages stay cached over open while size and mtime stay. writeback: only for trees nobody else
-    writes to. flush: None decides by the file systems exported (close() reports errors only on network ones).
-    max_fds: O_PATH descriptors, None takes it from the process's limit. heartbeat_s: while one request takes longer,
-    the guest's node hears so often that this node is alive. first_id, node: where one mount shows the files of several
-    nodes, the id of this root, and the node whose number tells its inodes from those of others. watch: let the kernel
-    know when home changes what it still believes. foretold: paths that will be looked up at once (see foretelling).
-    ahead: the guest's end may answer small writes itself (see written_ahead).
+    * entry_timeout_s, attr_timeout_s: how long the host's kernel may cache names and attributes without a lease.
+    * keep_cache: cached pages survive an open while size and mtime are unchanged.
+    * writeback: use the kernel's writeback cache. Only for trees that have no other writer.
+    * flush: whether close() can report errors. None enables this if a network file system is exported.
+    * max_fds: limit on O_PATH descriptors. None derives it from the process's limit.
+    * heartbeat_s: interval of heartbeats during a long request.
+    * first_id, node: for a mount that shows several nodes, this root's id and the node number that makes inode numbers
+      unique.
+    * watch: invalidate the kernel's cache when files change at home.
+    * foretold: paths to prefetch (see lookup_prefetch).
+    * ahead: allow write-behind.
     """
 
     entry_timeout_s: float = 1.0
@@ -85,7 +87,7 @@ class ServerOptions:
 
 
 class OpenDirectory:
-    """An open directory: entries read ahead and the position before the next of them; `inner`: see walks."""
+    """An open directory: buffered entries, the offset of the next one, and the subdirectories seen so far (`inner`)."""
 
     __slots__ = ("entries", "fd", "index", "inner", "node", "position")
 
@@ -99,8 +101,9 @@ class OpenDirectory:
 
 
 class Session:
-    """One connection; `root_fd` (owned from now on) is the directory exported as root. `asker`: for many users;
-    `locks`: None leaves locks to the guest's kernel.
+    """The state of one connection. Takes ownership of `root_fd`, the exported root.
+
+    `asker` is given for a multi-user server. If `locks` is None, the host's kernel handles locking.
     """
 
     def __init__(
@@ -116,7 +119,7 @@ class Session:
         self.hears_errors = flush
         self.flush = flush or options.ahead or locks is not None
         self.maps_uncached = False
-        """Whether the kernel can map a file that is used without its cache (Linux 6.6)."""
+        """Whether the kernel can mmap a file that was opened for direct I/O (Linux 6.6)."""
         self.locks = locks
         self.uid = os.geteuid()
         self.gid = os.getegid()
@@ -145,20 +148,20 @@ class Session:
         self._umask = 0
         self._fs_ids = (self.uid, self.gid)
         self.asides = bytearray()
-        """Messages for the guest's end that go with the answer."""
+        """Messages for the proxy to send after the current reply."""
         self.ahead = bytearray()
-        """The same, before the answer."""
+        """Messages for the proxy to send before the current reply."""
         self.listed: deque[int] = deque(maxlen=_LISTED_MAX)
-        """Who asks for the extended attributes of one of these nodes, as `ls -l` does, will ask for all beside it."""
+        """Recently listed nodes. A request for the xattrs of one, as by `ls -l`, predicts requests for its siblings."""
         self.listings_to_tell = 0
-        """Since he has, so many more listings are followed by what their files lack."""
+        """How many more listings are followed by a report of the xattrs that their files lack."""
         self.to_tell: deque[int] = deque(maxlen=_LISTED_MAX)
-        """Those of them that he is about to ask for."""
+        """The nodes whose missing xattrs are to be reported next."""
         self.directories_to_tell = 0
-        """So many more times a changed directory is foretold, since the kernel has asked for one."""
+        """How many more times the attributes of a changed directory are prefetched. Reset when the kernel asks."""
         self.credits = Credits() if options.ahead else None
         self.done_ahead = self.told_ahead = 0
-        """Bytes written that the guest's end has answered for, and what it knows of that."""
+        """Write-behind bytes carried out, and how many of them have been reported to the proxy."""
         self._entry = split_seconds(options.entry_timeout_s)
         self._attr = split_seconds(options.attr_timeout_s)
 
@@ -181,12 +184,12 @@ class Session:
 
     @property
     def is_arriving(self) -> bool:
-        """Whether the guest is still being restored, and may be called off."""
+        """Whether the guest is still being restored, so that the move can still be aborted."""
         return self.locks is not None and self.locks.is_arriving
 
     @property
     def user(self) -> int:
-        """With whose rights the request is carried out."""
+        """The user with whose permissions the current request runs."""
         return self.uid if self.asker is None else self.asker.uid
 
     def file(self, handle: int) -> OpenFile:
@@ -212,7 +215,7 @@ class Session:
         return handle
 
     def create_as(self, header: Header, umask: int) -> None:
-        """Let files made next belong to the caller, with its umask, as far as this process may do that."""
+        """Make new files use the requester's owner and umask, as far as this process is permitted to."""
         if umask != self._umask:
             os.umask(umask & 0o777)
             self._umask = umask
@@ -231,10 +234,10 @@ class Session:
             return os.open(path, flags | os.O_CLOEXEC, mode, dir_fd=dir_fd)
 
     def shown_ino(self, device: int, ino: int, kind: int) -> int:
-        """Inode number the guest sees.
+        """The inode number that the guest sees.
 
-        Files keep their own, on every device: programs such as SQLite compare them before and after a migration.
-        Directories of other devices are told apart, or tree walkers would take /home for a loop to /.
+        Files keep their own on every device, since programs such as SQLite compare them across a migration. Directories
+        on other devices get distinct numbers, or tree walkers would mistake /home for a loop back to /.
         """
         if kind == DIRECTORY and device != self.nodes.root_dev:
             ino = told_apart(ino, device)
@@ -266,50 +269,51 @@ class Session:
         )
 
     def may_promise(self, directory: Node) -> bool:
-        """Whether the kernel may believe names in it for long: then nobody asks here before he uses them."""
+        """Whether names in the directory may get attribute leases, under which home does not check each access."""
         return self.promises.are_of_use and (self.asker is None or is_searched_by_mode(directory))
 
     def entry(self, node: Node, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
-        """Answer of LOOKUP, and of everything that makes a name.
+        """Build the reply to LOOKUP or to a request that creates a name.
 
-        `slot`: where it was found, if that may be promised.  `is_passing`: it is to be looked up at its next use.
+        `slot` is the name, if it may get an attribute lease. With `is_passing`, the kernel must not cache the name.
         """
-        if is_passing or node.kind == SOCKET:  # whether somebody has bound that is to be asked each time
+        if is_passing or node.kind == SOCKET:  # every lookup must check whether a socket is bound
             entry, attr, slot = (0, 0), self._attr, None
         else:
             entry, attr = self._entry, self._attr
         if self.promises.told(node, st, slot, time.monotonic()):
             entry = attr = PROMISED_S, 0
-        # No access list counts for a file's owner.
+        # The kernel checks no ACL for a file's owner.
         is_checked = node.kind == DIRECTORY or st.st_uid != self.user
         self.tells_of(node, with_lacking=is_checked)
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
     def remembers_missing(self, directory: Node) -> bool:
-        """Whether it is one of the system's, in which compilers, loaders and shells look for the same names in vain.
+        """Whether the kernel may cache missing names in this directory.
 
-        Elsewhere the kernel is to remember no missing name: the news of a file may reach it after the answer about a
-        younger one, and jobs make a second file to say that the first is ready.
+        It may in system directories, where compilers, loaders and shells keep searching for the same names. Elsewhere
+        it is unsafe: a new file's invalidation could arrive after the reply about a later file, and jobs create a
+        second file to signal that the first is ready.
         """
         if self.watch is None:
             return False
         status = os.stat(directory.fd)
-        is_the_systems = status.st_uid == 0 != self.uid and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
-        return is_the_systems and time.time() - status.st_mtime > SETTLED_S
+        is_system_directory = status.st_uid == 0 != self.uid and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+        return is_system_directory and time.time() - status.st_mtime > SETTLED_S
 
     def missing(self) -> bytes:
-        """Answer of LOOKUP by which the kernel remembers that there is no such name."""
+        """Build the LOOKUP reply that makes the kernel cache a name as missing."""
         return pack_entry(0, 0, self._entry[0], 0, self._entry[1], *(0,) * 17)
 
     def tells_of(self, node: Node, *, with_lacking: bool = True) -> None:
-        """The guest's kernel is told of `node` with this answer, and its pump which extended attributes it lacks."""
+        """Track `node` for invalidation because it is in the current reply, and report which xattrs it lacks."""
         if self.watch is not None:
             self.watch.told(node)
         if with_lacking and self.options.posix_acl:
             self.asides += lacking([(node, self.believed_s(node))], has_labels=self.has_labels)
 
     def expect_questions(self, directory: Node | None) -> None:
-        """All that is `listed` of this directory will be asked about."""
+        """Queue the recently listed nodes of this directory for a report of their missing xattrs."""
         listed = list(self.listed)
         self.listed.clear()
         for node_id in listed:
@@ -317,37 +321,37 @@ class Session:
                 (self.to_tell if node.parent is directory else self.listed).append(node_id)
 
     def tell_listed(self) -> None:
-        """Tell what the next few of `to_tell` lack: who asks for them one by one need not wait for the last."""
-        some = [self.to_tell.popleft() for _ in range(min(len(self.to_tell), _TOLD_AT_ONCE))]
+        """Report the missing xattrs of the next batch of queued nodes. Batching lets the first reports arrive early."""
+        some = [self.to_tell.popleft() for _ in range(min(len(self.to_tell), _XATTR_BATCH))]
         now, least_s = time.monotonic(), self.options.attr_timeout_s
         files = []
         for node in filter(None, map(self.nodes.known, some)):
             if (believed_s := self.promises.left_s(node, now)) <= least_s:
                 believed_s = least_s
-                self.tells_of(node, with_lacking=False)  # of what is promised, the watch knows by that
+                self.tells_of(node, with_lacking=False)  # a leased node is tracked through its lease
             files.append((node, believed_s))
         if self.options.posix_acl:
             self.asides += lacking(files, has_labels=self.has_labels)
 
     def believed_s(self, node: Node) -> float:
-        """For how long the kernel may believe what it is told of `node` now."""
+        """How long the kernel may cache what it is sent about `node` now."""
         return max(self.options.attr_timeout_s, self.promises.left_s(node, time.monotonic()))
 
     def attr_out(self, st: os.stat_result, node: Node | None = None) -> bytes:
-        """Answer of GETATTR and SETATTR.  `node`: whose they are, if a promise of that may be renewed."""
-        is_promised = node is not None and self.promises.told_again(node, st, time.monotonic())
-        return pack_attr_out(*((PROMISED_S, 0) if is_promised else self._attr), *self.attributes(st))
+        """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
+        is_leased = node is not None and self.promises.told_again(node, st, time.monotonic())
+        return pack_attr_out(*((PROMISED_S, 0) if is_leased else self._attr), *self.attributes(st))
 
 
 class AnsweredLater(Exception):
-    """No answer now: it comes from whatever the operation waits for, or was given ahead."""
+    """Raised by an operation whose reply is deferred, or was already given by the proxy."""
 
 
 Operation = Callable[[Session, Header, memoryview], bytes]
 
 
 def checked_name(body: memoryview, offset: int) -> tuple[bytes, int]:
-    """A name that is one path component, and the offset behind it; raises WireError."""
+    """The single path component at `offset`, and the offset after it. Raises WireError."""
     name, end = name_at(body, offset)
     if not name or b"/" in name:
         raise WireError("not a file name")

@@ -1,16 +1,16 @@
-"""Unix sockets that somebody at home has bound, where processes of the guest can find them.
+"""Makes unix sockets that are bound at home reachable from the guest.
 
-The kernel finds a unix address by the inode behind its path.  So before the guest's kernel hears of such a socket, the
-guest's shim binds one of its own, a door, to the same inode: the answer to LOOKUP waits for that.  It binds by making a
-node with the number of the door in a directory that has no other purpose; the answer is the socket's own node.
+The kernel finds a unix socket by the inode of its path. So before the host's kernel learns of a socket file, the guest
+shim binds a *proxy socket* to the same inode, and the LOOKUP reply waits for that. The shim binds to a name in a
+special directory: the name is the socket's node id, and the server answers the MKNOD with that node.
 
-Below that directory there are all others of home once more, without anything in them.  There the shim binds the sockets
-at which the guest itself has listened when it left, so that they have the names and the inodes that they had.
+The special directory also contains empty *shadows* of home's directories. There the shim rebinds the sockets on which
+the guest was listening before the move, so that they keep their names and inodes.
 
-Where the guest binds a socket a real one is bound at home, and handed to the home shim: the guest may listen there.
+When the guest binds a new socket, a real one is bound at home and passed to the home shim, in case the guest listens.
 
-On the same way the shims hear of directories that home has renamed.  Who works in one is told by his kernel where he
-is, and that learns the new name only when somebody asks for it.
+The same channel tells the shims about directories renamed at home. The host's kernel learns a new name only through a
+lookup, and until then getcwd(2) returns the old one.
 """
 
 from __future__ import annotations
@@ -31,25 +31,27 @@ _DIRECTORY_KIND, _LINK_KIND = 0o040000, 0o120000
 _SHADOWS_MAX: Final = 1024
 _ADDRESS_BYTES: Final = 108
 BOUND_NAME_MAX: Final = _ADDRESS_BYTES - 12
-"""The directory's descriptor needs some room, too."""
+"""Longest socket name that leaves room in the address for the directory's descriptor number."""
 DIRECTORY: Final = b".openmosix-sockets"
-"""Name of that directory in the root."""
+"""The name, in the root, of the special directory for binding sockets."""
 REQUEST: Final = struct.Struct("=QI")
-"""To the home shim: number of the door, and the type of its socket, 0 when there is to be none any more.  With it comes
-a descriptor (O_PATH) of the socket's file.
+"""Message to the home shim: a socket's node id, and the type of proxy socket it needs, or 0 to remove the proxy.
+
+An O_PATH descriptor of the socket file is attached.
 """
 BOUND: Final = 1 << 16
-"""In place of the type: the descriptor is that of a socket that the guest has bound, the number that of its file."""
+"""In place of the type: the attached descriptor is a socket that the guest has bound, and the id is its inode number.
+"""
 RENAMED: Final = 2 << 16
-"""In place of the type: the descriptor is that of a directory which the guest knows by another name."""
+"""In place of the type: the attached descriptor is a directory that the guest knows under an old name."""
 FOR_DATAGRAMS: Final = 0o1000
-"""A bit in the mode of a socket that the guest makes (S_ISVTX, which has no meaning there): it is for datagrams."""
+"""The mode bit (S_ISVTX, meaningless on sockets) that marks a socket created by the guest as a datagram socket."""
 ANSWER: Final = struct.Struct("=QI")
-"""From the home shim: number and type of a door as it is now, 0 when there is none."""
+"""Message from the home shim: a node id and the current type of its proxy socket, or 0 if it has none."""
 
 
 class Doors:
-    """Those of one connection.  `channel` (SOCK_SEQPACKET, owned) leads to the home shim."""
+    """The socket files of one connection. Takes ownership of `channel`, a SOCK_SEQPACKET socket to the home shim."""
 
     def __init__(self, channel: socket.socket, nodes: NodeTable) -> None:
         self.channel = channel
@@ -61,7 +63,7 @@ class Doors:
         self._due: list[tuple[int, bytes]] = []
 
     def is_ready(self, unique: int, node: Node, entry: bytes) -> bool:
-        """Whether a LOOKUP that has found a socket may be answered now, by `entry`; else `take` will have that."""
+        """Whether the LOOKUP reply `entry` for a socket can be sent now. If not, `take` returns it later."""
         kind = _bound_kind(self._nodes.path(node.id))
         if node.id not in self._waiting:
             if kind == self._kinds.get(node.id, 0):
@@ -72,11 +74,11 @@ class Doors:
         return False
 
     def has(self, directory: Node) -> bool:
-        """Whether sockets are bound in this directory instead of being made there."""
+        """Whether this is the special directory or a shadow, where MKNOD binds to an existing socket file."""
         return directory.id in self._shadows
 
     def lookup(self, directory: Node, name: bytes) -> tuple[Node, os.stat_result]:
-        """What is found there: directories and links, counted once more.  Raises OSError."""
+        """Look up a name in a shadow, where only directories and links exist, and count the lookup. Raises OSError."""
         status = os.stat(name, dir_fd=directory.fd, follow_symlinks=False)
         kind = status.st_mode & 0o170000
         if kind == _LINK_KIND:
@@ -90,10 +92,7 @@ class Doors:
         return self._nodes.again(node)
 
     def made(self, directory: Node, name: bytes) -> tuple[Node, os.stat_result]:
-        """The node to which the door of this name, or a socket of the guest, is bound, counted once more.
-
-        Raises OSError.
-        """
+        """Answer MKNOD in a shadow with the existing socket's node, and count a lookup. Raises OSError."""
         if directory is self.directory and name.isdigit() and int(name) in self._waiting:
             return self._nodes.again(self._nodes.get(int(name)))
         node, status = self._nodes.lookup(directory, name)
@@ -104,7 +103,7 @@ class Doors:
         return node, status
 
     def bind(self, parent: Node, name: bytes, mode: int) -> tuple[Node, os.stat_result]:
-        """Make a socket's file by binding one, and count one lookup.  Raises OSError."""
+        """Create a socket file by binding a socket at home, and count a lookup. Raises OSError."""
         kind = socket.SOCK_DGRAM if mode & FOR_DATAGRAMS else socket.SOCK_STREAM
         with socket.socket(socket.AF_UNIX, kind) as bound:
             os.fchmod(bound.fileno(), mode & 0o7777 & ~FOR_DATAGRAMS)
@@ -115,7 +114,7 @@ class Doors:
         return node, status
 
     def tell_renamed(self, names: Iterable[tuple[int, bytes]]) -> None:
-        """Home has given these names to directories (see Watch); what the guest does not know is not told."""
+        """Tell the home shim about the directories renamed to `names`, skipping those that the guest does not know."""
         for parent, name in names:
             with contextlib.suppress(OSError):
                 directory = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=self._nodes.get(parent).fd)
@@ -126,7 +125,7 @@ class Doors:
                     os.close(directory)
 
     def look(self) -> None:
-        """`channel` has something to say.  Raises ConnectionError when the home shim is gone."""
+        """Read one message from `channel`. Raises ConnectionError if the home shim is gone."""
         answer = self.channel.recv(ANSWER.size)
         if not answer:
             raise ConnectionError("the home shim has ended")
@@ -135,13 +134,13 @@ class Doors:
         self._due += self._waiting.pop(number, [])
 
     def take(self) -> list[tuple[int, bytes]]:
-        """The answers that had to wait and are due now: the request's number, and the body."""
+        """Take the deferred LOOKUP replies that are ready, as pairs of request id and body."""
         due, self._due = self._due, []
         return due
 
 
 def _address(directory: int, name: bytes) -> bytes:
-    """By which to bind a socket there: its whole path, as the socket will tell it, unless it is too long or untrue."""
+    """The address to bind: the full path, which getsockname(2) will report, unless that is too long or stale."""
     path = os.readlink(b"%d" % directory)
     whole = os.path.join(path, name)
     if len(whole) < _ADDRESS_BYTES and os.path.exists(path) and os.path.samestat(os.stat(path), os.stat(directory)):
@@ -150,11 +149,11 @@ def _address(directory: int, name: bytes) -> bytes:
 
 
 def _bound_kind(path: str) -> int:
-    """The type of the socket bound there; 0 for none, or none that this user may write to."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as asking:
+    """The type of the socket bound at `path`; 0 if there is none or this user may not write to it."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
         try:
-            asking.connect(path)  # says nothing to anybody
+            probe.connect(path)  # the bound socket does not notice this
         except OSError as error:
-            if error.errno != errno.EPERM:  # it hears its own peer only, who may be of the guest
+            if error.errno != errno.EPERM:  # EPERM: it accepts only its peer, which may be in the guest
                 return socket.SOCK_STREAM if error.errno == errno.EPROTOTYPE else 0
     return socket.SOCK_DGRAM

@@ -12,17 +12,17 @@ from migrated.mfs.server.open_file import OpenFile
 
 CREDIT_BYTES: Final = 16 << 20
 ROOM_BYTES: Final = 1 << 30
-"""Home's disk must have so much more room, which nobody fills in twice the time that a credit is good for."""
+"""Free space required for a credit: more than can be filled in twice the credit's lifetime."""
 
 
 class Credits:
-    """Home's side: which disks have room.  `now`: monotonic seconds."""
+    """Grants write-behind credit, and caches which disks have room. `now` is in monotonic seconds."""
 
     def __init__(self) -> None:
         self._disks: dict[int, tuple[float, bool]] = {}
 
     def of(self, handle: int, file: OpenFile, now: float) -> bytes:
-        """The message that `file` may be written ahead; empty when its disk is nearly full, or its user has a quota."""
+        """Build the credit message for `file`. Empty if its disk is nearly full or its user may have a quota."""
         device = file.node.key[0]
         looked_s, has_room = self._disks.get(device, (-GOOD_FOR_S, False))
         if now - looked_s >= GOOD_FOR_S:

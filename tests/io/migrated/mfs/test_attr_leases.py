@@ -1,6 +1,6 @@
-"""What the guest's kernel may believe for long is known while home is silent, and is put right when it changes.
+"""Attribute leases: cached entries work while home is silent, and are invalidated when they change.
 
-The mounts here have no watch, and their promises never end: only home's own looking can tell of a change.
+These mounts have no inotify watch and their leases do not expire, so only home's periodic check can detect a change.
 """
 
 import errno
@@ -39,7 +39,7 @@ def all_is_settled(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def promised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Work], None]:
-    """Runs work with a mount whose kernel has been promised FILE."""
+    """Runs a function with a mount whose kernel holds a lease on FILE."""
     for module in (attr_leases, session):
         monkeypatch.setattr(module, "PROMISED_S", 3600)
 
@@ -58,7 +58,7 @@ def test_home_is_not_asked_again(promised: Callable[[Work], None]) -> None:
     def work(lab: Lab) -> None:
         directory = os.open(FILE.parent, os.O_PATH)
         os.kill(lab.server_pid, signal.SIGSTOP)
-        time.sleep(3 * PERIOD_S)  # what is not promised has been forgotten then
+        time.sleep(3 * PERIOD_S)  # entries without a lease have expired by then
         assert os.stat(FILE.name, dir_fd=directory).st_size == len("text")
         os.kill(lab.server_pid, signal.SIGCONT)
         os.close(directory)
@@ -76,7 +76,7 @@ def write_through_mapping() -> None:
 def replace_by_directory() -> None:
     (HOME / "other name").unlink()
     AT_HOME.unlink()
-    AT_HOME.mkdir()  # most file systems give it the number that has just become free
+    AT_HOME.mkdir()  # most file systems reuse the inode number just freed
 
 
 def is_directory() -> bool:
@@ -107,7 +107,7 @@ def test_a_change_at_home_is_seen(promised: Callable[[Work], None], name: str) -
     promised(work)
 
 
-def test_a_promise_follows_the_guests_rename(promised: Callable[[Work], None]) -> None:
+def test_a_lease_follows_the_guests_rename(promised: Callable[[Work], None]) -> None:
     def work(_lab: Lab) -> None:
         new = FILE.rename(FILE.with_name("new"))
         AT_HOME.with_name("new").unlink()
@@ -117,7 +117,7 @@ def test_a_promise_follows_the_guests_rename(promised: Callable[[Work], None]) -
     promised(work)
 
 
-def test_a_listing_ends_with_a_change_whose_time_is_set_back(promised: Callable[[Work], None]) -> None:
+def test_a_cached_listing_is_dropped_even_if_mtime_is_reset(promised: Callable[[Work], None]) -> None:
     def work(_lab: Lab) -> None:
         os.utime(AT_HOME.parent, (0, 0))
         eventually(lambda: FILE.parent.stat().st_mtime == 0, "its old time")
@@ -148,9 +148,7 @@ def test_labels_are_supported_where_home_has_some(tmp_path: Path, label: bytes, 
     in_lab(tmp_path, work)
 
 
-def test_looking_ends_with_the_promise_and_their_number_is_capped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_checks_end_with_the_lease_and_leases_are_capped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attr_leases, "MAX_PROMISES", 2)
     nodes = NodeTable(os.open(tmp_path, os.O_PATH))
     given, found = Promises(nodes, 1.0), {}
@@ -167,7 +165,7 @@ def test_looking_ends_with_the_promise_and_their_number_is_capped(
 
 
 def access_list(denied: int) -> bytes:
-    """Of mode 755, but for one user.  Source: include/uapi/linux/posix_acl_xattr.h."""
+    """An ACL equal to mode 755, except that it denies one user. Source: include/uapi/linux/posix_acl_xattr.h."""
     entries = ((0x01, 7, -1), (0x02, 0, denied), (0x04, 5, -1), (0x10, 5, -1), (0x20, 5, -1))
     return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
 
@@ -176,7 +174,7 @@ def access_list(denied: int) -> bytes:
     ("mode", "has_list", "is_promised"),
     [(0o755, False, True), (0o700, False, True), (0o750, False, False), (0o705, False, False), (0o755, True, False)],
 )
-def test_for_many_users_nothing_is_promised_where_groups_decide(
+def test_a_multi_user_server_grants_no_lease_where_groups_decide(
     tmp_path: Path, mode: int, has_list: bool, is_promised: bool
 ) -> None:
     (tmp_path / "file").touch()

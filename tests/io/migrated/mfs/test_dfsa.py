@@ -1,4 +1,4 @@
-"""A directory has a fingerprint as long as nothing in it changes, and somebody looks after it."""
+"""A directory has a fingerprint only while it is unchanged and the helper process is running."""
 
 import os
 import signal
@@ -50,12 +50,14 @@ CHANGES: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-def test_whatever_changes_ends_it(tmp_path: Path, tree: Path, keeper: object, change: Callable[[Path], object]) -> None:
+def test_any_change_withdraws_the_fingerprint(
+    tmp_path: Path, tree: Path, keeper: object, change: Callable[[Path], object]
+) -> None:
     change(tree)
     eventually(lambda: not fingerprints(tmp_path), "the end of the fingerprint")
 
 
-def test_what_was_changed_has_another(tmp_path: Path, tree: Path, keeper: object) -> None:
+def test_a_changed_tree_gets_a_new_fingerprint(tmp_path: Path, tree: Path, keeper: object) -> None:
     before = fingerprints(tmp_path)
     (tree / "a/new").touch()
     eventually(lambda: not fingerprints(tmp_path), "the end of the fingerprint")
@@ -63,7 +65,7 @@ def test_what_was_changed_has_another(tmp_path: Path, tree: Path, keeper: object
     assert fingerprints(tmp_path) != before
 
 
-def test_what_programs_make_for_themselves_does_not_count(tree: Path) -> None:
+def test_pycache_is_ignored(tree: Path) -> None:
     with closing(TreeChanges("__pycache__")) as changes:
         changes.add(str(tree / "a/b"), "top")
         (tree / "a/b/__pycache__").mkdir()
@@ -72,7 +74,9 @@ def test_what_programs_make_for_themselves_does_not_count(tree: Path) -> None:
         assert changes.wait(0) == {"top"}
 
 
-def test_nobody_believes_what_is_not_looked_after(tmp_path: Path, tree: Path, keeper: subprocess.Popen[bytes]) -> None:
+def test_fingerprints_are_ignored_after_the_helper_exits(
+    tmp_path: Path, tree: Path, keeper: subprocess.Popen[bytes]
+) -> None:
     os.kill(keeper.pid, signal.SIGKILL)
     keeper.wait()
     assert fingerprints(tmp_path) == {}

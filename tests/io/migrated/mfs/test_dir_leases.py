@@ -1,4 +1,4 @@
-"""Lookups that the guest's end answers from a roster are right: of each way to be stale, or to tell too much."""
+"""Lookups answered from a directory lease are correct: one test for each way to be stale or to reveal too much."""
 
 import errno
 import fcntl
@@ -23,14 +23,14 @@ from tests.support.mfs_lab import AWAY, HOME, USER, eventually, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 ENOUGH = 20
-"""Lookups in a small directory after which it has a roster."""
+"""The number of lookups after which a small directory has a lease."""
 TOLD = ("told", "other")
 Run = Callable[..., None]
 
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Runs work in a lab whose home is a tmpfs with files at rest."""
+    """Runs a function in a lab whose home is a tmpfs on which all files count as settled."""
     monkeypatch.setattr(attr_leases, "SETTLED_NS", -1_000_000_000)
 
     def run(work: Callable[[], None]) -> None:
@@ -92,14 +92,14 @@ def test_the_guest_sees_what_it_has_done(run: Run) -> None:
             (AWAY / "inner/file").touch()
             (AWAY / "inner/file").rename(AWAY / "moved")
             for name in ("made", "directory", "link", "second", "moved"):
-                with pytest.raises(FileExistsError):  # for this the kernel looks it up again
+                with pytest.raises(FileExistsError):  # this makes the kernel look the name up again
                     os.mkfifo(AWAY / name)
                 assert (AWAY / name).exists()
 
     run(work)
 
 
-def test_who_waits_for_one_name_asks_home(run: Run, for_everybody: bool) -> None:
+def test_polling_for_one_name_always_asks_home(run: Run, for_everybody: bool) -> None:
     def work() -> None:
         ends = Ends(HOME, for_everybody=for_everybody)
         assert all(ends.look_up("ready").is_homes for _ in range(ENOUGH))
@@ -108,7 +108,7 @@ def test_who_waits_for_one_name_asks_home(run: Run, for_everybody: bool) -> None
     run(work)
 
 
-def test_the_more_files_there_are_the_later_home_looks_at_all(run: Run) -> None:
+def test_larger_directories_need_more_lookups_before_attributes_are_leased(run: Run) -> None:
     def work() -> None:
         for number in range(ENOUGH, 798):
             (HOME / f"file{number}").touch()
@@ -146,7 +146,7 @@ def test_no_answer_overtakes_a_change(run: Run, for_everybody: bool, change: str
 
 
 @pytest.mark.parametrize("by_the_guest_elsewhere", [False, True])
-def test_what_home_says_waits_for_an_amendment(run: Run, by_the_guest_elsewhere: bool) -> None:
+def test_shim_messages_wait_for_an_amendment(run: Run, by_the_guest_elsewhere: bool) -> None:
     def work() -> None:
         (HOME / "inner").mkdir()
         ends, order = busy(Ends(HOME)), NewsOrder(600.0)
@@ -167,7 +167,7 @@ def test_what_home_says_waits_for_an_amendment(run: Run, by_the_guest_elsewhere:
     run(work)
 
 
-def test_more_changes_than_the_kernel_can_tell_end_all_rosters(run: Run, for_everybody: bool) -> None:
+def test_an_inotify_overflow_revokes_all_leases(run: Run, for_everybody: bool) -> None:
     def work() -> None:
         ends = busy(Ends(HOME, for_everybody=for_everybody))
         for number in range(int(Path("/proc/sys/fs/inotify/max_queued_events").read_text()) + 1):
@@ -179,7 +179,7 @@ def test_more_changes_than_the_kernel_can_tell_end_all_rosters(run: Run, for_eve
     run(work)
 
 
-def test_a_roster_that_home_keeps_no_more_is_withdrawn(run: Run, for_everybody: bool) -> None:
+def test_a_lease_that_expires_at_home_is_revoked(run: Run, for_everybody: bool) -> None:
     def work() -> None:
         ends = busy(Ends(HOME, for_everybody=for_everybody))
         assert ends.session.rosters is not None
@@ -193,7 +193,7 @@ def test_a_roster_that_home_keeps_no_more_is_withdrawn(run: Run, for_everybody: 
     run(work)
 
 
-def test_a_roster_ends_while_home_is_silent(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lease_expires_while_home_is_silent(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def work() -> None:
         ends = busy(Ends(HOME))
         later = time.monotonic() + 300.0
@@ -204,9 +204,7 @@ def test_a_roster_ends_while_home_is_silent(run: Run, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize(("believed_s", "in_all_s"), [(600.0, 600), (10.0, attr_leases.PROMISED_S)])
-def test_the_time_an_answer_may_wait_is_taken_from_its_time_of_belief(
-    run: Run, believed_s: float, in_all_s: int
-) -> None:
+def test_the_lease_time_is_subtracted_from_the_cache_timeout(run: Run, believed_s: float, in_all_s: int) -> None:
     def work() -> None:
         answer = busy(Ends(HOME, believed_s=believed_s)).look_up("told")
         assert not answer.is_homes
@@ -215,7 +213,7 @@ def test_the_time_an_answer_may_wait_is_taken_from_its_time_of_belief(
     run(work)
 
 
-def test_a_change_through_a_mapping_is_found_as_for_any_promise(run: Run, for_everybody: bool) -> None:
+def test_a_change_through_a_mapping_is_found_by_the_attribute_lease(run: Run, for_everybody: bool) -> None:
     def work() -> None:
         ends = busy(Ends(HOME, for_everybody=for_everybody, believed_s=10.0))
         before = (HOME / "told").stat()
@@ -233,7 +231,7 @@ def test_a_change_through_a_mapping_is_found_as_for_any_promise(run: Run, for_ev
     run(work)
 
 
-def test_files_that_change_unheard_are_asked_for(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_that_can_change_unnoticed_are_not_leased(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def work() -> None:
         (HOME / "directory").mkdir()
         (HOME / "directory/second").hardlink_to(HOME / "told")
@@ -246,7 +244,7 @@ def test_files_that_change_unheard_are_asked_for(run: Run, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("way", ["listing", "another user", "another name"])
-def test_the_kernel_hears_nothing_older_of_a_file_that_it_knows(run: Run, way: str) -> None:
+def test_the_kernel_gets_no_older_reply_for_a_file_that_it_knows(run: Run, way: str) -> None:
     def work() -> None:
         (HOME / "inner").mkdir()
         ends = busy(Ends(HOME))
@@ -273,9 +271,7 @@ def test_names_that_may_be_there_unlisted_are_asked_for(run: Run, name: str) -> 
 
 
 @pytest.mark.parametrize("kind", ["/proc/sys", "case folded"])
-def test_a_listing_that_is_not_the_whole_truth_is_no_roster(
-    run: Run, monkeypatch: pytest.MonkeyPatch, kind: str
-) -> None:
+def test_an_incomplete_listing_gives_no_lease(run: Run, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     def work() -> None:
         if kind == "case folded":  # few kernels are built with that
             monkeypatch.setattr(fcntl, "ioctl", lambda *_: struct.pack("=II", 0x40000000, 0))
@@ -285,7 +281,7 @@ def test_a_listing_that_is_not_the_whole_truth_is_no_roster(
     run(work)
 
 
-def test_a_directory_that_may_not_be_read_has_no_roster(run: Run) -> None:
+def test_an_unreadable_directory_gets_no_lease(run: Run) -> None:
     def work() -> None:
         HOME.chmod(0o711)
         ends = busy(Ends(HOME, for_everybody=True), USER)
@@ -295,7 +291,7 @@ def test_a_directory_that_may_not_be_read_has_no_roster(run: Run) -> None:
     run(work)
 
 
-def test_a_roster_serves_its_user_only_and_while_he_has_the_right(run: Run) -> None:
+def test_a_lease_serves_only_its_user_and_only_while_permitted(run: Run) -> None:
     def work() -> None:
         os.chown(HOME, USER, USER)
         HOME.chmod(0o700)

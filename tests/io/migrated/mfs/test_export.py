@@ -1,4 +1,4 @@
-"""What a file server shows, and with whose rights."""
+"""Which files a file server exports, and with whose permissions."""
 
 import contextlib
 import os
@@ -15,7 +15,7 @@ from tests.support.mfs_lab import AWAY, HOME, USER, in_child, in_lab, mounted
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 
 
-def test_view_is_what_the_process_sees_without_kernel_file_systems(tmp_path: Path) -> None:
+def test_export_is_what_the_process_sees_without_kernel_file_systems(tmp_path: Path) -> None:
     def work() -> None:
         ready_read, ready_write = os.pipe()
         pid = os.fork()
@@ -65,7 +65,7 @@ def _become_chrooted(ready_fd: int) -> None:
     signal.pause()
 
 
-def test_set_user_id_bits_fall_at_a_write_by_a_user(tmp_path: Path) -> None:
+def test_a_write_by_a_user_clears_set_user_id_bits(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "program").write_text("x")
         os.chown(HOME / "program", USER, USER)

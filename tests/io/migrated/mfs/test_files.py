@@ -1,4 +1,4 @@
-"""Single properties of MFS that programs rely on."""
+"""Individual properties of MFS that programs rely on."""
 
 import errno
 import os
@@ -38,7 +38,7 @@ def test_inode_numbers_names_and_large_directories(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
-def test_an_open_file_that_home_renames_is_used_on(tmp_path: Path) -> None:
+def test_an_open_file_stays_usable_when_home_renames_it(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "old").write_text("before")
         with mounted():

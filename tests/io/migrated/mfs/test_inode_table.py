@@ -1,4 +1,4 @@
-"""A node is not taken for another kind of file that has got its name and its inode number."""
+"""A node is not confused with a file of another type that has taken its name and inode number."""
 
 import errno
 import os
@@ -16,7 +16,7 @@ def test_a_number_that_is_used_again_by_another_kind_is_stale(tmp_path: Path) ->
         node, _ = nodes.lookup(nodes.root, b"name")
         (tmp_path / "name").unlink()
         os.mkfifo(tmp_path / "name")
-        node.key = node.key[0], (tmp_path / "name").stat().st_ino  # as ext4 mostly has it anyway
+        node.key = node.key[0], (tmp_path / "name").stat().st_ino  # ext4 usually reuses the number anyway
         assert nodes.open_file(node.id, os.O_RDONLY) is None
         with pytest.raises(OSError, match="moved") as raised:
             nodes.status(node.id)

@@ -1,4 +1,4 @@
-"""Programs of a guest that watch files by inotify hear of what home does."""
+"""A guest's inotify watches report changes made at home."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.root, pytest.mark.fuse]
 
 
 class Watcher:
-    """An inotify object of the guest, and the teller that looks at what it watches."""
+    """An inotify instance of the guest, and the replayer for its watches."""
 
     def __init__(self, path: Path, mask: int) -> None:
         self.fd = fs_syscalls.inotify_init(os.O_NONBLOCK)
@@ -35,7 +35,7 @@ class Watcher:
         return [(mask, name) for _, mask, _, name in fs_syscalls.waiting_inotify_events(self.fd)]
 
     def hears(self, wanted: list[tuple[int, bytes]]) -> None:
-        """Exactly `wanted` comes."""
+        """Assert that exactly the events `wanted` arrive."""
         assert self.events() == wanted
 
 
@@ -83,7 +83,7 @@ def test_names_that_come_and_go_at_home(tmp_path: Path) -> None:
     _in_mount(tmp_path, work)
 
 
-def test_what_the_guest_does_itself_is_told_once(tmp_path: Path) -> None:
+def test_the_guests_own_changes_are_reported_once(tmp_path: Path) -> None:
     def work() -> None:
         watcher = Watcher(AWAY, CREATE | DELETE)
         (AWAY / "own").write_text("own")
@@ -112,7 +112,7 @@ def test_a_name_that_leads_to_another_file(tmp_path: Path) -> None:
     _in_mount(tmp_path, work)
 
 
-def test_a_file_that_the_guest_has_opened_before_it_is_told_is_told_of_all_the_same(tmp_path: Path) -> None:
+def test_an_event_is_replayed_even_if_the_guest_has_already_opened_the_file(tmp_path: Path) -> None:
     def work() -> None:
         watcher = Watcher(AWAY, CREATE | DELETE)
         (HOME / "old").unlink()

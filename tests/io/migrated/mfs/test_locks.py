@@ -42,7 +42,7 @@ with sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None) as database:
 
 
 def free(path: Path, how: str = "flock") -> bool:
-    """Whether somebody else could lock the file now."""
+    """Whether another process could lock the file now."""
     with path.open("r+") as file:
         try:
             (fcntl.flock if how == "flock" else fcntl.lockf)(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -53,7 +53,7 @@ def free(path: Path, how: str = "flock") -> bool:
 
 @contextlib.contextmanager
 def child(script: str, *arguments: object) -> Iterator[subprocess.Popen[bytes]]:
-    """A Python program that says a line when it is ready and ends at the end of its input."""
+    """Run a Python program that prints a line when it is ready and exits at the end of its input."""
     words = [sys.executable, "-c", script, *map(str, arguments)]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         try:
@@ -93,7 +93,7 @@ def test_each_side_keeps_the_other_out(tmp_path: Path, how: str, user: int) -> N
     in_lab(tmp_path, work)
 
 
-def test_waiting_ends_with_the_lock_or_with_a_signal_and_holds_up_nobody(tmp_path: Path) -> None:
+def test_a_wait_ends_with_the_lock_or_a_signal_and_blocks_no_other_request(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "file").touch()
         (HOME / "other").write_text("other")
@@ -104,7 +104,7 @@ def test_waiting_ends_with_the_lock_or_with_a_signal_and_holds_up_nobody(tmp_pat
                 assert waiter.stdout is not None
                 eventually(lambda: waits(waiter.pid), "its waiting")
                 assert (AWAY / "other").read_text() == "other"
-                with child(HOLDS, AWAY / "file", "lockf") as another:  # of another kind, so that it is free
+                with child(HOLDS, AWAY / "file", "lockf") as another:  # another kind of lock, so no conflict
                     assert another.stdout is not None
                     assert another.stdout.readline() == b"held\n"
                 with child(HOLDS, AWAY / "file", "flock") as impatient:
@@ -118,8 +118,8 @@ def test_waiting_ends_with_the_lock_or_with_a_signal_and_holds_up_nobody(tmp_pat
     in_lab(tmp_path, work)
 
 
-def test_home_shows_life_while_it_owes_a_lock(tmp_path: Path) -> None:
-    """The guest's node gives a home up that owes an answer and says nothing."""
+def test_home_sends_heartbeats_while_a_lock_request_waits(tmp_path: Path) -> None:
+    """Without heartbeats, the host would give up on a home that has a reply outstanding."""
 
     def work() -> None:
         (HOME / "file").touch()
@@ -155,11 +155,11 @@ def test_home_shows_life_while_it_owes_a_lock(tmp_path: Path) -> None:
 
 
 def test_a_file_seems_unchanged_while_it_is_locked_for_writing(tmp_path: Path) -> None:
-    """Else the guest's kernel would drop what it remembers of a database with each of the guest's own writes."""
+    """Otherwise the host's kernel would drop its cache of a database at each of the guest's own writes."""
 
     def work() -> None:
         (HOME / "file").write_text("before")
-        options = ServerOptions(attr_timeout_s=0)  # it asks each time
+        options = ServerOptions(attr_timeout_s=0)  # no attribute caching
         with mounted(locks=Locks(), options=options), (AWAY / "file").open("r+b", buffering=0) as file:
             for lock in (fcntl.flock, fcntl.lockf):
                 lock(file, fcntl.LOCK_EX)
@@ -171,7 +171,7 @@ def test_a_file_seems_unchanged_while_it_is_locked_for_writing(tmp_path: Path) -
                 assert os.fstat(file.fileno()).st_mtime_ns == (HOME / "file").stat().st_mtime_ns != changed_ns
                 lock(file, fcntl.LOCK_EX)
                 os.fstat(file.fileno())
-                lock(file, fcntl.LOCK_UN)  # and nobody looks at the file until it is locked again
+                lock(file, fcntl.LOCK_UN)  # the file is not accessed until it is locked again
                 os.utime(HOME / "file", ns=(1, 1))
                 lock(file, fcntl.LOCK_EX)
                 assert os.fstat(file.fileno()).st_mtime_ns == 1
@@ -201,7 +201,7 @@ def test_record_locks_are_of_a_process_and_of_ranges(tmp_path: Path) -> None:
             fcntl.lockf(file, fcntl.LOCK_EX, 30, 10)
             fcntl.lockf(file, fcntl.LOCK_UN, 10, 20)
             assert [home_gets(start, 10) for start in (0, 10, 20, 30, 40)] == [True, False, True, False, True]
-            if os.fork() == 0:  # not of its child
+            if os.fork() == 0:  # a child does not inherit the locks
                 try:
                     fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 10)
                 except OSError:
@@ -218,7 +218,7 @@ def test_record_locks_are_of_a_process_and_of_ranges(tmp_path: Path) -> None:
             assert home_gets(10, 90)
             fcntl.fcntl(file, OFD_SETLK, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 50, 0, 0))
             with (AWAY / "file").open("r+b"):
-                pass  # but not those of an open file
+                pass  # OFD locks survive this
             assert not home_gets(50, 1)
             file.close()
             eventually(lambda: home_gets(50, 1), "the end of the open file")
@@ -251,8 +251,8 @@ for _ in range(int(sys.argv[3])):
 """
 
 
-def test_a_lock_stands_for_other_files_too(tmp_path: Path) -> None:
-    """Home and away count up in a file of constant size, each under a lock on another one."""
+def test_a_lock_refreshes_other_files_too(tmp_path: Path) -> None:
+    """Home and the guest increment a counter in a file of constant size, each under a lock on another file."""
 
     def work() -> None:
         (HOME / "lock").touch()
@@ -267,8 +267,8 @@ def test_a_lock_stands_for_other_files_too(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
-def test_a_lock_is_more_than_the_time_of_a_file(tmp_path: Path) -> None:
-    """The clock of files may be too coarse to tell of a change."""
+def test_a_lock_refreshes_a_file_whose_mtime_is_unchanged(tmp_path: Path) -> None:
+    """File timestamps may be too coarse to reveal a change."""
 
     def work() -> None:
         (HOME / "file").write_text("old")
@@ -284,7 +284,7 @@ def test_a_lock_is_more_than_the_time_of_a_file(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
-def test_two_databases_programs_count_right(tmp_path: Path) -> None:
+def test_two_sqlite_clients_lose_no_update(tmp_path: Path) -> None:
     """SQLite at home and away on one database: each must see what the other has written before it had the lock."""
 
     def work() -> None:

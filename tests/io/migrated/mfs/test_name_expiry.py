@@ -1,4 +1,4 @@
-"""Without FUSE_EXPIRE_ONLY the kernel is not told of a name that is in use and still right."""
+"""Without FUSE_EXPIRE_ONLY, a name that is in use and still valid is not invalidated."""
 
 import os
 import struct

@@ -1,4 +1,4 @@
-"""What home tells before it is asked, names and small files, is known while it is silent, and as long as it is true."""
+"""Prefetched names and small files are usable while home is silent, and only while they are current."""
 
 import os
 import signal
@@ -23,14 +23,14 @@ ABOUT_LIST = request(Opcode.GETXATTR, 1, 1, bytes(8) + b"system.posix_acl_access
 
 
 def in_mounted(tmp_path: Path, work: Callable[[Lab], None]) -> None:
-    """Run `work` with a mount whose home has foretold its names, and said nothing else."""
+    """Run `work` with a mount whose home has sent only the prefetched replies."""
 
     def inside() -> None:
         (HOME / "directory").mkdir()
         for name in ("file", "other"):
             (HOME / "directory" / name).write_text(name)
         with mounted(options=ServerOptions(60.0, 60.0, watch=True, foretold=FORETOLD)) as lab:
-            os.statvfs(AWAY)  # home answers this after all that it has foretold
+            os.statvfs(AWAY)  # home replies to this after all prefetched replies
             work(lab)
 
     in_lab(tmp_path, inside)
@@ -68,7 +68,7 @@ def test_home_is_not_asked_whether_a_file_is_a_terminal(tmp_path: Path) -> None:
     in_mounted(tmp_path, work)
 
 
-def test_a_name_that_the_system_lacks_is_remembered_until_it_comes(tmp_path: Path) -> None:
+def test_a_missing_name_in_a_system_directory_is_cached_until_it_appears(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "include").mkdir(0o755)
         os.utime(HOME / "include", (0, 0))
@@ -110,7 +110,7 @@ def test_a_file_without_attributes_is_known_as_such_until_it_gets_one(tmp_path: 
     def work(lab: Lab) -> None:
         file, other = AWAY / "directory/file", AWAY / "directory/other"
         assert len(os.listdir(file.parent)) == 2
-        assert os.listxattr(file) == []  # home tells of all that it has listed
+        assert os.listxattr(file) == []  # home reports on all files that it has listed
         os.kill(lab.server_pid, signal.SIGSTOP)
         assert os.listxattr(file) == os.listxattr(other) == []
         with pytest.raises(OSError, match="No data"):
@@ -124,7 +124,7 @@ def test_a_file_without_attributes_is_known_as_such_until_it_gets_one(tmp_path: 
     in_mounted(tmp_path, work)
 
 
-def test_a_question_about_one_file_has_home_look_at_its_directory_only(tmp_path: Path) -> None:
+def test_an_xattr_request_prefetches_only_for_the_same_directory(tmp_path: Path) -> None:
     for path in ("here/asked", "here/beside", "there/other"):
         (tmp_path / path).parent.mkdir(exist_ok=True)
         (tmp_path / path).touch()
@@ -160,7 +160,7 @@ def test_the_end_of_a_directory_comes_with_its_last_names(tmp_path: Path) -> Non
     in_mounted(tmp_path, work)
 
 
-def test_where_a_link_leads_comes_with_its_name(tmp_path: Path) -> None:
+def test_a_link_target_comes_with_its_lookup(tmp_path: Path) -> None:
     def work(lab: Lab) -> None:
         (HOME / "link").symlink_to("directory/file")
         fd = os.open(AWAY / "link", os.O_PATH | os.O_NOFOLLOW)
@@ -176,7 +176,7 @@ def test_what_home_changes_is_asked_for(tmp_path: Path) -> None:
     def work(_lab: Lab) -> None:
         (HOME / "directory/file").write_text("longer than before")
         (HOME / "missing").write_text("")
-        (HOME / "directory/other").unlink()  # the last, so that the rest is known when this is
+        (HOME / "directory/other").unlink()  # last, so that seeing this change implies seeing the others
         eventually(lambda: not (AWAY / "directory/other").exists(), "a deleted file is still there")
         assert (AWAY / "directory/file").stat().st_size == len("longer than before")
         assert (AWAY / "missing").exists()
@@ -194,7 +194,7 @@ def test_what_the_guest_changes_is_asked_for(tmp_path: Path) -> None:
 
 
 def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -> None:
-    """Home's side alone: a kernel may have other reasons to ask when it reads."""
+    """Tests only the server, since a kernel may have other reasons to send requests when it reads."""
     (tmp_path / "file").write_text("text")
 
     def work() -> None:
@@ -252,7 +252,7 @@ def test_a_small_file_is_read_as_home_has_it(tmp_path: Path) -> None:
     in_mounted(tmp_path, work)
 
 
-def test_a_change_at_home_is_news_when_the_guest_changes_a_name_that_ends_alike(tmp_path: Path) -> None:
+def test_a_change_at_home_invalidates_when_the_guest_changes_a_name_with_the_same_suffix(tmp_path: Path) -> None:
     for name in ("file", "makefile"):
         (tmp_path / name).touch()
 

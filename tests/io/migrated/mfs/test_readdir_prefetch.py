@@ -1,4 +1,4 @@
-"""A listing that home makes ahead is given only while it is true, and leaves nothing behind.  Home's side alone."""
+"""A prefetched listing is used only while it is current, and leaks no nodes. Tests only the server."""
 
 import os
 import struct
@@ -20,7 +20,7 @@ NAMES = (b"f0", b"f1", b"f2")
 
 
 class Guest:
-    """Has listed the root, and with that knows the directories a to d."""
+    """A simulated guest that has listed the root, and so knows the directories a to d."""
 
     def __init__(self, root: Path, read_bytes: int, *, watch: bool) -> None:
         self.session = Session(os.open(root, os.O_PATH), ServerOptions(19.0, 19.0, watch=watch), flush=False)
@@ -52,7 +52,7 @@ class Guest:
         return found
 
     def pause(self) -> int:
-        """Home has time; how many more nodes it has then."""
+        """Let the server prefetch, and return how many nodes that added."""
         before = len(self.session.nodes)
         list_ahead(self.session)
         return len(self.session.nodes) - before
@@ -145,7 +145,7 @@ def test_a_listing_of_files_that_have_just_changed_is_not_kept(tmp_path: Path) -
     walking(tmp_path, work, settled_ns=10**15)
 
 
-def test_a_promise_that_the_kernel_has_is_left_alone(tmp_path: Path) -> None:
+def test_prefetch_leaves_an_existing_attribute_lease_alone(tmp_path: Path) -> None:
     def work(guest: Guest) -> None:
         slot = guest.ids[b"b"], b"f0"
         promised = ENTRY_HEAD.unpack(guest.ask(Opcode.LOOKUP, slot[0], b"f0\0")).nodeid

@@ -1,4 +1,4 @@
-"""MFS when a side dies, hangs or talks nonsense."""
+"""MFS when one side dies, hangs or sends malformed messages."""
 
 import contextlib
 import errno
@@ -35,7 +35,7 @@ MNT_FORCE = 1
 
 @contextlib.contextmanager
 def waiting_reader(path: Path) -> Iterator[int]:
-    """A process that reads `path` and is in the middle of that until the request is answered."""
+    """Start a process that reads `path` and blocks until the request is answered."""
     pid = os.fork()
     if pid == 0:
         try:
@@ -87,7 +87,7 @@ def test_hung_server_is_given_up_after_the_deadline(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
-def test_killing_the_pump_frees_who_waits_for_a_hung_home(tmp_path: Path) -> None:
+def test_killing_the_proxy_releases_processes_waiting_for_a_hung_home(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "file").write_text("x")
         lab = Lab()
@@ -105,7 +105,7 @@ def test_killing_the_pump_frees_who_waits_for_a_hung_home(tmp_path: Path) -> Non
     in_lab(tmp_path, work)
 
 
-def test_a_pump_frees_who_waits_while_its_kernel_is_told_to_drop_a_page_that_is_being_read(tmp_path: Path) -> None:
+def test_the_proxy_releases_a_reader_whose_page_is_being_invalidated(tmp_path: Path) -> None:
     def never(session: Session, body: memoryview, room: memoryview) -> int:
         (file,) = session.files.values()
         session.asides += forget_pages(file.node.id)
@@ -243,7 +243,7 @@ def test_a_release_is_answered_at_once_and_goes_home_with_what_follows(opcode: i
         (b"stop", PumpReason.STOPPED),
     ],
 )
-def test_ends_of_a_pump(tmp_path: Path, last_words: bytes | None, reason: PumpReason) -> None:
+def test_reasons_for_the_proxy_to_end(tmp_path: Path, last_words: bytes | None, reason: PumpReason) -> None:
     def work() -> None:
         AWAY.mkdir()
         fuse_fd = open_device()

@@ -1,4 +1,4 @@
-"""Whoever connects to a unix socket of home through MFS reaches the door that was made for it, and nothing else."""
+"""Connecting to a unix socket of home through MFS reaches its proxy socket, and nothing else."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ TIMEOUT_S = 60.0
 
 
 class Keeper(threading.Thread):
-    """Makes the doors that are asked for; `wanted` are their types in order."""
+    """Creates the requested proxy sockets. `wanted` records their types in order."""
 
     def __init__(self) -> None:
         super().__init__(daemon=True)
@@ -55,7 +55,7 @@ def bound(kind: int, path: Path) -> socket.socket:
 
 
 @pytest.mark.parametrize("user", [0, USER])
-def test_a_door_is_found_by_the_path_of_the_socket(tmp_path: Path, user: int) -> None:
+def test_a_proxy_socket_is_found_by_the_path_of_the_socket(tmp_path: Path, user: int) -> None:
     def work() -> None:
         keeper = Keeper()
         with mounted(user=user, doors=keeper.far, options=ServerOptions(watch=True)):
@@ -95,7 +95,7 @@ def test_a_door_is_found_by_the_path_of_the_socket(tmp_path: Path, user: int) ->
     in_lab(tmp_path, work)
 
 
-def test_who_works_in_a_directory_hears_that_home_has_renamed_it(tmp_path: Path) -> None:
+def test_a_working_directory_follows_a_rename_at_home(tmp_path: Path) -> None:
     def work() -> None:
         ours, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.settimeout(TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Small writes are answered before home has carried them out, and nobody can tell."""
+"""Write-behind acknowledges small writes early, without any visible difference."""
 
 import asyncio
 import errno
@@ -38,7 +38,7 @@ def test_writes_do_not_wait_for_home(tmp_path: Path, uid: int, mode: int) -> Non
             os.seteuid(0)
             assert (HOME / "file").stat().st_size < 100
             os.kill(lab.server_pid, signal.SIGCONT)
-        assert (AWAY / "file").read_text().split() == ["first", *map(str, range(200))]  # it is asked behind the writes
+        assert (AWAY / "file").read_text().split() == ["first", *map(str, range(200))]  # the read follows the writes
         assert (HOME / "file").read_text().split() == ["first", *map(str, range(200))]
         assert (HOME / "file").stat().st_mode & 0o7777 == mode
 
@@ -82,7 +82,7 @@ def test_credits_of_old_files_are_forgotten() -> None:
     assert len(ahead._credits) < 10
 
 
-def test_writes_that_follow_each_other_become_one() -> None:
+def test_consecutive_writes_are_merged() -> None:
     ahead = with_credit(Order())
     out = memoryview(bytearray(4096))
     end = 0
@@ -106,7 +106,7 @@ def test_writes_that_follow_each_other_become_one() -> None:
     assert bytes(out[:end]).count(struct.pack("=I", ANSWERED)) == 3
 
 
-def test_a_failure_is_told_later(tmp_path: Path) -> None:
+def test_a_failure_is_reported_later(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("text")
 
     def work() -> None:
@@ -123,7 +123,7 @@ def test_a_failure_is_told_later(tmp_path: Path) -> None:
         (handle,) = struct.unpack_from("=Q", ask(Opcode.OPEN, node, struct.pack("=II", os.O_RDONLY, 0))[1])
         ahead = WRITE_IN.pack(handle, 0, 4, ANSWERED, 0, 0) + b"data"  # which the disk refuses
         connection.answer(memoryview(request(Opcode.WRITE, 2, node, ahead)))
-        assert connection.take() == done(4)  # and no answer
+        assert connection.take() == done(4)  # and no reply to the write
         assert ask(Opcode.FSYNC, node, struct.pack("=QI4x", handle, 0))[0] == -errno.EBADF
         assert ask(Opcode.FSYNC, node, struct.pack("=QI4x", handle, 0))[0] == 0
         session.close()
@@ -131,7 +131,7 @@ def test_a_failure_is_told_later(tmp_path: Path) -> None:
     in_child(work)
 
 
-async def test_what_the_guest_says_waits_for_what_it_wrote() -> None:
+async def test_the_guests_messages_wait_for_its_writes() -> None:
     order = Order()
     said: list[bytes] = []
     behind = BehindFiles(order, said.append)
@@ -147,10 +147,10 @@ async def test_what_the_guest_says_waits_for_what_it_wrote() -> None:
     caught_up = asyncio.create_task(behind.passed())
     order.is_done(20)
     await asyncio.wait_for(caught_up, 10)
-    order.begins(10)  # and says nothing
+    order.begins(10)  # no message follows
     caught_up = asyncio.create_task(behind.passed())
     assert not (await asyncio.wait([caught_up], timeout=0.02))[0]
-    os.close(order.tell)  # the pump is gone
+    os.close(order.tell)  # the proxy has exited
     await asyncio.wait_for(caught_up, 10)
     behind.post(b"after")
     assert said == [b"before", b"behind 10", b"behind 20", b"after"]
