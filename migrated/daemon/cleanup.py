@@ -14,12 +14,12 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from migrated.daemon.recovery import clear_work_dir
+from migrated.deputy.core_dump import ROOM_PREFIX
 from migrated.deputy.process_lock import is_free
 from migrated.guest.main import NEVER_RAN, RAN
 from migrated.jail.guest_records import read_guest
 from migrated.linux import guest_cgroup
 from migrated.linux.records import UnreadableRecord
-from migrated.resources.tasks.core_dump import ROOM_PREFIX
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)

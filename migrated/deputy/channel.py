@@ -31,6 +31,8 @@ _OP_EXIT, _OP_DIE, _OP_STOP, _OP_PING = 1, 2, 3, 4
 _BATCH = 1024
 _FETCH_TIMEOUT_S = 0.5
 _GROUP_SIGNAL_WINDOW_S = 0.02
+_SI_KERNEL = 0x80
+KEYS = frozenset({signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP})
 
 
 class ForwardedSignal(msgspec.Struct, frozen=True):
@@ -45,6 +47,11 @@ class ForwardedSignal(msgspec.Struct, frozen=True):
     sender_uid: int
     value: int
     raw: bytes
+
+    @property
+    def is_from_key(self) -> bool:
+        """Whether a key of the terminal has sent it, to a whole process group."""
+        return self.code == _SI_KERNEL and self.signo in KEYS
 
 
 def parse_signal(message: bytes) -> ForwardedSignal | None:

@@ -24,6 +24,7 @@ import msgspec
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.criu.page_server import start_page_server
 from migrated.guest.reconnect import answer_again
+from migrated.guest.root import GuestRoot
 from migrated.guest.shim import GuestShim
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.linux.fork_child import Child, fork_child
@@ -37,7 +38,6 @@ from migrated.memory.stream import keys_of
 from migrated.mfs.client.connection import PumpReason
 from migrated.mfs.client.proxy import pump
 from migrated.mfs.protocol.sequence import Order
-from migrated.resources.files.guest import Files
 from migrated.wire.link import Connection, Link, introduced, peers_count
 from migrated.wire.messages import Hello
 from migrated.wire.tls_streams import answer, join, notice_outages, tune
@@ -94,7 +94,7 @@ def main() -> int:
         listeners["pages"].close()
     write_guest(directory, spec, os.getpid(), 0)
     try:
-        files_of_home = Files(fuse_fd, carrier, tell_mounted)
+        files_of_home = GuestRoot(fuse_fd, carrier, tell_mounted)
         asyncio.run(_serve(spec, identity, hello, listeners["control"], directory, files_of_home, memory, order))
     finally:
         fate = RAN if (directory / "ran").exists() else NEVER_RAN
@@ -109,7 +109,7 @@ async def _serve(
     hello: Hello,
     listener: socket.socket,
     directory: Path,
-    files: Files,
+    files: GuestRoot,
     memory: Memory,
     order: Order | None,
 ) -> None:

@@ -8,11 +8,8 @@ from collections.abc import AsyncIterator, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from migrated.guest.relays import GuestRelays, HostPids
-from migrated.relay.packet_pipes import restore_packets
-from migrated.resources.inet.socket_states import give_states
 from migrated.wire.link import CalledOff, Link, LinkLost
-from migrated.wire.messages import AnyMessage, BadMessage, Images, LeaseAsked, Prepare, Refuse
+from migrated.wire.messages import BadMessage, Images, LeaseAsked, Message, Prepare, Refuse
 from omprotocol.timeouts import scaled
 
 PULSE_S = 1.0
@@ -45,7 +42,7 @@ async def show_life(link: Link) -> None:
             await asyncio.sleep(PULSE_S)
 
 
-async def while_linked(link: Link, work: Coroutine[Any, Any, None]) -> asyncio.Task[AnyMessage]:
+async def while_linked(link: Link, work: Coroutine[Any, Any, None]) -> asyncio.Task[Message]:
     """Do `work`; returns the task that waits for what home says next.  When that comes before the end of the work, home
     has changed its mind or is gone: the work is given up.  Raises LinkLost then, and what `work` raises.
     """
@@ -71,17 +68,6 @@ async def until_hung_up(link: Link, timeout_s: float) -> None:
         async with asyncio.timeout(timeout_s):
             while True:
                 await link.receive()
-
-
-def finish_channels(prepare: Prepare, relays: GuestRelays, host_pids: HostPids) -> None:
-    """What CRIU does not do for pipes and sockets; the body is at the gate.  Raises OSError, KeyError, ValueError."""
-    if prepare.packet_pipes:
-        restore_packets(prepare.packet_pipes, host_pids())
-    if prepare.socket_states:
-        give_states(prepare.socket_states, host_pids())
-    relays.adopt_fifos(host_pids)
-    for relay in relays:
-        relay.begin()
 
 
 @contextlib.asynccontextmanager

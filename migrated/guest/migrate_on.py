@@ -15,29 +15,23 @@ from pathlib import Path
 from typing import Any
 
 from migrated.criu.syscall_overrides import restricted_ids
-from migrated.guest.relays import GuestRelays
+from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.image import read_images
-from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import fork_child
 from migrated.linux.procfs import file_position
 from migrated.probe.fds import external_name
-from migrated.probe.pending_connects import calls_itself
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.same_files import list_files
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import companions, descendants, personality_of, read_comm
-from migrated.probe.sysv_ipc import objects
+from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait, put_down, read_waits
 from migrated.ptrace.short_transfers import finish_transfers, go_on, make_ready
-from migrated.relay.packet_pipes import packet_pipes_of, plain
-from migrated.resources.files.msync import write_back
-from migrated.resources.inet.guest import GuestNetwork
-from migrated.resources.inet.socket_states import socket_states
-from migrated.resources.sysv.sem_undo import Undo, family_undo
-from migrated.survey.refresh_images import bring_up_to_date
-from migrated.survey.retry import SETTLING_S, until_asleep, until_settled
+from migrated.registry.refresh_images import refresh_images
+from migrated.resources.interface import Departure, Stays
+from migrated.survey.retry import SETTLING_S, until_settled
 from migrated.survey.transient_states import (
     COMPARING_LOOKS,
     acquired_reason,
@@ -47,7 +41,6 @@ from migrated.survey.transient_states import (
 )
 from migrated.wire.fault_points import fault_point
 from migrated.wire.image_transfer import send_images
-from migrated.wire.link import Link
 from migrated.wire.messages import Dumped, Hello, SendOn
 from migrated.wire.tls_streams import dial, join
 from omprotocol.certificates import Identity
@@ -60,58 +53,53 @@ PAGES_TIMEOUT_S = scaled(60.0)
 _TRIES, _PAUSE_S, _LOOK_S = 100, 0.01, 0.001
 
 
-class Stays(MosixError):
-    """The family has a reason to stay where it is; it runs on."""
-
-    def __init__(self, why: str) -> None:
-        super().__init__("unmovable", why)
-
-
-class Departing:
+class OnwardMove:
     """One attempt to go on."""
 
     def __init__(
-        self,
-        jail: Jail,
-        spec: GuestSpec,
-        relays: GuestRelays,
-        network: GuestNetwork,
-        calls: GuestCalls,
-        directory: Path,
-        events: asyncio.Queue[dict[str, Any]],
+        self, guest: GuestState, calls: GuestCalls, directory: Path, events: asyncio.Queue[dict[str, Any]]
     ) -> None:
-        self._jail = jail
-        self._spec = spec
-        self._relays = relays
-        self._network = network
+        self._guest = guest
+        self._jail = guest.jail
+        self._spec = guest.spec
         self._calls = calls
         # Its own, so that what is late of an earlier attempt is not taken for this one's.
         self._images = directory / "jail" / f"onward-{secrets.token_hex(4)}"
         self._events = events
         self._waits: list[Wait] | None = None
 
-    async def send(self, order: SendOn, identity: Identity, body: int, home: Link) -> Dumped:
-        """Freeze, dump and send; what home is to be told when it has the images.  `body` is its PID on this machine.
-
-        Raises MosixError, OSError, TimeoutError.
-        """
-        if why := acquired_reason(self._jail.family(), None if order.node == self._spec.home else os.getsid(body)):
+    async def send(self, order: SendOn, identity: Identity) -> Dumped:
+        """Freeze, dump and send; returns the final answer.  Raises MosixError, OSError, TimeoutError."""
+        guest, jail, body = self._guest, self._jail, self._guest.body
+        if why := acquired_reason(jail.family(), None if order.node == self._spec.home else os.getsid(body)):
             raise Stays(why)
         waits = self._waits = await self._freeze(body)
-        if why := self._relays.reason_to_stay():
-            raise Stays(why)
-        await asyncio.to_thread(write_back, self._jail.family())
-        self._network.stop()
-        self._network.give_up_calls(self._jail.family())
-        datagrams = self._network.take_datagrams(self._jail.family())
-        self._relays.drain_output()
-        unread = self._relays.take_unread(self._jail.family())
-        host_pids = self._jail.host_pids()
-        undo = self._undo(body, host_pids)
-        keys = self._relays.keys(lambda: host_pids)
-        packet_pipes, states = packet_pipes_of(host_pids), socket_states(host_pids)
-        until_asleep(self._jail.family())
-        attributes = read_attributes(self._jail.family())  # who is stopped is not seen so just after the dump
+        for kind in guest.kinds:
+            if why := kind.reason_to_stay():
+                raise Stays(why)
+        answer = Dumped(keys={}, unread={}, offsets={})
+        departure = Departure(guest.pids(), answer)
+        await guest.detach(departure)
+        departure.host_pids = jail.host_pids()
+        answer.keys = guest.relays.keys(departure.host_pids)
+        with contextlib.ExitStack() as held:
+            for kind in guest.kinds:
+                held.enter_context(kind.dumping(departure))
+            until_asleep(jail.family())
+            answer.attributes = read_attributes(jail.family())  # just after the dump a stop is not visible
+            await self._dump(order, identity, answer.keys)
+        refresh_images(self._images, jail.family(), waits)
+        pids = set(jail.family())
+        served_jail = jail.init_pid if self._spec.root == "mfs" else None
+        files = list_files({inner: pid for inner, pid in departure.host_pids.items() if pid in pids}, served_jail)
+        await send_images(guest.link, read_images(self._images) | files)
+        answer.offsets, answer.personality = offsets_of(body), personality_of(body)
+        for kind in guest.kinds:
+            await kind.save(departure)
+        return answer
+
+    async def _dump(self, order: SendOn, identity: Identity, keys: dict[int, str]) -> None:
+        """Have the jail dump the tree, while a child of this shim sends its pages to the next host."""
         local, remote_end = socket.socketpair()
         hello = Hello(migration_id=order.migration_id, token=order.token, protocol=self._spec.protocol)
 
@@ -126,47 +114,19 @@ class Departing:
         try:
             external = [name for key in keys.values() if (name := external_name(key))]
             self._calls.go_on()  # CRIU has the stopped processes map its parasite, and that call is heard
-            with plain(packet_pipes, host_pids):
-                self._jail.send("dump", [local.fileno()], name=self._images.name, external=external, leave_running=True)
-                local.close()
-                await fault_point(self._spec.run_dir, "guest-dumping")
-                async with asyncio.timeout(DUMP_TIMEOUT_S):
-                    while (event := await self._events.get()).get("name", self._images.name) != self._images.name:
-                        pass
+            self._jail.send("dump", [local.fileno()], name=self._images.name, external=external, leave_running=True)
+            local.close()
+            await fault_point(self._spec.run_dir, "guest-dumping")
+            async with asyncio.timeout(DUMP_TIMEOUT_S):
+                while (event := await self._events.get()).get("name", self._images.name) != self._images.name:
+                    pass
             if event["ev"] != "dumped":
                 raise MosixError("dump-failed", str(event.get("message")))
             if await child.wait(PAGES_TIMEOUT_S) != 0:
                 raise MosixError("pages-lost", "its memory did not reach the other node")
-            bring_up_to_date(self._images, self._jail.family(), waits)
         finally:
             local.close()
             child.kill()
-        family = set(self._jail.family())
-        served_jail = self._jail.init_pid if self._spec.root == "mfs" else None
-        files = list_files({inner: pid for inner, pid in host_pids.items() if pid in family}, served_jail)
-        await send_images(home, read_images(self._images) | files)
-        return Dumped(
-            keys=keys,
-            packet_pipes=packet_pipes,
-            socket_states=states,
-            unread=unread,
-            offsets=offsets_of(body),
-            personality=personality_of(body),
-            attributes=attributes,
-            undo=undo,
-            datagrams=datagrams,
-            inside=self._network.inside,
-        )
-
-    def _undo(self, body: int, host_pids: dict[int, int]) -> dict[int, Undo]:
-        """What the family would undo on semaphores, by PID in the jail; it stays frozen."""
-        sets = objects("sem", body)
-        if not sets:
-            return {}
-        family = [body, *(pid for pid in self._jail.family() if pid != body)]
-        found = family_undo(family, self._jail, sets)
-        self._jail.freeze(FREEZE_TIMEOUT_S)
-        return {inside: found[host] for inside, host in host_pids.items() if host in found}
 
     async def _freeze(self, body: int) -> list[Wait]:
         """As `freeze_settled`, but not at a moment that passes, and when it has accepted all connections with itself:
@@ -178,23 +138,22 @@ class Departing:
         soon_s = loop.time() + SETTLING_S
         for _ in range(_TRIES):
             waits = await freeze_settled(self._jail, body, self._calls)
-            await self._network.said()
             family = self._jail.family()
+            obstacles = [why for kind in self._guest.kinds if (why := await kind.obstacle(family))]
             everybody = [*family, *(child for pid in family for child in companions(pid))]
             passing = passing_reason(everybody)
             if not passing and restricted_ids(family):
                 passing = unasked_status_reason(everybody)
-            is_unsettled = loop.time() < soon_s and self._network.is_unsettled(family)
-            is_calling = self._network.calls_itself or calls_itself(family, self._network.asking)
-            if not (passing or is_calling or is_unsettled):
+            obstacles = [passing] if passing else obstacles
+            if not (obstacles or (loop.time() < soon_s and self._guest.is_unsettled(family))):
                 return waits
             go_on(family, self._jail, waits)
-            await until_settled(self._network.is_unsettled, family)
-        raise Stays(passing or "it does not accept, or read, a connection that it has made with itself")
+            await until_settled(self._guest.is_unsettled, family)
+        raise Stays(obstacles[0] if obstacles else "its connections do not settle")
 
     def undo(self) -> None:
         """The body goes on here, as soon as it is thawed."""
-        self._relays.give_back()
+        self._guest.reattach()
         if self._waits is not None:
             make_ready(self._jail.family(), self._jail, self._waits)
         shutil.rmtree(self._images, ignore_errors=True)

@@ -17,12 +17,11 @@ from migrated.linux import seccomp_notify as calls
 from migrated.linux.cached_stat import quiet_stat
 from migrated.linux.seccomp_notify import HeardCall
 from migrated.probe.fds import open_flags
+from migrated.probe.file_users import shared_for_writing
 from migrated.probe.maps import own_id, read_status
 from migrated.probe.relatives import in_vfork
 from migrated.probe.sysv_ipc import objects
-from migrated.relay.emulated_syscalls import read_path
-from migrated.resources.files.msync import shared_for_writing
-from migrated.resources.pipes.fifo_open_waiters import AT_FDCWD, open_as_seen_by
+from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by, read_path
 from migrated.wire.recall_messages import RecallWanted
 
 _ALWAYS: Final = {

@@ -22,7 +22,7 @@ from migrated.guest.recall_causes import cause_of, hpc_entry, mapped_files
 from migrated.linux.seccomp_notify import GETSID, HeardCall, answer
 from migrated.probe.maps import read_status
 from migrated.relay.pending_syscalls import OpenAnswers
-from migrated.wire.messages import AnyMessage
+from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 
 _READING_ALLOWED_S: Final = 1.0
@@ -32,7 +32,7 @@ _READING_ALLOWED_S: Final = 1.0
 class GuestRecalls(OpenAnswers):
     """For one guest.  Every call runs unchecked until `begin`: CRIU makes them, too."""
 
-    def __init__(self, post: Callable[[AnyMessage], None]) -> None:
+    def __init__(self, post: Callable[[Message], None]) -> None:
         super().__init__()
         self._post = post
         self._listener = -1

@@ -7,52 +7,32 @@ step that is under way and waits in a short queue (a full queue makes TCP slow t
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Callable
-from typing import TypeVar
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, TypeVar, get_args
 
-from migrated.core.commit_states import State
-from migrated.home.state import HomeState
+from migrated.deputy.renice import HomeSteering
+from migrated.home.state import BodyEvent, HomeState
 from migrated.linux.clock import now
-from migrated.probe.socket_state import copy_socket
-from migrated.relay.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted, PipeResized
-from migrated.relay.input_messages import InputWanted, KeysFlushed, KeysLeft, ShownRead
-from migrated.relay.socket_messages import Answered, Called, CalledByName, Claim, Closed, DoorMade, Found, Listens
-from migrated.resources.inet.messages import Bound, Frame, InputAsked, NotAccepted, PortAsked, PortFound, PortTried
-from migrated.resources.inet.user_sockets import free_port
-from migrated.resources.tasks.exec_names import Named
-from migrated.resources.tasks.messages import ChildBorn, SignalSent
-from migrated.resources.tasks.renice import HomeSteering
-from migrated.wire.link import Link, LinkLost
+from migrated.resources.interface import Session
+from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
-    AnyMessage,
     BadMessage,
-    BodyContinued,
-    BodyEnded,
-    BodyStopped,
-    Broken,
-    Data,
-    EndOfInput,
+    ChildBorn,
     Failed,
     LeaseAsked,
     LeaseGranted,
-    MemberGone,
-    MemberStopped,
-    ModesChanged,
-    OffsetMoved,
+    Message,
     Resume,
     Resumed,
-    Taken,
     Usage,
 )
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.errors import MosixError
 
 _QUEUE_LENGTH = 16
-_Answer = TypeVar("_Answer", bound=AnyMessage)
-BodyEvent = (
-    BodyEnded | MemberGone | MemberStopped | BodyStopped | BodyContinued | ModesChanged | EndOfInput | Broken | Closed
-)
+_Answer = TypeVar("_Answer", bound=Message)
 
 
 class GuestFailed(MosixError):
@@ -62,14 +42,14 @@ class GuestFailed(MosixError):
         super().__init__("guest-failed", why)
 
 
-class Conversation:
+class Dispatcher:
     """Reads one link until it is lost; `lost` is set then.  `patience_s`: a silence as long counts as lost, too."""
 
-    def __init__(self, shim: HomeState, link: Link, on_body: Callable[[BodyEvent], None]) -> None:
+    def __init__(self, shim: HomeState, session: Session) -> None:
         self._shim = shim
-        self._link = link
-        self._on_body = on_body
-        self._answers: asyncio.Queue[AnyMessage | None] = asyncio.Queue(_QUEUE_LENGTH)
+        self._link = session.link
+        self._handlers: dict[type[Message], list[Callable[[Any], None]]] = defaultdict(list)
+        self._answers: asyncio.Queue[Message | None] = asyncio.Queue(_QUEUE_LENGTH)
         self.lost = asyncio.Event()
         self.why_lost = ""
         self._why_failed = ""
@@ -77,6 +57,15 @@ class Conversation:
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
         self._steering = HomeSteering(lambda: {shim.pid, *shim.family.born})
+        for kind in shim.kinds:
+            self._add(kind.handles, partial(kind.handle, session=session))
+        self._add(shim.relays.handles, shim.relays.handle)
+        self._add(get_args(BodyEvent), shim.events.put_nowait)
+        self._add((ChildBorn, RecallWanted, LeaseAsked, Usage, Resumed), self._handle)
+
+    def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
+        for message in messages:
+            self._handlers[message].append(handler)
 
     @property
     def patience_s(self) -> float | None:
@@ -122,7 +111,7 @@ class Conversation:
                 if isinstance(message, Failed):
                     raise GuestFailed(message.why)
 
-    async def next_answer(self, timeout_s: float) -> AnyMessage:
+    async def next_answer(self, timeout_s: float) -> Message:
         """Wait for any answer.  Raises GuestFailed, LinkLost, TimeoutError."""
         async with asyncio.timeout(timeout_s):
             message = await self._answers.get()
@@ -152,80 +141,30 @@ class Conversation:
             dropped.get_nowait()
         self._link.post(Resume())
 
-    async def _take(self, message: AnyMessage) -> None:
+    async def _take(self, message: Message) -> None:
+        if handlers := self._handlers.get(type(message)):
+            if message.is_effect:  # before any handler, so that a process can never run twice
+                self._shim.claim.effect()
+            for handler in handlers:
+                handler(message)
+        elif not self._resuming:
+            if isinstance(message, Failed):
+                self._why_failed = message.why
+            await self._answers.put(message)
+
+    def _handle(self, message: Message) -> None:
         match message:
-            case Data() | Taken() | EndOfInput() | Broken() | Closed():
-                self._shim.claim.effect()
-                if isinstance(message, Broken) and self._shim.new_fifos is not None:
-                    self._shim.new_fifos.handle(message)
-                self._shim.relays.handle(message)
-                if isinstance(message, EndOfInput | Broken | Closed):
-                    self._on_body(message)
-            case FifoWanted() | FifoFound() | FifoTaken() | FifoLeft() | PipeResized():
-                self._shim.claim.effect()
-                if self._shim.new_fifos is not None:
-                    self._shim.new_fifos.handle(message)
-            case OffsetMoved():
-                self._shim.claim.effect()
-                self._shim.files.offsets.hear(message)
             case ChildBorn():
                 self._shim.born_away.are_there = True
-                if self._shim.state is State.AWAY:
+                if self._shim.is_away:
                     self._shim.born_away.stand_in()
             case RecallWanted():
                 self._shim.recalls.put_nowait((self._link, message, now()))
-            case Named():
-                self._shim.names.hear(message)
-                if self._shim.state is State.AWAY:
-                    self._shim.names.show()
-            case SignalSent():
-                self._shim.claim.effect()
-                self._shim.signals.handle(message, self._link.post)
-            case Answered() | CalledByName() | InputWanted() | ShownRead() | KeysLeft() | KeysFlushed():
-                self._shim.claim.effect()
-                self._shim.relays.handle(message)
-            case DoorMade() | Called() | Listens() | Claim():
-                self._shim.claim.effect()
-                if self._shim.doors is not None:
-                    self._shim.doors.handle(message)
-            case Found():
-                self._take_found(message)
-            case Frame(data=data):
-                self._shim.claim.effect()
-                self._shim.network.frame(data)
-            case InputAsked():
-                self._shim.network.wanted(message)
-            case NotAccepted(call=call):
-                self._shim.network.call_again(call)
-            case Bound(sockets=sockets):
-                self._shim.claim.effect()
-                self._shim.network.bound(sockets)
-            case PortAsked(number=number, protocol=protocol, is_6=is_6):
-                self._link.post(PortFound(number=number, port=free_port(self._shim.user, protocol, is_6=is_6)))
-            case PortTried(number=number, protocol=protocol, address=address, options=options):
-                is_taken = self._shim.network.is_taken(protocol, address, options)
-                self._link.post(PortFound(number=number, port=0 if is_taken else address[1]))
             case LeaseAsked(number=number):
                 self._shim.lease.answered(now())
                 if number:
                     self._link.post(LeaseGranted(number=number, changes=self._steering.changes()))
-            case Usage(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=run_delay_s, members=members):
-                self._shim.cpu_s, self._shim.rss_bytes, self._shim.run_delay_s = cpu_s, rss_bytes, run_delay_s
-                self._shim.member_uses = members
-            case BodyEnded() | MemberGone() | MemberStopped() | BodyStopped() | BodyContinued() | ModesChanged():
-                self._shim.claim.effect()
-                self._on_body(message)
+            case Usage():
+                self._shim.usage = message
             case Resumed():
                 self._resuming -= 1
-            case _ if not self._resuming:
-                if isinstance(message, Failed):
-                    self._why_failed = message.why
-                await self._answers.put(message)
-
-    def _take_found(self, found: Found) -> None:
-        """Only a guest of this very node may name a process here."""
-        residence = self._shim.residence
-        if residence is None or residence.link is not self._link or residence.destination.node != self._shim.spec.node:
-            return
-        with contextlib.suppress(OSError):  # then the body has a socket without a peer
-            self._shim.relays.keep(found.relay, copy_socket(found.pid, found.fd))

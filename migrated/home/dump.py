@@ -11,15 +11,14 @@ from migrated.criu.dump import DumpRequest
 from migrated.criu.prefork import Standby
 from migrated.home.remote_session import clear_directory
 from migrated.home.send_memory import dump_leaving_memory, dump_with_memory
-from migrated.home.state import HomeState, Residence
+from migrated.home.state import HomeState, HostSession
 from migrated.home.stopped_tasks import after_dump, stopped_of
 from migrated.images.codec import is_stopped, pending_signals, signal_number
 from migrated.images.image import read_images
 from migrated.images.pagemap import Run
 from migrated.probe.same_files import list_files
 from migrated.ptrace.freezer import Freezer
-from migrated.relay.packet_pipes import PacketPipe, plain
-from migrated.survey.refresh_images import bring_up_to_date
+from migrated.registry.refresh_images import refresh_images
 from omprotocol.timeouts import scaled
 
 DUMP_TIMEOUT_S: Final = scaled(10)
@@ -28,11 +27,9 @@ Dump = asyncio.Task[tuple[dict[str, bytes], list[Run]]]
 
 
 @contextlib.asynccontextmanager
-async def dumping(
-    shim: HomeState, residence: Residence, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
-) -> AsyncIterator[Dump]:
+async def dumping(shim: HomeState, session: HostSession, freezer: Freezer, helper: Standby) -> AsyncIterator[Dump]:
     """Have it done meanwhile.  The end waits for it, whatever has happened: nobody may thaw under CRIU's hands."""
-    dump = asyncio.create_task(_dump(shim, residence, freezer, helper, packet_pipes), name="dump")
+    dump = asyncio.create_task(_dump(shim, session, freezer, helper), name="dump")
     try:
         yield dump
     finally:
@@ -40,9 +37,8 @@ async def dumping(
 
 
 async def _dump(
-    shim: HomeState, residence: Residence, freezer: Freezer, helper: Standby, packet_pipes: list[PacketPipe]
+    shim: HomeState, session: HostSession, freezer: Freezer, helper: Standby
 ) -> tuple[dict[str, bytes], list[Run]]:
-    assert shim.survey is not None
     images = shim.work_dir / "images"
     clear_directory(images)
     images.mkdir(mode=0o700, parents=True)
@@ -51,24 +47,23 @@ async def _dump(
         images_dir=str(images),
         freeze_cgroup=str(freezer.path),
         external=[relay.descriptor.external for relay in shim.relays.relays if relay.descriptor.external],
-        parted_pipes=shim.survey.parted_pipes,
         hold_fds=[shim.claim.fd, *(one.claim.fd for one in shim.family.members.values())],
-        system_v=bool(shim.objects),
-        system_v_shown=shim.objects.shown if shim.objects else None,
         timeout_s=DUMP_TIMEOUT_S,
     )
     memory: list[Run] = []
     try:
-        with plain(packet_pipes, {pid: pid for pid in (shim.pid, *shim.family.pids)}):
-            if residence.streamed:
-                memory = await dump_leaving_memory(shim, residence, request, helper)
+        with contextlib.ExitStack() as held:
+            for kind in shim.kinds:
+                held.enter_context(kind.dumping(request))
+            if session.streamed:
+                memory = await dump_leaving_memory(shim, session, request, helper)
             else:
-                await dump_with_memory(shim, residence, request, helper)
-        bring_up_to_date(images, [one.facts.pid for one in shim.survey.everyone], shim.record.waits)
+                await dump_with_memory(shim, session, request, helper)
+        refresh_images(images, [one.facts.pid for one in shim.tree.everyone], shim.record.waits)
         shim.family.read_images(images)
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
         shim.stopped_in_image = {pid for pid in (shim.pid, *shim.family.members) if is_stopped(str(images), pid)}
-        files = list_files({one.facts.pid: one.facts.pid for one in shim.survey.everyone})
+        files = list_files({one.facts.pid: one.facts.pid for one in shim.tree.everyone})
         return read_images(images) | files, memory
     finally:
         after_dump(stopped_of(shim))

@@ -3,29 +3,40 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from migrated.jail.devpts import INDEX_LIMIT
+from migrated.home.state import HomeState
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
-from migrated.linux.ipv6 import has_ipv6
 from migrated.mfs.dfsa.identical import fingerprints
 from migrated.probe.job_limits import limits_of
+from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import personality_of
-from migrated.probe.tree import Survey
-from migrated.relay.termios import pseudo_terminal_index
+from migrated.resources.interface import Move
+from migrated.wire.messages import Prepare
 
 
-def jail_facts(found: Survey, run_dir: str, *, ctty: bool, foreground: bool, unused: range) -> dict[str, Any]:
+def preparation(shim: HomeState, move: Move) -> Prepare:
+    """The message for the target of `move`; the tree is frozen.  Raises OSError."""
+    prepare, dumped = Prepare(_jail_facts(shim), [], shim.family.pids), move.dumped
+    if dumped is None:
+        prepare.relays = shim.relays.specs()
+        prepare.attributes = read_attributes(one.facts.pid for one in shim.tree.everyone)
+    else:
+        prepare.relays = shim.relays.specs(dumped.keys, dumped.unread)
+        prepare.attributes = dumped.attributes
+        prepare.jail["personality"] = dumped.personality
+    for kind in shim.kinds:
+        kind.describe(prepare, move)
+    return prepare
+
+
+def _jail_facts(shim: HomeState) -> dict[str, Any]:
     """The part of a JailSpec that only home knows."""
-    facts = found.facts
-    host = os.uname()
-    terminal = next((entry.target for _, entry in found.relayed if entry.kind == "tty"), "")
-    index = pseudo_terminal_index(terminal)
-    groups = {one.facts.pgid for one in found.everyone}
+    facts = shim.tree.facts
+    groups = {one.facts.pgid for one in shim.tree.everyone}
     return {
         "pid": facts.pid,
         "ppid": facts.ppid,
@@ -34,17 +45,13 @@ def jail_facts(found: Survey, run_dir: str, *, ctty: bool, foreground: bool, unu
         "uid": facts.uid,
         "gid": facts.gid,
         "groups": list(facts.groups),
-        "hostname": host.nodename,
+        "hostname": os.uname().nodename,
         "parents_names": read_names(facts.ppid, facts.uid),
-        "ctty": ctty,
-        "foreground": foreground and ctty,
         "personality": personality_of(facts.pid),
         "foreground_pgid": facts.foreground_pgid if facts.foreground_pgid in groups else 0,
-        "tty_index": index if index is not None and index <= INDEX_LIMIT else None,
-        "identical": fingerprints(Path(run_dir)),
+        "identical": fingerprints(shim.run_dir),
         "clocks_ns": uptimes_ns(),
-        "children_from": unused.start,
-        "children_until": unused.stop,
+        "children_from": shim.remote_pids.start,
+        "children_until": shim.remote_pids.stop,
         "limits": msgspec.to_builtins(limits_of(facts.pid)),
-        "has_ipv6": has_ipv6(),
     }

@@ -14,33 +14,26 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from migrated.core.commit_states import State
-from migrated.core.devices import KnownDevices
-from migrated.deputy.file_locks import read_file_locks
-from migrated.home.dispatch import Conversation
+from migrated.home.dispatch import Dispatcher
+from migrated.home.jail_request import preparation
 from migrated.home.migrate_out import GATE_TIMEOUT_S, ProcessLost, until_running
 from migrated.home.outcome_query import ask_fate
 from migrated.home.reconnect import survive_outages
-from migrated.home.remote_session import close_residence, names_in_use, open_residence, while_served
+from migrated.home.remote_session import close_session, open_session, while_served
 from migrated.home.reservation import book
 from migrated.home.send_memory import PAGES_TIMEOUT_S
-from migrated.home.state import Destination, HomeState, MoveReport, Residence
-from migrated.images.file_locks import has_file_locks, with_file_locks
-from migrated.images.ghost_files import ghost_directories
-from migrated.images.open_files import opened_files
+from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.linux.clock import now
-from migrated.probe.mounts import devices_of_mounts, kinds_of_mounts
-from migrated.resources.files.renamed import check_names
-from migrated.resources.locks.home import HoldsLock, Phase
-from migrated.resources.locks.taken_remotely import TakenLock, close_taken_locks
+from migrated.resources.interface import Move
 from migrated.wire.image_transfer import send_images
 from migrated.wire.link import LinkLost
-from migrated.wire.messages import AtGate, Dumped, Finish, Go, Images, Prepare, SendOn
+from migrated.wire.messages import AtGate, Dumped, Finish, Go, Images, SendOn
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 FAREWELL_S = scaled(10.0)
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
-Converse = Callable[[Residence], Conversation]
+Dispatch = Callable[[HostSession], Dispatcher]
 
 
 class StaysThere(MosixError):
@@ -50,216 +43,163 @@ class StaysThere(MosixError):
         super().__init__("stays", f"Process {pid} goes on at node {node}: {why}.", 255)
 
 
-async def move_on(
+async def migrate_on(
     shim: HomeState,
     destination: Destination,
-    old: Conversation,
-    converse: Converse,
+    old: Dispatcher,
+    dispatch: Dispatch,
     progress: Progress,
     *,
     root: str = "mfs",
 ) -> MoveReport:
     """Move the body from where it is to `destination`; `root` "local" is this node itself, behind the deputy.
 
-    On success the state is AWAY and `shim.residence` the new one.  Raises MosixError with the body running where
+    On success the state is AWAY and `shim.session` the new one.  Raises MosixError with the body running where
     it was, ProcessLost when it is gone.
     """
-    origin = shim.residence
+    origin = shim.session
     assert origin is not None
-    assert shim.survey is not None
     began = time.monotonic()
     report = MoveReport(pid=shim.pid, origin=origin.destination.node, target=destination.node, in_place=False)
     await progress({"phase": "offer"})
-    booking = await book(shim.spec, shim.survey.facts, shim.hints, destination, root=root, pages_from=report.origin)
-    residence = await open_residence(shim, booking)
+    booking = await book(shim.spec, shim.tree.facts, shim.hints, destination, root=root, pages_from=report.origin)
+    session = await open_session(shim, booking)
     shim.step(State.ONWARD)
-    shim.relays.pause_input()
-    shim.network.pause_input()
+    shim.pause()
+    move = Move(origin, session)
     try:
-        conversation = converse(residence)
+        dispatcher = dispatch(session)
         try:
-            dumped, sent_bytes = await _transfer(shim, origin, old, residence, conversation, progress)
+            sent_bytes = await _transfer(shim, move, old, session, dispatcher, progress)
         except (MosixError, OSError):
-            conversation.blame()
+            dispatcher.blame()
             raise
     except BaseException as failure:
-        close_residence(residence)
+        close_session(shim, session)
         await _go_on_there(shim, old)
         if isinstance(failure, TimeoutError):
             raise StaysThere(shim.pid, report.origin, "the move took too long") from None
         raise
-    await _commit(shim, origin, old, residence, conversation, dumped)
+    await _commit(shim, origin, old, session, dispatcher, move)
     report.frozen_ms = (time.monotonic() - began) * 1e3
     shim.record.moves += 1
     shim.journal.write(shim.record)
     report.total_ms = (time.monotonic() - began) * 1e3
-    report.bytes = sent_bytes + shim.rss_bytes
+    report.bytes = sent_bytes + shim.usage.rss_bytes
     return report
 
 
 async def _transfer(
-    shim: HomeState,
-    origin: Residence,
-    old: Conversation,
-    residence: Residence,
-    conversation: Conversation,
-    progress: Progress,
-) -> tuple[Dumped, int]:
-    """Everything up to the gate; nothing is decided yet.  Also returns how many bytes the images have."""
+    shim: HomeState, move: Move, old: Dispatcher, session: HostSession, dispatcher: Dispatcher, progress: Progress
+) -> int:
+    """Everything up to the barrier; nothing is decided yet.  Returns how many bytes the images have."""
+    assert move.source is not None
     await progress({"phase": "copy"})
-    target = residence.destination
-    await shim.network.settled()
-    names = names_in_use(shim)
-    origin.link.post(
+    target = session.destination
+    for kind in shim.kinds:
+        await kind.settle(move)
+    move.source.link.post(
         SendOn(
             address=target.address,
-            port=residence.pages_port,
+            port=session.pages_port,
             node=target.node,
-            migration_id=residence.migration_id,
-            token=residence.token,
+            migration_id=session.migration_id,
+            token=session.token,
         )
     )
-    dumped, images = await receive_dumped(old, PAGES_TIMEOUT_S)
-    shim.network.hold()
-    if origin.file_server is not None:
-        shim.files.take_anew(origin.file_server.pid, shim.user)
-    images = shim.fifos.reveal(_with_locks(shim, origin, residence, shim.files.goes_on(images)))
-    residence.ghosts = ghost_directories(images)
-    prepare, by_names = _prepare(shim, dumped), images
-    if residence.file_server is None:  # it has home's own files
-        images, handed = shim.files.hand_in(shim.fifos.conceal(images))
-        prepare.relays.extend(handed)
+    move.dumped, images = await receive_dumped(old, PAGES_TIMEOUT_S)
+    for kind in shim.kinds:
+        images = kind.edit_images(images, move)
+    prepare = preparation(shim, move)
     await progress({"phase": "restore"})
-    await residence.link.send(prepare)
-    await send_images(residence.link, images)
-    await while_served(residence, conversation.answer(AtGate, GATE_TIMEOUT_S))
-    check_names(shim.pid, names_in_use(shim) - names, by_names)
+    await session.link.send(prepare)
+    await send_images(session.link, images)
+    await while_served(session, dispatcher.answer(AtGate, GATE_TIMEOUT_S))
+    for kind in shim.kinds:
+        kind.verify(move)
     await shim.at("home-onward-ready")
-    return dumped, sum(map(len, images.values()))
-
-
-def _with_locks(shim: HomeState, origin: Residence, residence: Residence, images: dict[str, bytes]) -> dict[str, bytes]:
-    """The images and in them all locks of the process: those that the originals hold, and those taken while away, which
-    the next file server gets.  Raises HoldsLock when that cannot be, as beside the original in its own files.
-    """
-    locks = [lock for pid in shim.hollows for lock in read_file_locks(pid)]
-    taken: list[TakenLock] | None = []
-    if origin.locks is None:
-        taken = None if has_file_locks(images) else []
-    elif origin.file_server is not None:
-        taken = origin.locks.take_from(origin.file_server.pid, opened_files(images))
-    if taken is None or (residence.locks is None and (locks or taken)):
-        close_taken_locks(taken or [])
-        raise HoldsLock(shim.pid, origin.destination.node)
-    if residence.locks is not None:
-        residence.locks.bring(taken)
-    return with_file_locks(images, [*locks, *(one.lock for one in taken)])
-
-
-def _prepare(shim: HomeState, dumped: Dumped) -> Prepare:
-    assert shim.survey is not None
-    shim.foreground = shim.is_in_foreground()
-    shim.addresses.inside = dumped.inside
-    return Prepare(
-        jail=shim.jail_facts() | {"personality": dumped.personality},
-        relays=shim.relays.specs(dumped.keys, dumped.unread),
-        tracked={key: number for key, number in shim.files.tracked.items() if key in dumped.offsets},
-        followed=shim.files.offsets.followed,
-        has_tmpfiles=shim.files.has_tmpfiles,
-        terminal=shim.note_terminal(),
-        foreground=shim.foreground,
-        members=shim.family.pids,
-        addresses=shim.addresses,
-        attributes=dumped.attributes,
-        undo=dumped.undo,
-        packet_pipes=dumped.packet_pipes,
-        socket_states=dumped.socket_states,
-        file_systems=kinds_of_mounts(shim.pid),
-        devices=_known_devices(shim, dumped),
-        used=dumped.used,
-    )
-
-
-def _known_devices(shim: HomeState, dumped: Dumped) -> KnownDevices | None:
-    if dumped.devices is None or dumped.devices.home:
-        return dumped.devices
-    return KnownDevices(devices_of_mounts(shim.pid), dumped.devices.instead)
+    return sum(map(len, images.values()))
 
 
 async def _commit(
     shim: HomeState,
-    origin: Residence,
-    old: Conversation,
-    residence: Residence,
-    conversation: Conversation,
-    dumped: Dumped,
+    origin: HostSession,
+    old: Dispatcher,
+    session: HostSession,
+    dispatcher: Dispatcher,
+    move: Move,
 ) -> None:
     """From here on the new copy is the body; only a node that says it never ran gives it back to the old one."""
+    assert move.dumped is not None
     shim.claim.forget_effects()
-    _settle(shim, residence)
+    _settle(shim, session)
     await shim.at("home-onward-committed")
-    shim.relays.detach(dumped.unread)
-    shim.network.deliver_again(dumped.datagrams)
-    shim.attach_ends(residence)
-    if residence.locks is not None:
-        residence.locks.enter(Phase.RUNNING)
-    survive_outages(shim, residence)
+    _switch(shim, session, move.dumped)
+    for kind in shim.kinds:
+        kind.committed(move)
+    survive_outages(shim, session)
     try:
-        await residence.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
-        await until_running(shim, conversation)
+        await session.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
+        await until_running(shim, dispatcher)
     except (MosixError, TimeoutError):
-        close_residence(residence)
+        close_session(shim, session)
         if shim.claim.had_effect:
-            close_residence(origin)  # whoever looks after the process sees that no body is left
-            raise ProcessLost(shim.pid, residence.destination.node) from None
-        await ask_fate(shim, residence)
+            close_session(shim, origin)  # whoever looks after the process sees that no body is left
+            raise ProcessLost(shim.pid, session.destination.node) from None
+        await ask_fate(shim, session)
         _settle(shim, origin)
-        shim.relays.detach({})
-        shim.network.deliver_again([])
-        shim.attach_ends(origin)
+        _switch(shim, origin, None)
         await _go_on_there(shim, old)
         raise StaysThere(shim.pid, origin.destination.node, "the other node did not start it") from None
-    shim.residence = residence
+    shim.session = session
     if origin.file_server is not None:
         origin.file_server.kill()  # it has open, and perhaps locked, what the next one has now
-    if origin.locks is not None:
-        origin.locks.enter(Phase.OVER)
-    shim.relays.left_behind(dumped.keys)
-    shim.resume_ends()
+    for kind in shim.kinds:
+        kind.taken_over(move)
+    shim.relays.left_behind(move.dumped.keys)
+    shim.resume()
     origin.link.post(Finish())  # a host that does not get it asks, and hears that its copy is not wanted
     await origin.link.finish(FAREWELL_S)
-    close_residence(origin)
+    close_session(shim, origin)
 
 
-def _settle(shim: HomeState, residence: Residence) -> None:
+def _switch(shim: HomeState, session: HostSession, dumped: Dumped | None) -> None:
+    """Connect all resources with `session`.  `dumped` has the input that the last host has given back."""
+    shim.relays.detach(dumped.unread if dumped is not None else {})
+    for kind in shim.kinds:
+        kind.detach(dumped)
+    shim.attach(session)
+
+
+def _settle(shim: HomeState, session: HostSession) -> None:
     """Journal where the body lives now."""
     shim.lease.answered(now())
     shim.record.epoch += 1
-    shim.record.node = residence.destination.node
-    shim.record.address = residence.destination.address
-    shim.record.migration_id = residence.migration_id
+    shim.record.node = session.destination.node
+    shim.record.address = session.destination.address
+    shim.record.migration_id = session.migration_id
     if shim.state is State.ONWARD:
         shim.step(State.AWAY)
     else:
         shim.journal.write(shim.record)
 
 
-async def _go_on_there(shim: HomeState, old: Conversation) -> None:
+async def _go_on_there(shim: HomeState, old: Dispatcher) -> None:
     if shim.state is State.ONWARD:
         shim.settle(State.AWAY)
     try:
         await old.let_go_on()
     except LinkLost:
         return  # whoever looks after the process sees that the guest is lost
-    shim.resume_ends()
+    shim.resume()
 
 
-async def receive_dumped(conversation: Conversation, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:
-    """The guest's answer to SendOn and the images that come before it.  Raises as `Conversation.next_answer`;
+async def receive_dumped(dispatcher: Dispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:
+    """The guest's answer to SendOn and the images that come before it.  Raises as `Dispatcher.next_answer`;
     `timeout_s` is for each message.
     """
     images: dict[str, list[bytes]] = {}
-    while not isinstance(answer := await conversation.next_answer(timeout_s), Dumped):
+    while not isinstance(answer := await dispatcher.next_answer(timeout_s), Dumped):
         if isinstance(answer, Images):
             for name, data in answer.images.items():
                 images.setdefault(name, []).append(data)

@@ -19,54 +19,42 @@ from typing import Any
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
-from migrated.core.refusals import listed
 from migrated.criu.dump import local_helper
 from migrated.criu.prefork import Standby
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import hollow_family
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import Claimed
-from migrated.home.dispatch import Conversation
+from migrated.home.descendants import Descendants
+from migrated.home.dispatch import Dispatcher
 from migrated.home.dump import Dump, dumping
+from migrated.home.jail_request import preparation
 from migrated.home.outcome_query import ask_fate
-from migrated.home.prepare_message import preparation
 from migrated.home.reconnect import survive_outages
-from migrated.home.relays import HomeRelays
-from migrated.home.remote_session import close_residence, open_residence, while_served
+from migrated.home.remote_session import close_session, open_session, while_served
 from migrated.home.reservation import Booking, as_told, book, can_be_streamed
 from migrated.home.send_memory import carried, certain
-from migrated.home.state import Destination, HomeState, MoveReport, Residence
+from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.home.stopped_tasks import after_hollowing, stop_reasons, stopped_of
-from migrated.images.ghost_files import ghost_directories
 from migrated.images.pagemap import Run
 from migrated.linux.clock import now
-from migrated.mfs.server.inotify_backlog import OldEvents
 from migrated.probe.pending_connects import is_unsettled
-from migrated.probe.pipe_peers import OtherEnds, flags_elsewhere
+from migrated.probe.pipe_peers import flags_elsewhere
 from migrated.probe.relatives import IN_VFORK
 from migrated.probe.status import descendants
+from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait, put_down, read_waits
 from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, go_on
-from migrated.relay.packet_pipes import packet_pipes_at_home
-from migrated.resources.files.renamed import check_names, names_held
-from migrated.resources.inet.inherited import take_sockets
-from migrated.resources.inet.namespaces import home_addresses
-from migrated.resources.locks.home import Phase
-from migrated.resources.pipes.internal import copied_fifos, throw_away
-from migrated.resources.sysv.home import OwnObjects
-from migrated.resources.sysv.sem_undo import family_undo
-from migrated.resources.tasks.home import HomeFamily
-from migrated.resources.tty.other_readers import reader_elsewhere
+from migrated.resources.interface import CannotMove, Move
 from migrated.survey.check import survey
-from migrated.survey.retry import SETTLING_S, survey_patiently, until_asleep, until_settled
+from migrated.survey.retry import SETTLING_S, survey_patiently, until_settled
 from migrated.survey.transient_states import COMPARING_LOOKS, may_compare_files, passing_reason
 from migrated.wire.fault_points import fault_point_blocking
 from migrated.wire.image_transfer import send_images
-from migrated.wire.link import LinkLost
-from migrated.wire.messages import AtGate, Go, Prepare, Running
+from migrated.wire.messages import AtGate, Go, Running
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -80,15 +68,7 @@ _TRIES = 10
 _PAUSE_S = 0.1
 _LOOKS = 100
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
-Converse = Callable[[Residence], Conversation]
-
-
-class CannotMove(MosixError):
-    """The process has a reason to stay; it was not touched."""
-
-    def __init__(self, pid: int, reasons: list[str]) -> None:
-        super().__init__("unmovable", f"Process #{pid} is unmovable: {listed(reasons)}.", 255)
-        self.reasons = reasons
+Dispatch = Callable[[HostSession], Dispatcher]
 
 
 class _NotNow(Exception):
@@ -102,22 +82,22 @@ class ProcessLost(MosixError):
         super().__init__("process-lost", f"Process {pid} was lost: node {node} ran it and was cut off.", 255)
 
 
-async def depart(shim: HomeState, destination: Destination, converse: Converse, progress: Progress) -> MoveReport:
+async def migrate_out(shim: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress) -> MoveReport:
     """Move the process from home to `destination`.
 
-    On success the state is AWAY and `shim.hollow`, `.channel`, `.relays`, `.residence` are set.  Raises CannotMove
+    On success the state is AWAY and `shim.hollow`, `.channel`, `.relays`, `.session` are set.  Raises CannotMove
     or another MosixError with the process running at home, ProcessLost when it is gone.
     """
     for number in range(_TRIES):
         try:
-            return await _depart_now(shim, destination, converse, progress, has_forked=number > 0)
+            return await _depart_now(shim, destination, dispatch, progress, has_forked=number > 0)
         except _NotNow:
             await asyncio.sleep(_PAUSE_S)
     raise CannotMove(shim.pid, [IN_VFORK])
 
 
 async def _depart_now(
-    shim: HomeState, destination: Destination, converse: Converse, progress: Progress, *, has_forked: bool
+    shim: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress, *, has_forked: bool
 ) -> MoveReport:
     """`has_forked`: it had a child that was not expected; whoever forks once does so again."""
     began = time.monotonic()
@@ -125,12 +105,11 @@ async def _depart_now(
     if reasons := stop_reasons(stopped_of(shim)):
         raise CannotMove(shim.pid, reasons)
     await progress({"phase": "offer"})
-    shim.addresses = home_addresses()
-    elsewhere = await asyncio.to_thread(flags_elsewhere, shim.survey)
-    if (reader := await asyncio.to_thread(reader_elsewhere, shim.survey)) is not None:
-        raise CannotMove(shim.pid, [f"process {reader} of another session reads its terminal"])
+    shim.relays.other_ends = await asyncio.to_thread(flags_elsewhere, shim.survey)
+    for kind in shim.kinds:
+        await kind.before_freeze()
     freezer = Freezer.create(shim.pid, f"{shim.pid}")
-    residence: Residence | None = None
+    session: HostSession | None = None
     try:
         shim.record.freezer = freezer.to_json()
         shim.record.node, shim.record.address = destination.node, destination.address
@@ -138,22 +117,22 @@ async def _depart_now(
         await shim.at("home-offered")
         entering = asyncio.get_running_loop().run_in_executor(None, freezer.enter)
         try:
-            residence = await open_residence(shim, await _booking(shim, destination, has_forked=has_forked))
-            shim.record.migration_id = residence.migration_id
+            session = await open_session(shim, await _booking(shim, destination, has_forked=has_forked))
+            shim.record.migration_id = session.migration_id
             helper = local_helper()
         finally:
             await asyncio.wait({entering})
         try:
             await entering
             await shim.at("home-accepted")
-            report = await _move_frozen(shim, residence, freezer, helper, elsewhere, converse, progress)
+            report = await _move_frozen(shim, session, freezer, helper, dispatch, progress)
         finally:
             helper.dismiss()
     except BaseException as failure:
         if shim.state is State.COMMITTED:
-            assert residence is not None
-            await _after_commit(shim, residence, freezer, failure)
-        _undo(shim, residence, freezer)
+            assert session is not None
+            await _after_commit(shim, session, freezer, failure)
+        _undo(shim, session, freezer)
         if isinstance(failure, TimeoutError):
             raise MosixError(
                 "timeout", f"Node {destination.node} took too long; process {shim.pid} goes on at home.", 5
@@ -164,58 +143,52 @@ async def _depart_now(
 
 
 async def _booking(shim: HomeState, destination: Destination, *, has_forked: bool) -> Booking:
-    assert shim.survey is not None
     booked, shim.booked = shim.booked, None
     if booked is not None and (told := await booked()):
         return as_told(told)
-    streamed = can_be_streamed(shim.survey.facts) and not shim.survey.members and not has_forked
-    return await book(shim.spec, shim.survey.facts, shim.hints, destination, streamed=streamed)
+    streamed = can_be_streamed(shim.tree.facts) and not shim.tree.members and not has_forked
+    return await book(shim.spec, shim.tree.facts, shim.hints, destination, streamed=streamed)
 
 
 async def _move_frozen(
     shim: HomeState,
-    residence: Residence,
+    session: HostSession,
     freezer: Freezer,
     helper: Standby,
-    elsewhere: dict[str, OtherEnds],
-    converse: Converse,
+    dispatch: Dispatch,
     progress: Progress,
 ) -> MoveReport:
     frozen_at = time.monotonic()
     await progress({"phase": "freeze"})
-    prepare = await _take_frozen(shim, freezer, elsewhere, streamed=residence.streamed)
+    await _take_frozen(shim, freezer, streamed=session.streamed)
+    move = Move(None, session)
+    prepare = preparation(shim, move)
     await progress({"phase": "copy"})
-    assert shim.survey is not None
-    residence.link.post(prepare)
-    family = [shim.pid, *shim.family.members]
-    names = names_held(family)
-    early = certain(shim.survey.facts) if residence.streamed else []
-    async with dumping(shim, residence, freezer, helper, prepare.packet_pipes) as dump:
-        conversation = converse(residence)
-        conversation.patience_s = max(certain_after_s(shim.spec.lease_s), PATIENCE_S)
+    session.link.post(prepare)
+    early = certain(shim.tree.facts) if session.streamed else []
+    async with dumping(shim, session, freezer, helper) as dump:
+        dispatcher = dispatch(session)
+        dispatcher.patience_s = max(certain_after_s(shim.spec.lease_s), PATIENCE_S)
         try:
-            images = await _copy(shim, residence, dump, early, conversation, progress)
-            check_names(shim.pid, names_held(family) - names, images)
-            await _commit(shim, residence, conversation)
-            report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=residence.destination.node)
+            await _copy(shim, session, move, dump, early, dispatcher, progress)
+            for kind in shim.kinds:
+                kind.verify(move)
+            await _commit(shim, session, move, dispatcher)
+            report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=session.destination.node)
             report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
-            _hollow_original(shim, freezer)
-            assert residence.locks is not None
-            residence.locks.enter(Phase.RUNNING)
+            _hollow_original(shim, move, freezer)
             await shim.at("home-away")
             await progress({"phase": "running"})
         except (MosixError, OSError):
-            conversation.blame()
+            dispatcher.blame()
             raise
-    shim.residence = residence
-    report.bytes = residence.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.survey.everyone)
+    shim.session = session
+    report.bytes = session.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.tree.everyone)
     return report
 
 
-async def _take_frozen(
-    shim: HomeState, freezer: Freezer, elsewhere: dict[str, OtherEnds], *, streamed: bool
-) -> Prepare:
-    """Freeze the family and take over what it has with others; what the other node is to know of it."""
+async def _take_frozen(shim: HomeState, freezer: Freezer, *, streamed: bool) -> None:
+    """Freeze the tree, and take over what it shares with other processes."""
     shim.record.waits = await _freeze(shim.pid, freezer)
     shim.record.freezer = freezer.to_json()
     shim.step(State.FROZEN)
@@ -228,57 +201,52 @@ async def _take_frozen(
     if has_amx():
         _refuse_amx(shim.pid, [one.facts.pid for one in found.everyone], freezer)
     shim.family = _take_family(shim, shim.survey)
-    shim.objects = OwnObjects.of([one.facts for one in found.everyone])
     shim.record.members = shim.family.born
-    shim.relays = HomeRelays.take(shim.survey, elsewhere)
-    shim.files.take(shim.survey, shim.user)
-    shim.old_events = OldEvents.take(one.facts.pid for one in found.everyone)
-    shim.network.keep(take_sockets(shim.survey))
-    shim.addresses.shared = shim.network.shared
-    undo = family_undo([shim.pid, *shim.family.pids], freezer, shim.objects.semaphores.all)
-    if shim.objects.semaphores.all:
-        freezer.freeze(FREEZE_TIMEOUT_S)
-        until_asleep(freezer.family)
-    return preparation(shim, packet_pipes_at_home(shim.survey), undo)
+    shim.relays.take(shim.survey)
+    for kind in shim.kinds:
+        kind.take(freezer)
 
 
 async def _copy(
-    shim: HomeState, residence: Residence, dump: Dump, early: list[Run], conversation: Conversation, progress: Progress
-) -> dict[str, bytes]:
-    """Until the copy is complete at its gate; returns the images that it was made from."""
-    async with carried(residence, shim.pid, early) as left_in_process:
+    shim: HomeState,
+    session: HostSession,
+    move: Move,
+    dump: Dump,
+    early: list[Run],
+    dispatcher: Dispatcher,
+    progress: Progress,
+) -> None:
+    """Until the copy is complete and waits at the barrier."""
+    async with carried(session, shim.pid, early) as left_in_process:
         images, memory = await dump
         left_in_process(memory)
-        images = shim.files.departs(images)
-        assert shim.survey is not None
-        shim.copied_fifos = copied_fifos(shim.survey, images)
-        residence.ghosts = ghost_directories(images)
+        for kind in shim.kinds:
+            images = kind.edit_images(images, move)
         await shim.at("home-dumped")
-        await send_images(residence.link, images)
+        await send_images(session.link, images)
         await progress({"phase": "restore"})
         await shim.at("home-prepared")
         patience_s = GATE_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
-        await while_served(residence, conversation.answer(AtGate, patience_s))
-    return images
+        await while_served(session, dispatcher.answer(AtGate, patience_s))
 
 
-async def _commit(shim: HomeState, residence: Residence, conversation: Conversation) -> None:
+async def _commit(shim: HomeState, session: HostSession, move: Move, dispatcher: Dispatcher) -> None:
     """Until it runs."""
     shim.step(State.READY)
     await shim.at("home-ready")
-    shim.attach_ends(residence)
+    shim.attach(session)
     shim.lease.answered(now())
     shim.record.epoch += 1
     shim.claim.forget_effects()
     shim.step(State.COMMITTED)
     await shim.at("home-committed")
-    assert residence.locks is not None
-    residence.locks.enter(Phase.HELD_UP)
-    conversation.patience_s = None  # from now on it is the lease that counts
-    survive_outages(shim, residence)
-    await residence.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
+    for kind in shim.kinds:
+        kind.committed(move)
+    dispatcher.patience_s = None  # from now on it is the lease that counts
+    survive_outages(shim, session)
+    await session.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
     await shim.at("home-gone")
-    await until_running(shim, conversation)
+    await until_running(shim, dispatcher)
     await shim.at("home-running")
 
 
@@ -303,16 +271,16 @@ async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
     raise CannotMove(pid, [passing])
 
 
-async def until_running(shim: HomeState, conversation: Conversation) -> None:
+async def until_running(shim: HomeState, dispatcher: Dispatcher) -> None:
     """Wait for RUNNING, or for any effect of the copy, which says the same.  Raises MosixError, TimeoutError."""
     try:
-        await conversation.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(shim.spec.lease_s)))
+        await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(shim.spec.lease_s)))
     except TimeoutError:
         if not shim.claim.had_effect:
             raise
 
 
-def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
+def _hollow_original(shim: HomeState, move: Move, freezer: Freezer) -> None:
     shim.claim.effect()  # known to run: from here on the original is history, also for whoever finds it when we die
 
     def fault(step: str) -> None:
@@ -321,10 +289,8 @@ def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
     hollows = hollow_family([shim.pid, *shim.family.members], freezer, fault=fault)
     shim.hollow = hollows[shim.pid]
     shim.family.hollowed(hollows)
-    shim.objects.give_up()
-    for copied in shim.copied_fifos:
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed just now
-            throw_away(*copied)
+    for kind in shim.kinds:
+        kind.taken_over(move)
     at_hollowing = zip(shim.hollow.pending, shim.hollow.pending_codes, strict=True)
     shim.pending = PendingFilter(shim.signals_in_image, at_hollowing)
     after_hollowing(shim)
@@ -333,7 +299,7 @@ def _hollow_original(shim: HomeState, freezer: Freezer) -> None:
     shim.record.moves += 1
     shim.settle(State.AWAY)
     shim.channel = DeputyChannel.open_first(shim.pid, shim.hollow)
-    shim.resume_ends()
+    shim.resume()
 
 
 def _movable(pid: int, found: Survey) -> Survey:
@@ -350,28 +316,28 @@ def _refuse_amx(pid: int, family: list[int], freezer: Freezer) -> None:
         raise CannotMove(pid, [USES_AMX])
 
 
-def _take_family(shim: HomeState, found: Survey) -> HomeFamily:
+def _take_family(shim: HomeState, found: Survey) -> Descendants:
     try:
-        return HomeFamily.take(found, shim.work_dir.parent)
+        return Descendants.take(found, shim.work_dir.parent)
     except Claimed as error:
         raise CannotMove(shim.pid, [f"its child {error.pid} is away itself or on its way"]) from None
 
 
-async def _after_commit(shim: HomeState, residence: Residence, freezer: Freezer, failure: BaseException) -> None:
+async def _after_commit(shim: HomeState, session: HostSession, freezer: Freezer, failure: BaseException) -> None:
     """COMMIT is journaled and the copy is not known to run: close the epoch, and wait until it certainly does not.
 
     Returns when nothing of the copy has had an effect at home: the original may go on as if there had been none.
     """
-    close_residence(residence)
+    close_session(shim, session)
     if not shim.claim.had_effect:
-        await ask_fate(shim, residence)
+        await ask_fate(shim, session)
         return
-    shim.close_ends()
+    shim.close_resources()
     shim.settle(State.DEAD)
     _kill_originals(shim, freezer)
     if isinstance(failure, ProcessGone):
         raise failure
-    raise ProcessLost(shim.pid, residence.destination.node)
+    raise ProcessLost(shim.pid, session.destination.node)
 
 
 def _kill_originals(shim: HomeState, freezer: Freezer) -> None:
@@ -382,18 +348,15 @@ def _kill_originals(shim: HomeState, freezer: Freezer) -> None:
     freezer.release()
 
 
-def _undo(shim: HomeState, residence: Residence | None, freezer: Freezer) -> None:
+def _undo(shim: HomeState, session: HostSession | None, freezer: Freezer) -> None:
     """Back to LOCAL: the original runs on, and the copy, if there was one, is fenced off."""
-    if residence is not None:
-        close_residence(residence)
+    if session is not None:
+        close_session(shim, session)
     if freezer.frozen:
         go_on(freezer.family, freezer, shim.record.waits)
     freezer.release()
-    shim.close_ends()
+    shim.close_resources()
     shim.family.close()
     shim.record.freezer, shim.record.members, shim.record.waits = None, {}, []
     if shim.state is not State.LOCAL:
         shim.settle(State.LOCAL)
-
-
-__all__ = ["CannotMove", "Converse", "LinkLost", "ProcessLost", "Progress", "depart"]

@@ -10,7 +10,7 @@ import asyncio
 from enum import StrEnum
 
 from migrated.core.lease import certain_after_s
-from migrated.home.state import HomeState, Residence
+from migrated.home.state import HomeState, HostSession
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 from omprotocol.peer import call
@@ -33,12 +33,12 @@ class Fate(StrEnum):
 ENDED = frozenset({Fate.NEVER_RAN, Fate.RAN})
 
 
-async def ask_fate(shim: HomeState, residence: Residence) -> Fate:
+async def ask_fate(shim: HomeState, session: HostSession) -> Fate:
     """Ask the guest's node; the link to it must be closed.  On return the copy does not execute any more."""
-    destination = residence.destination
+    destination = session.destination
     within_s = certain_after_s(shim.spec.lease_s)
     return await ask_node(
-        shim.identity, destination.address, destination.port, destination.node, residence.migration_id, within_s
+        shim.identity, destination.address, destination.port, destination.node, session.migration_id, within_s
     )
 
 

@@ -81,8 +81,8 @@ class HomeRecalls:
         if self._moving.locked():
             async with self._moving:
                 pass
-        residence = self._shim.residence
-        return self._shim.state is not State.HOME and residence is not None and residence.link is link
+        session = self._shim.session
+        return self._shim.state is not State.HOME and session is not None and session.link is link
 
     async def _must_come(self, wanted: RecallWanted) -> bool:
         if wanted.cause not in (Cause.MAPPING, Cause.MAPPED):
@@ -121,11 +121,11 @@ class HomeRecalls:
         return own
 
     def _opened(self, file: FileKey, pid: int) -> None:
-        residence = self._shim.residence
-        if file not in self._watched or residence is None or pid == file_server_of(self._shim) or pid in self._own():
+        session = self._shim.session
+        if file not in self._watched or session is None or pid == file_server_of(self._shim) or pid in self._own():
             return
         wanted = msgspec.structs.replace(self._watched.pop(file), cause=Cause.MAPPED, tid=0)
-        self._shim.recalls.put_nowait((residence.link, wanted, now()))
+        self._shim.recalls.put_nowait((session.link, wanted, now()))
 
     async def _recall(self, link: Link, wanted: RecallWanted, asked_at: float) -> int:
         """Bring the process home; if it stays, return the errno for its call."""

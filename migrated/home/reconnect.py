@@ -12,7 +12,7 @@ import ssl
 import time
 
 from migrated.home.outcome_query import ENDED, ask_once
-from migrated.home.state import Destination, HomeState, Residence
+from migrated.home.state import Destination, HomeState, HostSession
 from migrated.linux.clock import now
 from migrated.wire.link import reconnect
 from migrated.wire.messages import Hello
@@ -23,27 +23,27 @@ from omprotocol.errors import MosixError
 _log = logging.getLogger(__name__)
 
 
-def survive_outages(shim: HomeState, residence: Residence) -> None:
+def survive_outages(shim: HomeState, session: HostSession) -> None:
     """The guest is about to be told to run: from now on its link is restored when it breaks."""
-    there = residence.destination
+    there = session.destination
 
     async def recover() -> str:
         for pause_s in pauses():
             try:
-                await reconnect(residence.link, there.address, residence.control_port, shim.identity, there.node)
+                await reconnect(session.link, there.address, session.control_port, shim.identity, there.node)
             except MosixError as error:
                 _log.debug("link.not_restored", extra={"pid": shim.pid, "node": there.node, "why": error.message})
             else:
                 _log.info("link.restored", extra={"pid": shim.pid, "node": there.node})
                 return ""
-            if await ask_once(shim.identity, there.address, there.port, there.node, residence.migration_id) in ENDED:
+            if await ask_once(shim.identity, there.address, there.port, there.node, session.migration_id) in ENDED:
                 return f"node {there.node} says that the guest has ended"
             if shim.lease.certainly_gone(now()):
                 break
             await asyncio.sleep(pause_s)
         return f"node {there.node} could not be reached within lease_s and grace_s"
 
-    residence.link.survive_outages(recover)
+    session.link.survive_outages(recover)
 
 
 def dial_again(there: Destination, port: int, identity: Identity, hello: Hello) -> ssl.SSLSocket:

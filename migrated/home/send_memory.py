@@ -16,7 +16,7 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.deleted_suffix import DELETED
 from migrated.criu.dump import DumpRequest, run_dump
 from migrated.criu.prefork import Standby
-from migrated.home.state import HomeState, Residence
+from migrated.home.state import HomeState, HostSession
 from migrated.images.image import images_of
 from migrated.images.pagemap import Run, take_memory_left, without
 from migrated.linux.fork_child import Child, fork_child
@@ -36,7 +36,7 @@ _LARGE_BYTES = 4 << 20
 
 
 async def dump_leaving_memory(
-    shim: HomeState, residence: Residence, request: DumpRequest, helper: Standby
+    shim: HomeState, session: HostSession, request: DumpRequest, helper: Standby
 ) -> list[Run]:
     """Dump the process, send the few pages that are in the images, and return where the others are.
 
@@ -59,22 +59,22 @@ async def dump_leaving_memory(
     for path in images_of(request.images_dir, "pages-"):
         with path.open("rb") as image:
             while data := image.read(_PART_BYTES):
-                await residence.link.send(Images({path.name: data}, are_complete=False))
+                await session.link.send(Images({path.name: data}, are_complete=False))
         path.unlink()
     return memory
 
 
 @contextlib.asynccontextmanager
-async def carried(residence: Residence, pid: int, early: list[Run]) -> AsyncIterator[Callable[[list[Run]], None]]:
+async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIterator[Callable[[list[Run]], None]]:
     """Send the memory of the frozen process, and be done with it at the end: what is `certain` at once, the rest when
     the dump has told where it is.  Yields whom to tell that.
     """
     told: Future[list[Run]] = Future()
-    if not residence.streamed:
+    if not session.streamed:
         yield told.set_result
         return
-    place = (residence.destination.address, residence.pages_port)
-    keys = keys_of(residence.token, residence.migration_id)
+    place = (session.destination.address, session.pages_port)
+    keys = keys_of(session.token, session.migration_id)
     streams: list[socket.socket] = []
     over = threading.Event()
 
@@ -120,10 +120,10 @@ def certain(facts: ProcessFacts) -> list[Run]:
         return [(start, end - start) for one in plain for start, end in own_pages(pagemap.fileno(), one)]
 
 
-async def dump_with_memory(shim: HomeState, residence: Residence, request: DumpRequest, helper: Standby) -> None:
+async def dump_with_memory(shim: HomeState, session: HostSession, request: DumpRequest, helper: Standby) -> None:
     """Dump the process with all of its memory going to the guest's node.  Raises MosixError, TimeoutError."""
     ours, theirs = socket.socketpair()
-    pages = _stream_pages(shim, residence, theirs)
+    pages = _stream_pages(shim, session, theirs)
     try:
         request.page_server_fd = ours.fileno()
         await asyncio.to_thread(run_dump, request, helper)
@@ -138,14 +138,14 @@ async def dump_with_memory(shim: HomeState, residence: Residence, request: DumpR
         pages.kill()
 
 
-def _stream_pages(shim: HomeState, residence: Residence, local: socket.socket) -> Child:
+def _stream_pages(shim: HomeState, session: HostSession, local: socket.socket) -> Child:
     """Fork the process that carries CRIU's page stream from `local` to the guest's node; closes `local` here."""
-    destination = residence.destination
-    hello = Hello(migration_id=residence.migration_id, token=residence.token, protocol=PROTOCOL)
+    destination = session.destination
+    hello = Hello(migration_id=session.migration_id, token=session.token, protocol=PROTOCOL)
 
     def carry() -> int:
         fault_point_blocking(shim.spec.run_dir, "home-pages")
-        remote = dial(destination.address, residence.pages_port, shim.identity, destination.node, hello)
+        remote = dial(destination.address, session.pages_port, shim.identity, destination.node, hello)
         join(local, remote)
         remote.close()
         return 0

@@ -23,24 +23,23 @@ from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.recall import RUNS_32_BIT
 from migrated.criu.error import PASSING_FAILURES
-from migrated.home.dispatch import Conversation, GuestFailed
-from migrated.home.migrate_back import NotInPlace, come_home
-from migrated.home.migrate_on import move_on
-from migrated.home.migrate_out import depart
+from migrated.home.dispatch import Dispatcher, GuestFailed
+from migrated.home.migrate_back import migrate_back
+from migrated.home.migrate_on import migrate_on
+from migrated.home.migrate_out import migrate_out
 from migrated.home.recalls import HomeRecalls, ask_daemon
-from migrated.home.remote_session import clear_directory, close_residence, until_unlocked
-from migrated.home.state import Destination, HomeState, MoveReport, Residence
-from migrated.home.supervise import AwayLife
-from migrated.resources.locks.home import HoldsLock
-from migrated.resources.pipes.unread_input import Feed
+from migrated.home.remote_session import clear_directory, close_session
+from migrated.home.state import Destination, HomeState, HostSession, MoveReport
+from migrated.home.supervise import Supervisor
+from migrated.resources.interface import NotInPlace, Pinned
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 IDLE_S = scaled(20.0)
-LOCK_PATIENCE_S = scaled(5.0)
+PINNED_TIMEOUT_S = scaled(5.0)
 """How long a process may hold a lock before a move is given up for it."""
-LOCK_TRIES = 30
+PINNED_TRIES = 30
 """Moves that may begin between two locks and find the process with the second."""
 DUMP_TRIES, DUMP_PAUSE_S = 4, 0.02
 REJOIN_TRIES, REJOIN_PAUSE_S = 5, 0.1
@@ -55,10 +54,9 @@ class HomeShim:
     def __init__(self, shim: HomeState) -> None:
         self._shim = shim
         self._busy = asyncio.Lock()
-        self._life = AwayLife(shim)
+        self._life = Supervisor(shim)
         self._recalls = HomeRecalls(shim, self._busy)
-        self._conversation: Conversation | None = None
-        self._feeds: list[Feed] = []
+        self._dispatcher: Dispatcher | None = None
         self._requests = 0
         self._over = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
@@ -96,23 +94,18 @@ class HomeShim:
             self._shim.journal.remove(self._shim.pid)
         clear_directory(self._shim.work_dir / "images")
         self._shim.claim.release()
-        residence = self._shim.residence
+        session = self._shim.session
         if self._shim.state is State.DEAD:
-            await self._shim.network.written()
-        if residence is not None:
-            await residence.link.finish(_FAREWELL_S)
-            close_residence(residence)
-        fifos = self._shim.new_fifos if self._shim.state is State.HOME else None
-        if fifos is not None:
-            self._shim.new_fifos = None
-            fifos.came_home([self._shim.pid, *self._shim.family.pids])
-        self._shim.close_ends()
+            for kind in self._shim.kinds:
+                await kind.flush()
+        if session is not None:
+            await session.link.finish(_FAREWELL_S)
+            close_session(self._shim, session)
+        self._shim.close_resources()
         self._shim.family.close()
         if self._shim.channel is not None:
             self._shim.channel.close()
-        await asyncio.gather(*(feed.run() for feed in self._feeds))
-        if fifos is not None:
-            await fifos.lingered()
+        await asyncio.gather(*(kind.linger() for kind in self._shim.kinds))
 
     async def _end_when_idle(self) -> None:
         """A shim that nobody gives a move must not stay."""
@@ -178,16 +171,16 @@ class HomeShim:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
             if request.get("op") == "rejoin":
-                return await self._between_locks(lambda: self._rejoin(progress))
+                return await self._when_unpinned(lambda: self._rejoin(progress))
             destination = msgspec.convert(request["destination"], Destination)
             self._shim.hints = request.get("hints") or {}
             if request.get("op") == "home":
                 try:
-                    return await self._between_locks(lambda: self._copied(lambda: self._home(destination, progress)))
-                except HoldsLock:
-                    return await self._home_with_locks(destination, progress)
+                    return await self._when_unpinned(lambda: self._copied(lambda: self._home(destination, progress)))
+                except Pinned:
+                    return await self._home_as_guest(destination, progress)
             if request.get("op") == "move":
-                return await self._between_locks(lambda: self._copied(lambda: self._move(destination, progress)))
+                return await self._when_unpinned(lambda: self._copied(lambda: self._move(destination, progress)))
         raise MosixError("bad-request", "The shim knows no such request.")
 
     async def _copied(self, move: _Move) -> dict[str, Any]:
@@ -198,29 +191,29 @@ class HomeShim:
 
         return await _again(move, DUMP_TRIES, has_passed)
 
-    async def _between_locks(self, move: _Move) -> dict[str, Any]:
+    async def _when_unpinned(self, move: _Move) -> dict[str, Any]:
         """Move; when the process has a lock that cannot be handed over, then at a moment at which it has none."""
 
         async def has_passed(error: MosixError) -> bool:
-            return isinstance(error, HoldsLock) and await until_unlocked(self._shim, LOCK_PATIENCE_S)
+            return isinstance(error, Pinned) and await error.until_released(PINNED_TIMEOUT_S)
 
-        return await _again(move, LOCK_TRIES, has_passed)
+        return await _again(move, PINNED_TRIES, has_passed)
 
     async def _move(self, destination: Destination, progress: Any) -> dict[str, Any]:
         if self._shim.state is not State.LOCAL:
             return await self._move_on(destination, progress)
-        report = await depart(self._shim, destination, self._converse, progress)
+        report = await migrate_out(self._shim, destination, self._dispatch, progress)
         report.members = self._shim.family.born
         self._look_after()
         return _as_dict(report)
 
     async def _move_on(self, destination: Destination, progress: Any, root: str = "mfs") -> dict[str, Any]:
-        old = self._away_conversation()
+        old = self._current_dispatcher()
         await self._leave_alone()
         try:
-            report = await move_on(self._shim, destination, old, self._converse, progress, root=root)
+            report = await migrate_on(self._shim, destination, old, self._dispatch, progress, root=root)
         except BaseException:
-            self._conversation = old
+            self._dispatcher = old
             self._look_after()
             raise
         report.members = self._shim.family.born
@@ -247,10 +240,10 @@ class HomeShim:
         return await _again(lambda: self._in_place(progress, with_newborns=True), REJOIN_TRIES, has_passed)
 
     async def _in_place(self, progress: Any, *, with_newborns: bool) -> dict[str, Any]:
-        conversation = self._away_conversation()
+        dispatcher = self._current_dispatcher()
         await self._leave_alone()
         try:
-            report, self._feeds = await come_home(self._shim, conversation, progress, with_newborns=with_newborns)
+            report = await migrate_back(self._shim, dispatcher, progress, with_newborns=with_newborns)
         except BaseException as error:
             self._look_after()
             if isinstance(error, GuestFailed) and error.message.endswith(RUNS_32_BIT):
@@ -258,34 +251,34 @@ class HomeShim:
             raise
         return _as_dict(report)
 
-    async def _home_with_locks(self, here: Destination, progress: Any) -> dict[str, Any]:
+    async def _home_as_guest(self, here: Destination, progress: Any) -> dict[str, Any]:
         """It runs here, as the guest of this node that it is of others: its files still come from its file server."""
         if self._shim.record.node == here.node:
             return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))
         return await self._move_on(here, progress)
 
-    def _away_conversation(self) -> Conversation:
-        if self._shim.state is not State.AWAY or self._conversation is None:
+    def _current_dispatcher(self) -> Dispatcher:
+        if self._shim.state is not State.AWAY or self._dispatcher is None:
             raise MosixError("at-home", f"Process {self._shim.pid} is at home already.", 255)
         if self._shim.is_waiting:
             text = f"Process {self._shim.pid} waits on node {self._shim.record.node}, which cannot be reached"
             raise MosixError("waiting", f"{text}; it goes on by itself when the network is back.", 255)
-        return self._conversation
+        return self._dispatcher
 
-    def _converse(self, residence: Residence) -> Conversation:
+    def _dispatch(self, session: HostSession) -> Dispatcher:
         assert self._tasks is not None
-        conversation = Conversation(self._shim, residence.link, self._life.on_body)
-        self._tasks.create_task(conversation.run(), name=f"conversation with node {residence.destination.node}")
-        self._conversation = conversation
-        return conversation
+        dispatcher = Dispatcher(self._shim, session)
+        self._tasks.create_task(dispatcher.run(), name=f"dispatcher with node {session.destination.node}")
+        self._dispatcher = dispatcher
+        return dispatcher
 
     def _look_after(self) -> None:
         assert self._tasks is not None
-        assert self._conversation is not None
-        self._lives = self._tasks.create_task(self._live(self._conversation), name="away")
+        assert self._dispatcher is not None
+        self._lives = self._tasks.create_task(self._live(self._dispatcher), name="away")
 
-    async def _live(self, conversation: Conversation) -> None:
-        await self._life.run(conversation)
+    async def _live(self, dispatcher: Dispatcher) -> None:
+        await self._life.run(dispatcher)
         self._over.set()
 
     async def _leave_alone(self) -> None:
@@ -300,24 +293,24 @@ class HomeShim:
         return {
             "pid": shim.pid,
             "state": str(shim.state),
-            "node": shim.residence.destination.node if shim.residence is not None else 0,
-            "address": shim.residence.destination.address if shim.residence is not None else "",
+            "node": shim.session.destination.node if shim.session is not None else 0,
+            "address": shim.session.destination.address if shim.session is not None else "",
             "moves": shim.record.moves,
             "members": shim.family.born,
             "uid": shim.record.uid,
             "command": facts.comm if facts is not None else shim.record.command,
-            "cpu_s": shim.cpu_s,
-            "rss_bytes": shim.rss_bytes,
-            "run_delay_s": shim.run_delay_s,
-            "member_uses": {str(pid): use for pid, use in shim.member_uses.items()},
+            "cpu_s": shim.usage.cpu_s,
+            "rss_bytes": shim.usage.rss_bytes,
+            "run_delay_s": shim.usage.run_delay_s,
+            "member_uses": {str(pid): use for pid, use in shim.usage.members.items()},
             "shim_pid": os.getpid(),
             "protocol": PROTOCOL,
             "waiting": shim.is_waiting,
-            "migrations": [residence.migration_id for residence in shim.residences if residence.is_open],
+            "migrations": [session.migration_id for session in shim.sessions if session.is_open],
         }
 
     def _whereabouts(self) -> str:
-        node = self._shim.residence.destination.node if self._shim.residence is not None else 0
+        node = self._shim.session.destination.node if self._shim.session is not None else 0
         words = {State.AWAY: f"running on node {node}", State.DEAD: "gone"}
         return words.get(self._shim.state, "running at home")
 

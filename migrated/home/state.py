@@ -8,15 +8,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import termios
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from migrated.core.addresses import Addresses
 from migrated.core.commit_states import State, advance, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
@@ -25,38 +23,31 @@ from migrated.deputy.channel import DeputyChannel, ForwardedSignal
 from migrated.deputy.create import Hollow
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import Claim
-from migrated.home.jail_request import jail_facts
+from migrated.deputy.remote_calls import close_descriptors
+from migrated.home.descendants import Descendants
 from migrated.home.journal import Journal, Record
-from migrated.home.relays import HomeRelays
+from migrated.home.remote_children import RemoteChildren
+from migrated.jail.guest_records import read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
-from migrated.linux.fork_child import Child
 from migrated.linux.fork_with_pid import unused_here
 from migrated.mfs.protocol.invalidation_order import NewsOrder
-from migrated.mfs.server.inotify_backlog import OldEvents
-from migrated.probe.status import ProcessVanished, parent_of, read_facts
+from migrated.probe.status import ProcessVanished, descendants, parent_of, read_facts
 from migrated.probe.tree import Survey
-from migrated.relay.termios import read_state
-from migrated.resources.cputime.home import HomeCpuTime
-from migrated.resources.files.home import HomeFiles
-from migrated.resources.inet.home import HomeNetwork
-from migrated.resources.locks.home import HomeLocks
-from migrated.resources.pipes.fifo_home import HomeFifos
-from migrated.resources.pipes.fifo_substitutes import PrivateFifos
-from migrated.resources.sysv.home import OwnObjects
-from migrated.resources.tasks.exec_names import HomeNames
-from migrated.resources.tasks.home import HomeFamily
-from migrated.resources.tasks.remote_children import BornAway
-from migrated.resources.tasks.signals_home import HomeSignals
-from migrated.resources.unix.connect_home import HomeDoors
+from migrated.registry.table import RESOURCES
+from migrated.relay.home_table import HomeRelays
+from migrated.relay.messages import Broken, Closed, EndOfInput
+from migrated.resources.interface import HomeSide, Session
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
-from migrated.wire.messages import TerminalState
+from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, MemberGone, MemberStopped, Usage
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
+BodyEvent = BodyEnded | MemberGone | MemberStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
+Event = BodyEvent | Callable[[], Awaitable[None]]
 
 
 class HomeSpec(msgspec.Struct):
@@ -102,25 +93,18 @@ class MoveReport(msgspec.Struct):
     terminal: str = ""
 
 
-@dataclass
-class Residence:
-    """Where the body lives now, and the connections to it."""
+@dataclass(eq=False)
+class HostSession(Session):
+    """A session with what only the moves need of it."""
 
     destination: Destination
     migration_id: str
     token: str
-    user: Credentials
-    link: Link
     news: NewsOrder
-    doors: HomeDoors
-    file_server: Child | None
-    locks: HomeLocks | None
     control_port: int
     pages_port: int
     files_port: int
     streamed: bool = False
-    ghosts: list[str] = field(default_factory=list)
-    """Directories that its restore makes at home for a moment."""
 
     @property
     def is_open(self) -> bool:
@@ -130,7 +114,7 @@ class Residence:
 
 @dataclass
 class HomeState:
-    """The one process of this shim."""
+    """The one process of this shim.  To the resource kinds it is their `Home`, where those members are documented."""
 
     spec: HomeSpec
     identity: Identity
@@ -142,38 +126,21 @@ class HomeState:
     hollow: Hollow | None = None
     channel: DeputyChannel | None = None
     relays: HomeRelays = field(default_factory=HomeRelays)
-    files: HomeFiles = field(init=False)
-    family: HomeFamily = field(default_factory=HomeFamily)
-    network: HomeNetwork = field(default_factory=HomeNetwork)
-    new_fifos: HomeFifos | None = None
-    old_events: OldEvents = field(default_factory=OldEvents)
-    residence: Residence | None = None
-    residences: list[Residence] = field(default_factory=list)
+    kinds: list[HomeSide] = field(init=False)
+    family: Descendants = field(default_factory=Descendants)
+    session: HostSession | None = None
+    sessions: list[HostSession] = field(default_factory=list)
     """That one, and the one that a move under way has opened."""
-    doors: HomeDoors | None = None
     lease: HomeLease = field(init=False)
-    fifos: PrivateFifos = field(init=False)
-    signals: HomeSignals = field(init=False)
-    cpu_time: HomeCpuTime = field(init=False)
     halt: Halt = field(default_factory=Halt)
     stopped_in_image: set[int] = field(default_factory=set)
-    copied_fifos: list[tuple[int, int, int]] = field(default_factory=list)
     signals_in_image: list[int] = field(default_factory=list)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
-    objects: OwnObjects = field(default_factory=OwnObjects)
-    foreground: bool = False
-    controls_terminal: bool = False
-    cpu_s: float = 0.0
-    member_uses: dict[int, tuple[float, int]] = field(default_factory=dict)
-    rss_bytes: int = 0
-    run_delay_s: float = 0.0
-    addresses: Addresses = field(default_factory=lambda: Addresses({}, {}))
-    terminal: TerminalState | None = None
-    """As the guest knows it."""
-    born_away: BornAway = field(init=False)
-    names: HomeNames = field(init=False)
-    unused: range = field(default_factory=unused_here)
-    """PIDs for processes that are born away."""
+    usage: Usage = field(default_factory=lambda: Usage(0.0, 0))
+    born_away: RemoteChildren = field(init=False)
+    remote_pids: range = field(default_factory=unused_here)
+    events: asyncio.Queue[Event] = field(default_factory=asyncio.Queue)
+    """For the supervisor, which takes none during a move."""
     called_home: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when something waits here that only the process itself can take."""
     recalls: asyncio.Queue[tuple[Link, RecallWanted, float]] = field(default_factory=asyncio.Queue)
@@ -185,17 +152,36 @@ class HomeState:
 
     def __post_init__(self) -> None:
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
-        self.files = HomeFiles(self.pid, Path(self.spec.run_dir))
-        self.fifos = PrivateFifos(self.work_dir / "images")
-        self.signals = HomeSignals(lambda: self.hollows, self.unused)
-        self.born_away = BornAway(lambda: self.hollows)
-        self.names = HomeNames(lambda: self.hollows, lambda: (self.pid, *self.family.members))
-        self.cpu_time = HomeCpuTime(self.pid, self.work_dir.parent, is_carried=self.spec.carry_cpu_time)
+        self.born_away = RemoteChildren(lambda: self.hollows)
+        self.kinds = [resource.home(self) for resource in RESOURCES]
 
     @property
     def pid(self) -> int:
         """The process's PID at home."""
         return self.spec.pid
+
+    @property
+    def pids(self) -> list[int]:
+        """The root and the descendants that left with it, zombies included."""
+        return [self.pid, *self.family.pids]
+
+    @property
+    def tree(self) -> Survey:
+        """The last survey; there is one from the beginning of the first move."""
+        assert self.survey is not None
+        return self.survey
+
+    @property
+    def run_dir(self) -> Path:
+        return Path(self.spec.run_dir)
+
+    @property
+    def carries_cpu_time(self) -> bool:
+        return self.spec.carry_cpu_time
+
+    @property
+    def is_away(self) -> bool:
+        return self.state is State.AWAY
 
     @property
     def state(self) -> State:
@@ -205,12 +191,12 @@ class HomeState:
     @property
     def is_waiting(self) -> bool:
         """Whether the body stands still because its host and home cannot reach each other."""
-        return self.residence is not None and self.lease.has_lapsed(now())
+        return self.session is not None and self.lease.has_lapsed(now())
 
     @property
     def work_dir(self) -> Path:
         """Our directory for this process, on a tmpfs."""
-        return Path(self.spec.run_dir) / "away" / str(self.pid)
+        return self.run_dir / "away" / str(self.pid)
 
     @property
     def halts(self) -> dict[int, Halt]:
@@ -223,62 +209,69 @@ class HomeState:
         own = {} if self.hollow is None else {self.pid: self.hollow}
         return own | {pid: one.hollow for pid, one in self.family.members.items() if one.hollow is not None}
 
-    def attach_ends(self, residence: Residence) -> None:
-        """The body runs at `residence`: carry what its pipes, sockets, terminal and network say."""
-        assert self.survey is not None
-        facts = self.survey.facts
-        call_home = self.called_home.set if residence.destination.node != self.spec.node else None
-        self.relays.attach(residence.link.post, self.is_in_foreground, (self.pid, facts.uid, facts.gid), call_home)
-        residence.link.before_words = lambda: self.files.offsets.changes() if self.state is State.AWAY else ()
-        self.network.attach(self.user, residence.link)
-        self.doors = residence.doors
-        self.doors.expect()
-        self.new_fifos = self.new_fifos or HomeFifos(self.relays, self.user, self.fifos, lambda: self.hollows)
-        self.new_fifos.attach(residence.link.post, is_at_home=residence.file_server is None)
-
     @property
     def user(self) -> Credentials:
-        """Whose rights the body has at home."""
-        assert self.survey is not None
-        facts = self.survey.facts
+        facts = self.tree.facts
         return Credentials(facts.uid, facts.gid, facts.groups)
 
-    def resume_ends(self) -> None:
-        """The body runs: say to it what is said, and let it call others."""
-        if self.doors is not None:
-            self.doors.open(self.relays, self.user)
-        self.signals.resume()
-        self.born_away.stand_in()
-        self.names.show()
-        self.relays.resume_input(terminal_input=self.foreground)
-        self.network.resume()
+    def local_pids(self) -> list[int]:
+        if self.session is None or self.session.has_file_server:
+            return []
+        guests = read_guests(self.run_dir)
+        bodies = [guest.host_pid for guest in guests if guest.migration_id == self.session.migration_id]
+        return [pid for body in bodies for pid in (body, *descendants(body))]
 
-    def close_ends(self) -> None:
+    def mark_effect(self) -> None:
+        self.claim.effect()
+
+    def defer(self, job: Callable[[], Awaitable[None]]) -> None:
+        self.events.put_nowait(job)
+
+    def close_in_deputies(self, numbers: Mapping[int, list[int]]) -> None:
+        hollows = self.hollows
+        for pid in numbers.keys() & hollows.keys():
+            close_descriptors(pid, hollows[pid], numbers[pid])
+
+    def attach(self, session: HostSession) -> None:
+        """The body is about to run at `session`: accept its output."""
+        self.relays.attach(session.link.post, None if session.is_local else self.called_home.set)
+        session.link.updates = lambda: [one for kind in self.kinds for one in kind.updates()] if self.is_away else ()
+        for kind in self.kinds:
+            kind.attach(session)
+
+    def pause(self) -> None:
+        """Take no more input for the body."""
+        self.relays.pause_input()
+        for kind in self.kinds:
+            kind.pause()
+
+    def resume(self) -> None:
+        """The body runs: send it input."""
+        self.born_away.stand_in()
+        self.relays.resume_input()
+        for kind in self.kinds:
+            kind.resume()
+
+    def close_resources(self) -> None:
         """Nothing of the body has an effect at home any more."""
+        for kind in self.kinds:
+            kind.close()
         self.relays.close()
         self.born_away.close()
-        self.files.close()
-        self.network.close()
-        self.old_events.close()
-        if self.new_fifos is not None:
-            self.new_fifos.close()
-            self.new_fifos = None
 
     def member_gone(self, pid: int) -> None:
         """The body of a descendant has ended and was waited for."""
-        assert self.survey is not None
         self.family.body_gone(pid, self.hollows)
-        left = [one for one in self.survey.members if one.facts.pid != pid]
-        self.survey = msgspec.structs.replace(self.survey, members=left)
+        left = [one for one in self.tree.members if one.facts.pid != pid]
+        self.survey = msgspec.structs.replace(self.tree, members=left)
 
     def has_new_parent(self) -> bool:
         """Whether the parent of the original has died since this was asked last."""
-        assert self.survey is not None
         with contextlib.suppress(ProcessVanished):
             parent = parent_of(self.pid)
-            if parent != self.survey.facts.ppid:
-                facts = msgspec.structs.replace(self.survey.facts, ppid=parent)
-                self.survey = msgspec.structs.replace(self.survey, facts=facts)
+            if parent != self.tree.facts.ppid:
+                facts = msgspec.structs.replace(self.tree.facts, ppid=parent)
+                self.survey = msgspec.structs.replace(self.tree, facts=facts)
                 return True
         return False
 
@@ -286,29 +279,9 @@ class HomeState:
         """Whether the signal is that of its parent's death, of which the body is to be told instead: it gets its own.
         As `has_new_parent` then.
         """
-        assert self.survey is not None
         assert self.hollow is not None
-        is_parents = (forwarded.signo, forwarded.sender_pid) == (self.hollow.death_signal, self.survey.facts.ppid)
+        is_parents = (forwarded.signo, forwarded.sender_pid) == (self.hollow.death_signal, self.tree.facts.ppid)
         return is_parents and self.has_new_parent()
-
-    def jail_facts(self) -> dict[str, Any]:
-        """What the jail at its next place must know of home."""
-        assert self.survey is not None
-        return jail_facts(
-            self.survey,
-            self.spec.run_dir,
-            ctty=self.controls_terminal,
-            foreground=self.foreground,
-            unused=self.unused,
-        )
-
-    def note_terminal(self) -> TerminalState | None:
-        """How the terminal is now, which the guest has set or is about to be told; None when it is hung up."""
-        self.terminal = None
-        if (relay := self.relays.terminal) is not None:
-            with contextlib.suppress(OSError, termios.error):
-                self.terminal = read_state(relay.fd)
-        return self.terminal
 
     def is_in_foreground(self) -> bool:
         """Whether the original's group is the foreground group of its terminal now."""

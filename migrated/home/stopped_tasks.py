@@ -15,16 +15,15 @@ from migrated.criu.error import WANTS_TERMINAL
 from migrated.home.state import HomeState
 from migrated.linux.syscalls import queue_signal, user_siginfo
 from migrated.probe.status import state_of
+from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.seize import release_all, seize_all
-from migrated.survey.retry import until_asleep
 
 _SI_QUEUE = -1
 
 
 def stopped_of(shim: HomeState) -> list[int]:
     """Those who were stopped when the family was last surveyed."""
-    assert shim.survey is not None
-    return [one.facts.pid for one in shim.survey.everyone if one.facts.state == "T"]
+    return [one.facts.pid for one in shim.tree.everyone if one.facts.state == "T"]
 
 
 def stop_reasons(stopped: Iterable[int]) -> list[str]:

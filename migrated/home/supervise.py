@@ -12,56 +12,42 @@ import contextlib
 import logging
 import os
 import signal
-import termios
-from pathlib import Path
 
 from migrated.core.commit_states import State
-from migrated.deputy.remote_calls import close_descriptors, give_foreground
-from migrated.home.dispatch import BodyEvent, Conversation
+from migrated.deputy.core_dump import room_for_core
+from migrated.deputy.remote_calls import give_foreground
+from migrated.home.descendants import is_ours
+from migrated.home.dispatch import Dispatcher
 from migrated.home.journal import Ending
-from migrated.home.offsets import put_offsets
-from migrated.home.state import HomeState
+from migrated.home.state import Event, HomeState
 from migrated.linux.clock import now
 from migrated.probe.status import ProcessVanished, read_facts, state_of
-from migrated.relay.ends import hung_up
-from migrated.relay.socket_messages import Closed
-from migrated.relay.termios import are_alike, read_size, write_modes
-from migrated.resources.tasks.core_dump import room_for_core
-from migrated.resources.tasks.home import is_from_key, is_ours
-from migrated.resources.tty.home_input import HomeTerminalSource
+from migrated.relay.messages import Broken, Closed, EndOfInput
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
     BodyContinued,
     BodyEnded,
     BodyStopped,
-    Broken,
-    EndOfInput,
     Finish,
     MemberGone,
     MemberStopped,
-    ModesChanged,
     Orphaned,
     Signal,
-    TerminalSet,
-    TerminalState,
 )
-from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _WATCH_S = 0.25
 _LAST_OUTPUT_S = scaled(2.0)
 _DEPUTY_EXIT_S = scaled(10.0)
-_SI_KERNEL = 0x80
 _TERMINAL_STOPS = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 
 
-class AwayLife:
+class Supervisor:
     """One per process away; `ended` is set when there is nothing left to look after."""
 
     def __init__(self, shim: HomeState) -> None:
         self._shim = shim
-        self._events: asyncio.Queue[BodyEvent] = asyncio.Queue()
         self._killed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._pidfd = -1
@@ -70,66 +56,45 @@ class AwayLife:
         """By its terminal: that has stopped children, too, of which home may not have heard yet."""
         self._turn = 0
         self._closed: set[int] = set()
-        self._begun: BodyEvent | None = None
-        self._late_modes = 0
+        self._begun: Event | None = None
         self._was_waiting = False
         self.ended = asyncio.Event()
 
-    def on_body(self, event: BodyEvent) -> None:
-        """Take an event of the body (called by the conversation's reader).
-
-        Modes hold for what is written after them, a question for a password say: they are set at once if they can be.
-        """
-        if isinstance(event, ModesChanged):
-            relay = self._shim.relays.terminal
-            if not self._late_modes and (relay is None or relay.sink is None or relay.sink.is_written):
-                self._set_modes(event.terminal)
-                return
-            self._late_modes += 1
-        self._events.put_nowait(event)
-
-    def _set_modes(self, terminal: TerminalState) -> None:
-        relay = self._shim.relays.terminal
-        if relay is not None and self._shim.foreground:
-            with contextlib.suppress(OSError, MosixError, termios.error):
-                write_modes(relay.fd, terminal)
-                self._shim.note_terminal()
-
-    async def run(self, conversation: Conversation) -> None:
-        """Look after the process at this residence until it ends or leaves it; cancel to stop looking after it."""
+    async def run(self, dispatcher: Dispatcher) -> None:
+        """Look after the process at this session until it ends or leaves it; cancel to stop looking after it."""
         assert self._shim.channel is not None
         self._turn = 0
         self._pidfd = os.dup(self._shim.pidfd)
         self._loop.add_reader(self._pidfd, self._original_gone)
         self._loop.add_reader(self._shim.channel.fileno(), self._signals)
         self._signals()
-        assert self._shim.residence is not None
-        self._shim.family.watch(self._shim.residence.link.post, self._going_on, self._shim.channel, self._signals)
+        assert self._shim.session is not None
+        self._shim.family.watch(self._shim.session.link.post, self._going_on, self._shim.channel, self._signals)
         try:
-            await self._until_over(conversation)
+            await self._until_over(dispatcher)
         finally:
             self._shim.family.unwatch()
             self._loop.remove_reader(self._pidfd)
             self._loop.remove_reader(self._shim.channel.fileno())
             os.close(self._pidfd)
 
-    async def _until_over(self, conversation: Conversation) -> None:
-        lost = asyncio.create_task(conversation.lost.wait(), name="link lost")
+    async def _until_over(self, dispatcher: Dispatcher) -> None:
+        lost = asyncio.create_task(dispatcher.lost.wait(), name="link lost")
         killed = asyncio.create_task(self._killed.wait(), name="original killed")
-        event: asyncio.Task[BodyEvent] | None = None
+        event: asyncio.Task[Event] | None = None
         try:
             while True:
                 event = event or asyncio.create_task(self._next_event(), name="body event")
                 await asyncio.wait({lost, killed, event}, timeout=_WATCH_S, return_when=asyncio.FIRST_COMPLETED)
                 if killed.done():
-                    return await self._original_killed(conversation)
+                    return await self._original_killed(dispatcher)
                 if event.done():
-                    is_over = await self._body_event(event.result(), conversation)
+                    is_over = await self._body_event(event.result(), dispatcher)
                     event = self._begun = None
                     if is_over:
                         return None
                 elif self._begun is None and (lost.done() or self._shim.lease.certainly_gone(now())):
-                    return await self._guest_lost(conversation.why_lost)
+                    return await self._guest_lost(dispatcher.why_lost)
                 self._log_waiting()
                 await self._watch_original()
                 self._close_what_the_body_closed()
@@ -144,40 +109,37 @@ class AwayLife:
             event = "process.waiting_for_host" if self._was_waiting else "process.resumed"
             _log.warning(event, extra={"pid": self._shim.pid, "node": self._shim.record.node})
 
-    async def _next_event(self) -> BodyEvent:
+    async def _next_event(self) -> Event:
         """One that was begun when a move came in between is the next one again: it may be the end of the process."""
         if self._begun is None:
-            self._begun = await self._events.get()
+            self._begun = await self._shim.events.get()
         return self._begun
 
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
         if not self._shim.family.members and self._shim.state is State.AWAY:
-            self._shim.network.free_ports()  # it was killed, and its parent's wait is returning just now
+            for kind in self._shim.kinds:
+                kind.killed()
         self._killed.set()
 
     def _signals(self) -> None:
-        channel, residence = self._shim.channel, self._shim.residence
-        if channel is None or residence is None:
+        channel, session = self._shim.channel, self._shim.session
+        if channel is None or session is None:
             return
         has_gone_on = False
         for forwarded in channel.receive():
             if is_ours(forwarded) or not self._shim.pending.passes(forwarded.signo, forwarded.code):
                 continue
-            for_group = is_from_key(forwarded)
-            if for_group and (relay := self._shim.relays.terminal) and isinstance(relay.source, HomeTerminalSource):
-                relay.source.interrupted()
+            if any(kind.intercept(forwarded) for kind in self._shim.kinds):
+                continue
+            for_group = forwarded.is_from_key
             if for_group and not self._shim.family.speaks_for_group(self._shim.pid):
                 continue
             self._is_job_stopped |= for_group and forwarded.signo == signal.SIGTSTP
-            is_resize = forwarded.signo == signal.SIGWINCH and forwarded.code == _SI_KERNEL
             turn = 0
             with contextlib.suppress(LinkLost):
                 if self._shim.tells_of_orphaning(forwarded):
-                    residence.link.post(Orphaned())
-                    continue
-                if is_resize and self._shim.relays.terminal is not None:
-                    residence.link.post(TerminalSet(size=read_size(self._shim.relays.terminal.fd)))
+                    session.link.post(Orphaned())
                     continue
                 if forwarded.signo == signal.SIGCONT:
                     for_group = self._shim.family.goes_on_with_group(self._shim.pid) or self._is_job_stopped
@@ -185,16 +147,16 @@ class AwayLife:
                     turn = self._going_on(True)
                 elif forwarded.signo in _TERMINAL_STOPS:
                     self._stopped_by_group = True
-                residence.link.post(Signal(signo=forwarded.signo, info=forwarded.raw, group=for_group, turn=turn))
+                session.link.post(Signal(signo=forwarded.signo, info=forwarded.raw, group=for_group, turn=turn))
         self._signal_born_away(but=signal.SIGCONT if has_gone_on else 0)
         if channel.ended:
             self._loop.remove_reader(channel.fileno())
 
     def _signal_born_away(self, but: int = 0) -> None:
         for message in self._shim.born_away.signals():
-            if self._shim.residence is not None and message.signo != but:
-                self._check_foreground()  # or who goes on is stopped again
-                self._shim.residence.link.post(message)
+            if self._shim.session is not None and message.signo != but:
+                self._before_continue()
+                self._shim.session.link.post(message)
 
     def _going_on(self, itself: bool) -> int:
         """A SIGCONT is about to be passed on to the process `itself`, or a member of its family; returns its turn."""
@@ -202,13 +164,13 @@ class AwayLife:
             self._turn += 1
             self._shim.halt.goes_on()
             self._stopped_by_group = self._is_job_stopped = False
-        self._check_foreground()
+        self._before_continue()
         return self._turn
 
-    async def _body_event(self, event: BodyEvent, conversation: Conversation) -> bool:
+    async def _body_event(self, event: Event, dispatcher: Dispatcher) -> bool:
         match event:
             case BodyEnded():
-                await self._body_ended(event, conversation)
+                await self._body_ended(event, dispatcher)
                 return True
             case BodyStopped(signo=signo, turn=turn):
                 await self._shim.relays.written(_LAST_OUTPUT_S)
@@ -222,11 +184,8 @@ class AwayLife:
                 self._keep_foreground()
             case EndOfInput(relay=number) | Broken(relay=number) | Closed(relay=number):
                 self._closed.add(number)
-            case ModesChanged(terminal=terminal):
-                if self._shim.foreground:
-                    await self._shim.relays.written(_LAST_OUTPUT_S)
-                self._late_modes -= 1
-                self._set_modes(terminal)
+            case _:
+                await event()
         return False
 
     def _body_stopped(self, signo: int, turn: int) -> None:
@@ -238,10 +197,10 @@ class AwayLife:
         if turn < self._turn:
             return
         is_in_background = signo in _TERMINAL_STOPS and not self._stopped_by_group
-        if is_in_background and self._shim.is_in_foreground() and self._shim.residence is not None:
+        if is_in_background and self._shim.is_in_foreground() and self._shim.session is not None:
             # Its whole job has stopped for want of the terminal, and has that now: at home it would have gone on.
             turn = self._going_on(True)
-            self._shim.residence.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
+            self._shim.session.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
             return
         if self._shim.halt.body(stopped=True):
             channel.stop(signo)
@@ -261,47 +220,44 @@ class AwayLife:
                 give_foreground(facts.pid, hollow, numbers[0], facts.pgid)
         return True
 
-    async def _body_ended(self, event: BodyEnded, conversation: Conversation) -> None:
+    async def _body_ended(self, event: BodyEnded, dispatcher: Dispatcher) -> None:
         writing = asyncio.create_task(self._shim.relays.written(None), name="last output")
         killed = asyncio.create_task(self._killed.wait(), name="original killed")
         await asyncio.wait({writing, killed}, return_when=asyncio.FIRST_COMPLETED)
         writing.cancel()
         killed.cancel()
-        residence = self._shim.residence
-        if residence is not None and residence.locks is not None and not event.orphans:
-            await residence.locks.none_taken_away(_LAST_OUTPUT_S)  # whoever waits for its end may want them
-        put_offsets(self._shim, event.offsets)
-        self._shim.files.close()  # or who waits for its end could not execute what it has written
+        for kind in self._shim.kinds:
+            await kind.before_exit(event)
+        for kind in self._shim.kinds:
+            kind.exited(event)
         self._shim.record.ending = Ending(event.how == "exit", event.status)
         self._shim.settle(State.DEAD)
-        self._shim.cpu_time.ends(event.used)
         channel = self._shim.channel
         assert channel is not None
         if not event.orphans:
             self._shim.born_away.close()
             self._shim.relays.close()
-            self._shim.network.free_ports()
             self._shim.family.kill()
         else:
             self._shim.born_away.are_orphans()
-        with room_for_core(Path(self._shim.spec.run_dir), self._shim.pid, event.how) as room:
+        with room_for_core(self._shim.run_dir, self._shim.pid, event.how) as room:
             if event.how == "exit":
                 channel.exit(event.status & 0xFF)
             else:
                 channel.die(event.status if 0 < event.status < 65 else signal.SIGKILL, room)
             await self._wait_for_original(is_killed=event.how != "exit" and event.status == signal.SIGKILL)
         if event.orphans:
-            await self._serve_orphans(conversation)
+            await self._serve_orphans(dispatcher)
         self.ended.set()
 
-    async def _serve_orphans(self, conversation: Conversation) -> None:
+    async def _serve_orphans(self, dispatcher: Dispatcher) -> None:
         """What the process left running over there keeps its pipes, files and deputies here until it has ended."""
         if not self._shim.family.members:
             self._shim.journal.remove(self._shim.pid)
-        while not (conversation.lost.is_set() or self._shim.lease.certainly_gone(now())):
+        while not (dispatcher.lost.is_set() or self._shim.lease.certainly_gone(now())):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_WATCH_S):
-                    event = await self._events.get()
+                    event = await self._shim.events.get()
                     if isinstance(event, MemberGone):
                         self._shim.member_gone(event.pid)
                     elif isinstance(event, EndOfInput | Broken | Closed):
@@ -312,32 +268,32 @@ class AwayLife:
         await self._shim.relays.written(_LAST_OUTPUT_S)
         self._shim.family.kill()
 
-    async def _original_killed(self, conversation: Conversation) -> None:
+    async def _original_killed(self, dispatcher: Dispatcher) -> None:
         self._shim.settle(State.DEAD)
-        if self._shim.family.members and self._shim.residence is not None:
+        if self._shim.family.members and self._shim.session is not None:
             # Its children live on, as they would have here.
-            self._shim.residence.link.post(Signal(signo=signal.SIGKILL, info=b""))
-            await self._serve_orphans(conversation)
-        elif self._shim.residence is not None:
-            self._shim.residence.link.post(Finish())
+            self._shim.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
+            await self._serve_orphans(dispatcher)
+        elif self._shim.session is not None:
+            self._shim.session.link.post(Finish())
         self.ended.set()
 
     async def _guest_lost(self, why: str) -> None:
-        residence = self._shim.residence
-        assert residence is not None
+        session = self._shim.session
+        assert session is not None
         _log.error(
             "process.lost",
             extra={
                 "pid": self._shim.pid,
-                "node": residence.destination.node,
+                "node": session.destination.node,
                 "why": why or "no sign of life",
             },
         )
         await self._shim.relays.written(_LAST_OUTPUT_S)
         self._shim.settle(State.DEAD)
-        if residence.file_server is not None:
-            residence.file_server.kill()
-        self._shim.close_ends()
+        if session.file_server is not None:
+            session.file_server.kill()
+        self._shim.close_resources()
         self._shim.family.kill()
         await self._wait_for_original(is_killed=True)
         self.ended.set()
@@ -359,47 +315,27 @@ class AwayLife:
                 self._closed.discard(number)
             elif relay.is_finished:
                 self._closed.discard(number)
-                self._close(self._shim.relays.release(relay))
-        for kept in self._shim.network.take_closed():
-            self._close(kept.numbers)
-
-    def _close(self, holders: dict[int, list[int]]) -> None:
-        hollows = self._shim.hollows
-        for pid, numbers in holders.items():
-            if pid in hollows:
-                close_descriptors(pid, hollows[pid], numbers)
+                self._shim.close_in_deputies(self._shim.relays.release(relay))
+        for kind in self._shim.kinds:
+            kind.release_closed()
 
     async def _watch_original(self) -> None:
         """The deputy is not told of a SIGSTOP, of a change of the foreground, of its parent's death: look for them."""
-        residence = self._shim.residence
-        if residence is not None and self._shim.has_new_parent():
-            residence.link.post(Orphaned())
+        session = self._shim.session
+        if session is not None and self._shim.has_new_parent():
+            session.link.post(Orphaned())
         match self._shim.halt.seen(stopped=state_of(self._shim.pid) == "T"):
-            case signal.SIGSTOP if residence is not None:
-                residence.link.post(Signal(signo=signal.SIGSTOP, info=b""))
+            case signal.SIGSTOP if session is not None:
+                session.link.post(Signal(signo=signal.SIGSTOP, info=b""))
             case signal.SIGCONT:
                 signal.pidfd_send_signal(self._pidfd, signal.SIGCONT)
             case signal.SIGTSTP if self._shim.channel is not None:
                 self._shim.channel.stop(signal.SIGTSTP)
         self._shim.family.look()
-        self._shim.old_events.look(now(), is_served=residence is None or residence.file_server is not None)
-        self._check_foreground()
+        for kind in self._shim.kinds:
+            kind.poll()
         self._signal_born_away()
 
-    def _check_foreground(self) -> None:
-        relay, residence = self._shim.relays.terminal, self._shim.residence
-        if relay is None or residence is None or relay.source is None:
-            return
-        if relay.source.fd >= 0 and hung_up(relay.fd):
-            relay.source.close()
-            residence.link.post(EndOfInput(relay=relay.number))
-        foreground = self._shim.is_in_foreground()
-        news = TerminalSet(foreground=foreground if foreground != self._shim.foreground else None)
-        self._shim.foreground, known = foreground, self._shim.terminal
-        # Others have set it, such as the shell while the job was in the background.
-        if foreground and known is not None and (state := self._shim.note_terminal()) is not None:
-            news.modes = None if are_alike(known, state) else state
-            news.size = None if known.size == state.size else state.size
-        if news != TerminalSet():
-            residence.link.post(news)
-        (relay.source.resume if foreground else relay.source.pause)()
+    def _before_continue(self) -> None:
+        for kind in self._shim.kinds:
+            kind.before_continue()

@@ -12,8 +12,8 @@ import msgspec
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.file_locks import POSIX, FileLock
+from migrated.inplace.event_fd_diff import can_make, can_set, is_far_below
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.anonfd.kinds import can_make, can_set, is_far_below
 
 _AS_OPENED = os.O_ACCMODE | os.O_PATH | os.O_SYNC
 """The flags that cannot be changed after open(2)."""

@@ -28,12 +28,15 @@ from migrated.deputy.cmdline import show_own_arguments
 from migrated.deputy.create import Hollow, become_deputy
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import put_descriptor, take_descriptor
+from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
 from migrated.inplace.replace_exe import become_program, emptied, is_other_program, program_reasons
+from migrated.inplace.restore_event_fds import join_sets, leave_sets, made, set_like
 from migrated.inplace.restore_state import mark, revive_process, revive_rights, revive_thread, start_timers
 from migrated.inplace.restore_threads import match_threads
 from migrated.inplace.snapshot import vdso_digest_of
+from migrated.inplace.status_flags import set_status_flags
 from migrated.inplace.vdso_layout import HomeLayout, home_layout
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
 from migrated.linux.syscalls import copy_descriptor
@@ -50,9 +53,6 @@ from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
 from migrated.ptrace.vdso import read_vdso
 from migrated.ptrace.write_memory import put_pages
-from migrated.resources.anonfd.restore import join_sets, leave_sets, made, set_like
-from migrated.resources.files.status_flags import set_status_flags
-from migrated.resources.locks.taken_remotely import TakenLock, take_back, take_over
 from omprotocol.errors import MosixError
 
 _MAP_FIXED, _MAP_ANONYMOUS, _MAP_SHARED, _MAP_PRIVATE = 0x10, 0x20, 1, 2

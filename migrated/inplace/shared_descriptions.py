@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from migrated.core.file_locks import FLOCK
 from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.taken_locks import TakenLock
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
 from migrated.inplace.fork_deputy import WITH_STATE
 from migrated.probe.fds import Descriptor
 from migrated.ptrace.fd_state import first_of
 from migrated.ptrace.process_state import BodyState
-from migrated.resources.locks.taken_remotely import TakenLock
 
 Holder = tuple[int, int]
 """PID and number of a descriptor."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
 
 from migrated.linux.cached_stat import quiet_stat
 from migrated.probe.fds import open_flags
@@ -50,3 +51,12 @@ def _links(pid: int, inode: int) -> Iterator[str]:
         for line in maps_lines(pid, f" {inode} "):
             if line.is_shared:
                 yield f"/proc/{pid}/map_files/{line.map_file}"
+
+
+def shared_for_writing(pid: int) -> Iterable[Path]:
+    """Links in /proc to what the process has mapped shared and may write to.  Raises OSError."""
+    for line in maps_lines(pid):
+        if line.is_shared and line.inode != "0":
+            path = Path(f"/proc/{pid}/map_files/{line.map_file}")
+            if path.lstat().st_mode & stat.S_IWUSR:  # how the file was opened: other mappings cannot change it
+                yield path

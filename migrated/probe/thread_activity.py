@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import time
 from collections.abc import Iterable
 
-from migrated.probe.status import is_computing, read_schedstat
+from migrated.probe.status import is_computing, read_schedstat, state_of
+
+_ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
 
 
 class Activity:
@@ -35,3 +38,13 @@ def _time_run(pid: int, thread: str) -> tuple[int, ...]:
         counts = read_schedstat(f"{pid}/task/{thread}")
         return counts if any(counts) else ()
     return ()
+
+
+def until_asleep(pids: Iterable[int]) -> None:
+    """Block until these frozen processes show whether they are stopped, for a second at most.  One that a tracer has
+    just let go counts as frozen all along, but is shown as running until it has had the processor.
+    """
+    deadline = time.monotonic() + _ASLEEP_S
+    for pid in pids:
+        while state_of(pid) == "R" and time.monotonic() < deadline:
+            time.sleep(_ASLEEP_LOOK_S)

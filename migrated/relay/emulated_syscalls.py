@@ -11,11 +11,13 @@ import os
 from abc import ABC, abstractmethod
 from typing import Final
 
+from migrated.linux import syscalls
 from migrated.linux.seccomp_notify import HeardCall, answer, still_waits
 from migrated.relay.pending_syscalls import OpenAnswers
 
 _PAGE_BYTES: Final = 4096
 _PATH_MAX: Final = 4096
+AT_FDCWD = -100
 
 
 class ToldCalls(OpenAnswers, ABC):
@@ -63,3 +65,15 @@ def _written(call: HeardCall, address: int, data: bytes) -> bool:
             os.close(memory)
     except OSError:
         return False
+
+
+def open_as_seen_by(pid: int, directory: int, path: str) -> int:
+    """An O_PATH descriptor for what these arguments of the process's openat(2) lead to.  Raises OSError."""
+    if not path.startswith("/"):
+        start = "cwd" if directory == AT_FDCWD else f"fd/{directory}"
+        path = f"{os.readlink(f'/proc/{pid}/{start}')}/{path}"
+    root = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        return syscalls.open_in_root(root, os.fsencode(path), os.O_PATH | os.O_CLOEXEC)
+    finally:
+        os.close(root)

@@ -15,12 +15,13 @@ import select
 from collections import deque
 from collections.abc import Callable
 
+from migrated.relay.messages import Broken, Data, EndOfInput, Taken
 from migrated.relay.reopen import own_description, read_at_once
-from migrated.wire.messages import AnyMessage, Broken, Data, EndOfInput, Taken
+from migrated.wire.messages import Message
 
 WINDOW_BYTES = 128 << 10
 _READ_BYTES = 64 << 10
-Post = Callable[[AnyMessage], None]
+Post = Callable[[Message], None]
 
 
 class Source:
@@ -160,7 +161,7 @@ class Sink:
         """The source was closed: as `end`, but that it has said all is not to be said."""
         self.end()
 
-    def post(self, message: AnyMessage) -> None:
+    def post(self, message: Message) -> None:
         """Say something to the side of the source."""
         self._post(message)
 

@@ -16,16 +16,14 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, external_file
 from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink, Source
-from migrated.relay.fifo_messages import PipeResized
-from migrated.relay.input_messages import InputWanted, KeysLeft
+from migrated.relay.messages import Data, InputWanted, KeysLeft, PipeResized
 from migrated.relay.peek_ahead import ShownCopy
 from migrated.relay.read_on_demand import Awaited, file_of_socket
 from migrated.relay.reopen import own_description, read_back, resize, size_of
 from migrated.relay.socket_ends import SocketSink, SocketSource, refuse_descriptors, unread_in
 from migrated.relay.socket_pairs import JailSockets, body_end
-from migrated.relay.spec import RelaySpec
 from migrated.relay.termios import take_input
-from migrated.wire.messages import Data
+from migrated.wire.relay_spec import RelaySpec
 
 
 @dataclass

@@ -22,7 +22,7 @@ from migrated.relay.packet_pipes import packets_in
 from migrated.relay.peek_ahead import ShowingSource
 from migrated.relay.read_on_demand import PartedSource, SharedSource, TokenSource
 from migrated.relay.reopen import put_in_front, read_at_once, size_of
-from migrated.relay.spec import RelaySpec
+from migrated.wire.relay_spec import RelaySpec
 
 _log = logging.getLogger(__name__)
 _AHEAD_BYTES = 1 << 20
@@ -61,6 +61,12 @@ class HomeRelay:
     _copied: bytes = b""
     _readers: set[int] = field(default_factory=set)
     _writers: set[int] = field(default_factory=set)
+
+    def attach_sink(self, sink: Sink) -> None:
+        """Write the body's output there, beginning with what found no room before the last move."""
+        self.sink, rest, self.rest = sink, self.rest, b""
+        if rest:
+            sink.give(rest)
 
     def close(self) -> None:
         """Drop our copy of the description.  Idempotent."""

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from migrated.linux.queues import unread_bytes
 from migrated.relay.ends import Post, Sink
-from migrated.relay.input_messages import InputAnswer, InputShown, ShownRead
+from migrated.relay.messages import InputAnswer, InputShown, ShownRead
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.read_on_demand import SharedSource
 from migrated.relay.reopen import read_at_once, read_back

@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
-from collections.abc import Callable, Coroutine
+import socket
+from collections.abc import Callable, Collection, Coroutine
 from typing import Any
+
+from migrated.linux.seccomp_notify import HeardCall
+from migrated.probe.maps import read_status
+from migrated.probe.socket_state import copy_socket
 
 
 class OpenAnswers:
@@ -26,3 +32,15 @@ class OpenAnswers:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: os.close(own))
+
+
+def socket_of_call(call: HeardCall, pids: Collection[int]) -> tuple[int, socket.socket] | None:
+    """The caller's PID, and a copy of the socket that is the call's first argument.
+
+    None if the caller is not one of `pids`, so is CRIU, or if the call is going to fail.  Raises ProcessGone.
+    """
+    pid = int(read_status(call.tid)["Tgid"])
+    with contextlib.suppress(OSError):
+        if pid in pids:
+            return pid, copy_socket(pid, call.integer(0))
+    return None

@@ -20,10 +20,10 @@ from migrated.linux.queues import unread_bytes
 from migrated.probe.blocked_reads import wanted_bytes
 from migrated.probe.socket_state import polled
 from migrated.relay.ends import Post, Source, hung_up
-from migrated.relay.input_messages import InputAnswer, InputWaits, InputWanted
+from migrated.relay.messages import InputAnswer, InputWaits, InputWanted
 from migrated.relay.reopen import read_at_once
 from migrated.relay.socket_ends import SocketSource, read_socket
-from migrated.wire.messages import AnyMessage
+from migrated.wire.messages import Message
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
 _LOOK_S, _LYING_S, _QUEUED_S = 0.25, 3.0, 60.0
@@ -144,7 +144,7 @@ class Awaited(NamedTuple):
     file: tuple[int, int]
     is_filled: Callable[[], bool]
     is_over: Callable[[], bool]
-    answer: Callable[[int], AnyMessage]
+    answer: Callable[[int], Message]
     is_terminal: bool = False
 
     def wanted_bytes(self, family: Iterable[int]) -> int:

@@ -24,8 +24,7 @@ from migrated.linux import kernel_features
 from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.socket_state import polled
 from migrated.relay.ends import Post, Sink, Source
-from migrated.relay.socket_messages import Closed
-from migrated.wire.messages import Broken, EndOfInput
+from migrated.relay.messages import Broken, Closed, EndOfInput
 
 _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")

@@ -15,8 +15,9 @@ import struct
 import termios
 from typing import Any
 
+import msgspec
+
 from migrated.relay.reopen import own_description
-from migrated.wire.messages import TerminalState
 from omprotocol.errors import MosixError
 
 EXTPROC = 0o200000
@@ -162,3 +163,12 @@ def type_in_front(fd: int, data: bytes) -> None:
         push_input(fd, data + take_input(own))
     finally:
         os.close(own)
+
+
+class TerminalState(msgspec.Struct):
+    """Modes and size of a terminal: `tcgetattr` as Python gives it, flattened, and rows, columns, pixels."""
+
+    modes: list[int]
+    speeds: list[int]
+    characters: list[bytes]
+    size: list[int]

@@ -15,18 +15,10 @@ from migrated.core.refusals import NOT_MOUNTED
 from migrated.linux import syscalls
 from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
-from migrated.probe.fds import Descriptor, kernel_device, mount_ids, read_descriptors, spare_reason
-from migrated.probe.inet_diag import listening_sockets
+from migrated.probe.fds import Descriptor, mount_ids, read_descriptors, spare_reason
 from migrated.probe.job_limits import limit_reasons
-from migrated.probe.other_holders import (
-    held_elsewhere,
-    identity,
-    is_held_elsewhere,
-    is_read_elsewhere,
-)
 from migrated.probe.relatives import STAND_IN, family_reasons, sharing_reasons
 from migrated.probe.reserved_memory import reserved_reason
-from migrated.probe.socket_state import socket_reasons, unix_reasons
 from migrated.probe.status import (
     ProcessFacts,
     ProcessVanished,
@@ -36,18 +28,9 @@ from migrated.probe.status import (
     personality_of,
     read_facts,
 )
-from migrated.probe.sysv_ipc import own_queues, own_semaphores, shared_memory_reasons
-from migrated.probe.tree import PIPES, Survey, inner_pipes, inner_terminals
-from migrated.probe.unix_diag import UnixSocket
-from migrated.resources.anonfd.check import anonymous_reasons
-from migrated.resources.pipes.shared import with_parted_pipes
-from migrated.resources.unix.classify import (
-    inner_sockets,
-    known_sockets,
-    lost_name_reasons,
-    name_reasons,
-    with_outer_sockets,
-)
+from migrated.probe.tree import Survey
+from migrated.registry.table import RESOURCES
+from migrated.resources.interface import Check, Tables
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
 _HEADLESS = "its main thread has ended"
@@ -80,29 +63,21 @@ def survey(pid: int) -> Survey:
     for member in members:
         with contextlib.suppress(ProcessVanished):
             tables[member.pid] = read_descriptors(member.pid)
-    everything = [entry for table in tables.values() for entry in table]
-    common = held_elsewhere(set(tables), inner) if (inner := inner_pipes(everything)) else set()
-    tables = with_parted_pipes(tables, common)
-    everything = [entry for table in tables.values() for entry in table]
-    known = known_sockets(everything)
-    pairs = _without_common(set(tables), inner_sockets(everything, known), known)
-    tables = {holder: with_outer_sockets(table, known, pairs) for holder, table in tables.items()}
-    found = [Survey(facts=facts, descriptors=tables[pid], reasons=_own_reasons(facts, tables, pairs))]
+    checks = [resource.check(set(tables)) for resource in RESOURCES]
+    for check in checks:
+        tables = check.classify(tables)
+    found = [Survey(facts=facts, descriptors=tables[pid], reasons=_own_reasons(facts, tables, checks))]
     for member in members:
         with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
-            reasons = _own_reasons(member, tables, pairs)
+            reasons = _own_reasons(member, tables, checks)
             found.append(Survey(facts=member, descriptors=tables[member.pid], reasons=reasons))
     reasons = [*found[0].reasons, *family_reasons(facts, members)]
     refused = next((one for one in found[1:] if one.reasons), None)
     if refused and not reasons:  # one member's are enough for one line
         reasons = [f"its child process {refused.facts.pid}: {reason}" for reason in refused.reasons]
-    reasons += shared_memory_reasons(tables) + limit_reasons({*tables, *zombies}, pid)
+    reasons += limit_reasons({*tables, *zombies}, pid)
     reasons += filter(None, [reserved_reason(tables)])
-    everybody = [facts, *members]
-    reasons += own_semaphores(everybody).reasons + own_queues(everybody).reasons
-    reasons += _shared_reasons(set(tables), everything, common) + _inner_session_reasons(found, everything)
-    reasons += name_reasons([entry for table in tables.values() for entry in table], known)
-    reasons += [reason for holder in (tables if known else ()) for reason in lost_name_reasons(holder)]
+    reasons += [reason for check in checks for reason in check.tree_reasons(found)]
     return Survey(
         facts=facts,
         descriptors=tables[pid],
@@ -125,7 +100,7 @@ def _relatives(pid: int) -> tuple[list[ProcessFacts], list[int]]:
     return living, ended
 
 
-def _own_reasons(facts: ProcessFacts, tables: dict[int, list[Descriptor]], pairs: set[int]) -> list[str]:
+def _own_reasons(facts: ProcessFacts, tables: Tables, checks: list[Check]) -> list[str]:
     if facts.state in "ZX":
         return [_HEADLESS]
     descriptors = tables[facts.pid]
@@ -135,16 +110,9 @@ def _own_reasons(facts: ProcessFacts, tables: dict[int, list[Descriptor]], pairs
         *_namespace_reasons(facts.pid),
         *_execution_reasons(facts.pid),
         *mapping_reasons(facts.pid, set(tables)),
-        *_session_reasons(facts, descriptors),
-        *_descriptor_reasons(facts, descriptors, pairs, set(tables)),
+        *(reason for check in checks for reason in check.process_reasons(facts, descriptors)),
+        *_descriptor_reasons(facts, descriptors, checks),
     ]
-
-
-def _without_common(family: set[int], pairs: set[int], known: dict[int, UnixSocket]) -> set[int]:
-    """`pairs` but for those of which others have an end, too: whoever is forked inherits them.  They stay at home."""
-    common = held_elsewhere(family, {f"socket:[{inode}]" for inode in pairs}) if pairs else set()
-    stays = {inode for inode in pairs if f"socket:[{inode}]" in common}
-    return pairs - stays - {known[inode].peer for inode in stays}
 
 
 def _class_reasons(facts: ProcessFacts) -> list[str]:
@@ -200,75 +168,18 @@ def _execution_reasons(pid: int) -> list[str]:
     return reasons
 
 
-def _session_reasons(facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
-    """The leader of a terminal's session gets one of its own at the other node, which can only be a pseudo terminal."""
-    leads = facts.sid == facts.pid and facts.tty_device != 0
-    consoles = [entry for entry in descriptors if entry.kind == "tty" and not entry.target.startswith("/dev/pts/")]
-    return ["leads the session of a console"] if leads and consoles else []
-
-
-def _inner_session_reasons(found: list[Survey], everything: list[Descriptor]) -> list[str]:
-    """A session on a terminal whose master the family has, as script(1) makes one, may be ended by a move."""
-    own = inner_terminals(everything)
-    leaders = [one for one in found if one.facts.sid == one.facts.pid and one.facts.tty_device]
-    return [
-        "holds the terminal of a session"
-        for one in leaders
-        for entry in one.descriptors
-        if entry.target in own and kernel_device(entry.special_device) == one.facts.tty_device
-    ]
-
-
-def _descriptor_reasons(
-    facts: ProcessFacts, descriptors: list[Descriptor], pairs: set[int], family: set[int]
-) -> list[str]:
-    """`pairs`: sockets whose other end the family holds as well.  A look at one that is being closed keeps it open."""
+def _descriptor_reasons(facts: ProcessFacts, descriptors: list[Descriptor], checks: list[Check]) -> list[str]:
     reasons = [reason] if (reason := spare_reason(facts.pid)) else []
-    known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # where its root is another, it sees only a part
-    pairs = pairs | (listening_sockets() if any(entry.kind == "socket" for entry in descriptors) else set())
+    known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # under another root it sees only a part
     for entry in descriptors:
-        if entry.kind != "socket" or entry.inode not in pairs:
-            reasons.extend(_one_descriptor(facts.pid, entry, family))
+        reasons += _one_descriptor(facts.pid, entry, checks)
         if entry.kind in _BY_PATH and entry.mount_id not in known_mounts and not entry.target.startswith("/memfd:"):
             reasons.append(f"descriptor {entry.fd} {NOT_MOUNTED}")
     return reasons
 
 
-def _shared_reasons(family: set[int], everything: list[Descriptor], common: set[str]) -> list[str]:
-    """What the family shares among itself cannot be shared with others as well.  `common`: pipes that they have."""
-    reasons: list[str] = []
-    memory = {entry.target: (entry.device, entry.inode) for entry in everything if entry.target.startswith("/memfd:")}
-    if memory and is_held_elsewhere(family, set(memory), set(memory.values())):
-        reasons.append("monkey")
-    own_terminals = inner_terminals(everything)
-    slaves = {identity(f"/proc/{min(family)}/root{path}") for path in own_terminals}
-    if slaves and is_held_elsewhere(family, own_terminals, slaves):
-        reasons.append("holds a terminal that others use")
-    terminals = {entry.key for entry in everything if entry.kind == "tty" and entry.target not in own_terminals}
-    if len(terminals) > 1:
-        reasons.append("more than one terminal")
-    inner = inner_pipes(everything)
-    if inner & common:
-        reasons.append("holds both ends of a pipe that others hold too")
-    fifos = [entry for entry in everything if entry.kind == "fifo" and entry.key in inner]
-    # Who reads by a description for both never reads an end, and so need not know who else has it for writing.
-    are_heard = all(entry.access != os.O_RDONLY and not entry.flags & os.O_DIRECT for entry in fifos)
-    have_names = not any(entry.target.endswith(" (deleted)") for entry in fifos)
-    is_shared = is_read_elsewhere if are_heard and have_names else is_held_elsewhere
-    if fifos and is_shared(family, {one.target for one in fifos}, {(one.device, one.inode) for one in fifos}):
-        reasons.append("holds both ends of a FIFO that others hold too")
-    return reasons
-
-
-def _one_descriptor(pid: int, entry: Descriptor, family: set[int]) -> list[str]:
-    if entry.kind == "socket":
-        return socket_reasons(pid, entry.fd)
-    if entry.kind == "unix":
-        return unix_reasons(pid, entry.fd)
-    if entry.kind in PIPES and entry.flags & os.O_PATH:  # CRIU takes it for a reading end, and fails to read it
-        return [f"descriptor {entry.fd} only names a pipe or FIFO (O_PATH)"]
-    if entry.kind == "device":
-        return ["direct_io"]
-    if entry.kind == "anon":
-        return anonymous_reasons(pid, entry.fd, entry.target, family)
-    return []
+def _one_descriptor(pid: int, entry: Descriptor, checks: list[Check]) -> list[str]:
+    for check in checks:
+        if (reasons := check.descriptor_reasons(pid, entry)) is not None:
+            return reasons
+    return ["direct_io"] if entry.kind == "device" else []

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from migrated.probe.fds_in_flight import IN_FLIGHT, in_flight_reason
 from migrated.probe.socket_state import BEGINS, CALLS
-from migrated.probe.status import ProcessVanished, stat_fields, state_of
+from migrated.probe.status import ProcessVanished, stat_fields
 from migrated.probe.tree import Survey
 from migrated.survey.check import survey
 from migrated.survey.root_access import denied_reasons, served_paths
@@ -25,7 +25,6 @@ _PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
 SETTLING_S = scaled(1.0)
 """How long a move waits for what may settle, or never does."""
 _CALL_LOOKS, _CALL_PAUSE_S = 20, 0.001
-_ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
 
 
 async def survey_patiently(pid: int) -> Survey:
@@ -88,13 +87,3 @@ def _has_ended(pid: int) -> bool:
         return fields[0] in "ZX" and int(fields[17]) <= 1  # else only its main thread has
     except (ProcessVanished, OSError):
         return True
-
-
-def until_asleep(pids: Iterable[int]) -> None:
-    """Block until these frozen processes show whether they are stopped, for a second at most.  One that a tracer has
-    just let go counts as frozen all along, but is shown as running until it has had the processor.
-    """
-    deadline = time.monotonic() + _ASLEEP_S
-    for pid in pids:
-        while state_of(pid) == "R" and time.monotonic() < deadline:
-            time.sleep(_ASLEEP_LOOK_S)

@@ -22,8 +22,7 @@ from migrated.probe.status import (
     stat_fields,
     syscalls_of_threads,
 )
-from migrated.resources.anonfd.check import acquired_kinds
-from migrated.resources.unix.classify import lost_name_reasons
+from migrated.registry.table import RESOURCES
 
 COMPARING_LOOKS = 10
 """So often a family is let go on for a moment because it `may_compare_files`: some always may."""
@@ -73,6 +72,7 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
     `own_session`: that of its head; None when it must go although those of other sessions lose their terminals,
     or a child its exit signal.
     """
+    checks = [resource.check(set(pids)) for resource in RESOURCES]
     for pid in pids:
         with contextlib.suppress(ProcessVanished):
             facts = read_facts(pid)
@@ -84,7 +84,7 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
                 return reason
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
                 return "holds the terminal of a session"
-            if reason := spare_reason(pid) or listed([*acquired_kinds(pid), *lost_name_reasons(pid)]):
+            if reason := spare_reason(pid) or listed([why for one in checks for why in one.acquired_reasons(pid)]):
                 return reason
             if own_session is not None and facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason

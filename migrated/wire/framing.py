@@ -1,33 +1,41 @@
-"""Messages between shims to frames, a length and a body, and back.  Pure."""
+"""Messages to frames and back.  A frame is a length of four bytes and one tagged MessagePack map.  Pure."""
 
 from __future__ import annotations
 
+import functools
+import operator
+from typing import Any
+
 import msgspec
+from msgspec.structs import asdict
 
 from migrated.core.msgpack_paths import decode, encode
-from migrated.wire.messages import AnyMessage, BadMessage
+from migrated.wire.messages import BadMessage, Message, Section, Sectioned
 
 FRAME_LIMIT_BYTES = 16 << 20
 """Longest frame between shims: the small CRIU images of a process with many mappings travel in one."""
 
 _LENGTH_BYTES = 4
-_decoder: msgspec.msgpack.Decoder[AnyMessage] = msgspec.msgpack.Decoder(AnyMessage)
 
 
-def pack(message: AnyMessage) -> bytes:
+def pack(message: Message) -> bytes:
     """One frame.  Raises BadMessage when it would be longer than FRAME_LIMIT_BYTES."""
-    body = encode(message)
+    body = encode(_flattened(message) if isinstance(message, Sectioned) else message)
     if len(body) > FRAME_LIMIT_BYTES:
         raise BadMessage(f"{type(message).__name__} of {len(body)} bytes is longer than {FRAME_LIMIT_BYTES}")
     return len(body).to_bytes(_LENGTH_BYTES, "big") + body
 
 
-def unpack(body: bytes | memoryview) -> AnyMessage:
-    """The message in a frame's body.  Raises BadMessage."""
+def unpack(body: bytes | memoryview) -> Message:
+    """The message in a frame's body, with all its sections validated.  Raises BadMessage."""
     try:
-        return decode(body, _decoder)
+        message = decode(body, _message_decoder())
+        if isinstance(message, Sectioned):
+            for section in sections_of(type(message)):
+                message.add(decode(body, _section_decoder(section)))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise BadMessage(str(error)) from None
+    return message
 
 
 def frame_length(head: bytes) -> int:
@@ -36,3 +44,30 @@ def frame_length(head: bytes) -> int:
     if length > FRAME_LIMIT_BYTES:
         raise BadMessage(f"{length} bytes were announced, {FRAME_LIMIT_BYTES} are allowed")
     return length
+
+
+def message_types() -> list[type[Message]]:
+    """All messages.  A shim has imported the table of resource kinds, and with it theirs, before it reads any."""
+    return [kind for kind in (*Message.__subclasses__(), *Sectioned.__subclasses__()) if kind is not Sectioned]
+
+
+def sections_of(carrier: type[Sectioned]) -> list[type[Section]]:
+    """The sections that this message can carry."""
+    return [section for section in Section.__subclasses__() if carrier in section.carriers]
+
+
+def _flattened(message: Sectioned) -> dict[str, Any]:
+    fields = {"t": message.__struct_config__.tag, **asdict(message)}
+    for section in message.sections.values():
+        fields |= asdict(section)
+    return fields
+
+
+@functools.cache
+def _message_decoder() -> msgspec.msgpack.Decoder[Message]:
+    return msgspec.msgpack.Decoder(functools.reduce(operator.or_, message_types()))
+
+
+@functools.cache
+def _section_decoder(section: type[Section]) -> msgspec.msgpack.Decoder[Section]:
+    return msgspec.msgpack.Decoder(section)

@@ -17,12 +17,9 @@ from typing import Any
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.mfs.protocol.sequence import Order
-from migrated.relay.input_messages import InputShown
-from migrated.resources.inet.messages import Frame
-from migrated.resources.tasks.messages import SignalSent
 from migrated.wire.framing import frame_length, pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
-from migrated.wire.messages import AnyMessage, BadMessage, Data, EndOfInput, Hello, LeaseAsked, LeaseGranted, Signal
+from migrated.wire.messages import BadMessage, Hello, LeaseAsked, LeaseGranted, Message
 from migrated.wire.tls_streams import notice_outages, tune
 from migrated.wire.write_barrier import BehindFiles
 from omprotocol.certificates import Identity, client_context, node_name, peer_node
@@ -36,8 +33,6 @@ _HEAD_BYTES = 4
 _FULL_BYTES = 1 << 20
 _ACKNOWLEDGED_BYTES = 256 << 10
 """An acknowledgement is sent after so many."""
-_WORDS = (Data, InputShown, EndOfInput, Frame, Signal, SignalSent)
-"""By which a program tells another something."""
 Recover = Callable[[], Coroutine[Any, Any, str]]
 """Runs while the link has no connection, and is cancelled when it has one.  A text is the reason to give up."""
 
@@ -100,8 +95,8 @@ class Link:
         self.hello = hello
         self._connection = connection
         self._behind = BehindFiles(order, self._write) if order is not None else None
-        self.before_words: Callable[[], Iterable[AnyMessage]] = tuple
-        """What is to go ahead of everything by which a program tells another something."""
+        self.updates: Callable[[], Iterable[Message]] = tuple
+        """Gives what must be sent ahead of every observable message."""
         self.bytes_sent = 0
         self.bytes_received = 0
         self.received = 0
@@ -140,7 +135,7 @@ class Link:
             self._recover = recover
             notice_outages(self._connection.writer.get_extra_info("socket"))
 
-    async def send(self, message: AnyMessage) -> None:
+    async def send(self, message: Message) -> None:
         """Send and wait for room; through an outage if the link survives them.  Raises LinkLost."""
         if self.is_closed:
             raise LinkLost("it is closed")
@@ -155,7 +150,7 @@ class Link:
                 raise LinkLost(str(error) or f"it took nothing for {SEND_TIMEOUT_S:g} s") from None
         await self._until(lambda: self.is_connected or not self.is_full)
 
-    def post(self, message: AnyMessage) -> None:
+    def post(self, message: Message) -> None:
         """Queue without waiting: for small messages sent from a callback.
 
         Into a closed link it goes unsent: what the other side said last may still be unread, and only `receive`
@@ -163,7 +158,7 @@ class Link:
         """
         if self.is_closed:
             return
-        for first in self.before_words() if isinstance(message, _WORDS) else ():
+        for first in self.updates() if message.is_observable else ():
             self.post(first)
         frame = pack(message)
         if self._behind is not None and not isinstance(message, LeaseAsked | LeaseGranted):
@@ -172,7 +167,7 @@ class Link:
             self._write(frame)
         self.bytes_sent += len(frame)
 
-    async def receive(self) -> AnyMessage:
+    async def receive(self) -> Message:
         """The next message.  Raises LinkLost at the end of the link, BadMessage on nonsense."""
         while True:
             body = await self._next_frame()
@@ -344,7 +339,7 @@ async def introduced(connection: Connection, home: int, expected: Hello) -> bool
         return False
 
 
-async def _first_message(connection: Connection) -> AnyMessage:
+async def _first_message(connection: Connection) -> Message:
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             return unpack(await connection.read())

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import msgspec
+from migrated.wire.messages import Message
 
 
-class Received(msgspec.Struct, tag="Received", tag_field="t"):
+class Received(Message, tag="Received"):
     """So many messages have arrived since the link began.  Hello, Received and Goodbye are not counted."""
 
     count: int
 
 
-class AckRequest(msgspec.Struct, tag="AckRequest", tag_field="t"):
+class AckRequest(Message, tag="AckRequest"):
     """Answer with Received."""
 
 
-class Goodbye(msgspec.Struct, tag="Goodbye", tag_field="t"):
+class Goodbye(Message, tag="Goodbye"):
     """The link ends on purpose: do not wait for another connection."""
-
-
-LinkMessage = Received | AckRequest | Goodbye

@@ -1,37 +1,26 @@
-"""What a home shim and a guest shim say to each other, as typed messages.
+"""The messages of the commit protocol between a home shim and a guest shim, and the base classes of all others.
 
-One tagged msgpack map in one length-prefixed frame (`omprotocol.frames`' layout).  The guest's node is trusted
-with its guest and with nothing else: every field that reaches the kernel at home is checked where it is used.
-Pure: bytes to structs and back.
+A resource kind defines its own messages and sections in its folder.  The host is trusted with its guest and nothing
+else: every field that reaches the kernel at home is checked where it is used.  Pure.
+
+A home shim of release 0.1.0 can meet a guest shim of this one.  So tags and field names never change, and a new field
+needs a default.
 """
 
 from __future__ import annotations
 
-from typing import Any
+import enum
+from typing import Any, ClassVar, TypeVar, cast
 
 import msgspec
 
-from migrated.core.addresses import Addresses
 from migrated.core.compatibility import FIRST_PROTOCOL
-from migrated.core.cpu_time import NO_TIME, Times, Used
-from migrated.core.devices import KnownDevices
-from migrated.linux.socket_options import Option
 from migrated.probe.sched_attributes import Attributes, Settings
-from migrated.probe.socket_state import OpenSocket
-from migrated.relay.fifo_messages import FifoMessage
-from migrated.relay.input_messages import InputAnswer, InputOffer
-from migrated.relay.packet_pipes import PacketPipe
-from migrated.relay.socket_messages import SocketMessage
-from migrated.relay.spec import RelaySpec
-from migrated.resources.inet.messages import NetworkMessage
-from migrated.resources.inet.socket_states import SocketState
-from migrated.resources.sysv.sem_undo import Undo
-from migrated.resources.tasks.exec_names import Named
-from migrated.resources.tasks.messages import SignalMessage
-from migrated.wire.channel_state import OwnMemory, OwnPipe, OwnSocket
-from migrated.wire.link_messages import LinkMessage
-from migrated.wire.recall_messages import RecallMessage
+from migrated.wire.relay_spec import RelaySpec
 from omprotocol.errors import MosixError
+
+BORN_AWAY = -1
+"""As the `pid` of a Signal: every process of the root's process group that was forked on the host."""
 
 
 class BadMessage(MosixError):
@@ -41,94 +30,142 @@ class BadMessage(MosixError):
         super().__init__("bad-message", f"The other shim sent an unreadable message: {why}.")
 
 
+class Delivery(enum.Enum):
+    """When the guest shim handles a message from home."""
+
+    ORDER = enum.auto()
+    """After all earlier orders are complete.  The handler may wait."""
+    STREAM = enum.auto()
+    """In sequence with the orders, but without a task switch if none is pending."""
+    PACKET = enum.auto()
+    """At once, unless a pending order `holds_packets`."""
+    URGENT = enum.auto()
+    """At once, even during an order, which may be waiting for this very message."""
+
+
 class Message(msgspec.Struct, tag_field="t"):
-    """Base of all messages.  A tag is part of the protocol: it stays when its class is renamed."""
+    """Base of all messages.  Every subclass with a tag is part of the protocol."""
+
+    is_effect: ClassVar[bool] = True
+    """Once home has handled it, the copy counts as having run, and the original may never be resumed."""
+    is_observable: ClassVar[bool] = False
+    """A program at the other end can see it, so pending updates such as file offsets are sent first."""
+    delivery: ClassVar[Delivery] = Delivery.ORDER
+    holds_packets: ClassVar[bool] = False
+    """Later network packets must not overtake it."""
+
+
+class Section(msgspec.Struct):
+    """The state of one resource kind inside the messages `carriers`.  Every field needs a default.
+
+    On the wire its fields stand beside the message's own, so their names must be unique within a carrier.
+    """
+
+    carriers: ClassVar[tuple[type[Sectioned], ...]]
+
+
+_Section = TypeVar("_Section", bound=Section)
+
+
+class Sectioned(Message, dict=True):
+    """A message to which resource kinds add their sections."""
+
+    @property
+    def sections(self) -> dict[type[Section], Section]:
+        """The sections that it has, by class."""
+        return cast("dict[type[Section], Section]", vars(self).setdefault("_sections", {}))
+
+    def section(self, kind: type[_Section]) -> _Section:
+        """Its section of this class; the defaults if the sender added none."""
+        return cast("_Section", self.sections.get(kind) or kind())
+
+    def add(self, section: Section) -> None:
+        """Send `section` with it."""
+        assert type(self) in section.carriers
+        self.sections[type(section)] = section
 
 
 class Hello(Message, tag="Hello"):
-    """First message of every connection: which migration, the secret of the offer, and the protocol agreed in it."""
+    """First message of every connection: the migration, the secret of the offer, and the protocol agreed in it."""
 
     migration_id: str
     token: str
     protocol: int = FIRST_PROTOCOL
 
 
-class TerminalState(msgspec.Struct):
-    """Modes and size of a terminal: `tcgetattr` as Python gives it, flattened, and rows, columns, pixels."""
+class Prepare(Sectioned, tag="Prepare"):
+    """Home: build a jail for this process while it is being dumped.
 
-    modes: list[int]
-    speeds: list[int]
-    characters: list[bytes]
-    size: list[int]
-
-
-class OwnTerminal(msgspec.Struct):
-    """A pseudo terminal that a family has for itself: its state, the group in its foreground (0 unknown), and what its
-    master and its slave have not read yet.
+    `jail`: the fields of a JailSpec that home decides; `members`: the descendants that have deputies; `attributes`: by
+    thread, the scheduling state that CRIU's images lack.
     """
 
-    state: TerminalState
-    foreground: int
-    output: bytes
-    input: bytes
+    jail: dict[str, Any]
+    relays: list[RelaySpec]
+    members: list[int] = []
+    attributes: dict[int, Attributes] = {}
 
 
 class Images(Message, tag="Images"):
-    """Images of the process, or parts of them, by name.  With the last of them: restore all up to the gate."""
+    """CRIU images, or parts of them, by file name.  After the last one the guest restores up to the barrier."""
 
     images: dict[str, bytes]
     are_complete: bool = True
 
 
-class Prepare(Message, tag="Prepare"):
-    """Make a jail for this process, while home dumps it.  `members`: descendants with deputies of their own;
-    `attributes`: by thread, what no image holds (see migrated.probe.sched_attributes); `undo`: by process, on semaphores;
-    `file_systems`: kinds by mount point; `devices`: None for a family that does not walk through directories;
-    `used`: CPU time by process, empty when that is not carried; `followed`: see common_offsets.
-    """
-
-    jail: dict[str, Any]
-    relays: list[RelaySpec]
-    tracked: dict[str, int]
-    followed: dict[int, tuple[int, int]] = {}
-    terminal: TerminalState | None = None
-    foreground: bool = False
-    has_tmpfiles: bool = False
-    members: list[int] = []
-    addresses: Addresses | None = None
-    attributes: dict[int, Attributes] = {}
-    undo: dict[int, Undo] = {}
-    packet_pipes: list[PacketPipe] = []
-    socket_states: list[SocketState] = []
-    file_systems: dict[str, str] = {}
-    devices: KnownDevices | None = None
-    used: dict[int, Used] = {}
+class AtGate(Message, tag="AtGate"):
+    """The guest: the copy is complete, and waits at the post-restore barrier without having run."""
 
 
 class Go(Message, tag="Go"):
-    """The journal has decided: let the body run, under leases of `lease_s` and held for `grace_s` after one."""
+    """Home has committed: run the copy, under leases of `lease_s`, and keep it for `grace_s` after one lapses."""
 
     epoch: int
     lease_s: float
     grace_s: float
 
 
+class Running(Message, tag="Running"):
+    """The guest: the copy runs."""
+
+
 class Refuse(Message, tag="Refuse"):
-    """The move is called off: kill the copy, it never ran."""
+    """Home: the move is called off.  Kill the copy, which never ran."""
 
 
 class Finish(Message, tag="Finish"):
-    """The body has another place now (or its original was killed): kill it without reporting its end."""
+    """Home: the process runs elsewhere now, or its deputy was killed.  Kill the body without reporting its exit."""
+
+
+class Failed(Message, tag="Failed"):
+    """The guest: the order failed, and the body is as it was before."""
+
+    why: str
+
+
+class LeaseAsked(Message, tag="LeaseAsked"):
+    """The guest asks for a lease, and home answers with the same number.  Number 0 is a heartbeat, with no answer."""
+
+    is_effect = False
+    number: int
+
+
+class LeaseGranted(Message, tag="LeaseGranted"):
+    """Home: this epoch may go on.  `changes`: what renice, taskset or prlimit have set on the deputies, by PID."""
+
+    delivery = Delivery.URGENT
+    number: int
+    changes: dict[int, Settings] = {}
 
 
 class Signal(Message, tag="Signal"):
-    """A signal that reached the original at home; `info` is the kernel's 128-byte siginfo.
+    """Home: a signal has reached a deputy.  `info` is the kernel's 128-byte siginfo.
 
-    `pid`: the descendant whose original it reached, 0 for the process itself.  `group`: it is for the whole process
-    group; when a key of the terminal sent it, for all of the foreground.  `turn`, of a SIGCONT: how often home has let
-    the process itself go on here.
+    `pid`: the descendant that it is for, 0 for the root.  `group`: it is for the whole process group or, if a terminal
+    key sent it, for the foreground group.  `turn`: of a SIGCONT, how many home has sent to the root at this host.
     """
 
+    is_observable = True
     signo: int
     info: bytes
     pid: int = 0
@@ -137,128 +174,55 @@ class Signal(Message, tag="Signal"):
 
 
 class Orphaned(Message, tag="Orphaned"):
-    """The parent of the original has died: the body gets another one, too."""
+    """Home: the deputy's parent has died, so the body is reparented too."""
 
 
-class Data(Message, tag="Data"):
-    """Bytes of a relay, either way."""
+class ChildBorn(Message, tag="ChildBorn"):
+    """The guest, once: the tree has forked a process that has no deputy."""
 
-    relay: int
-    data: bytes
-
-
-class Taken(Message, tag="Taken"):
-    """So many bytes of a relay were written to their destination: the sender may read on.
-
-    A negative count: so many of another sender's are still to be written before its own.
-    """
-
-    relay: int
-    count: int
+    is_effect = False
 
 
-class OffsetMoved(Message, tag="OffsetMoved"):
-    """The file that was descriptor `fd` at departure has this offset here; `as_told`: since the other side said so."""
+class BodyEnded(Sectioned, tag="BodyEnded"):
+    """The guest: the root has ended.  `how` is exit, signal or core; `offsets`: the last of its tracked files.
 
-    fd: int
-    offset: int
-    as_told: bool = False
-
-
-class EndOfInput(Message, tag="EndOfInput"):
-    """The source of a relay is at its end."""
-
-    relay: int
-
-
-class Broken(Message, tag="Broken"):
-    """The destination of a relay has no reader any more."""
-
-    relay: int
-
-
-class TerminalSet(Message, tag="TerminalSet"):
-    """The home terminal changed: its size, its modes, or whether the body's group is in the foreground."""
-
-    size: list[int] | None = None
-    modes: TerminalState | None = None
-    foreground: bool | None = None
-
-
-class ModesChanged(Message, tag="ModesChanged"):
-    """The body changed the modes of its terminal."""
-
-    terminal: TerminalState
-
-
-class LeaseAsked(Message, tag="LeaseAsked"):
-    """The guest shim asks to go on; home answers with the same number.  Number 0 is a sign of life, unanswered."""
-
-    number: int
-
-
-class LeaseGranted(Message, tag="LeaseGranted"):
-    """Home still wants this epoch to run; `changes`: what somebody at home has set anew, by PID."""
-
-    number: int
-    changes: dict[int, Settings] = {}
-
-
-class AtGate(Message, tag="AtGate"):
-    """The copy is complete and has not executed one instruction."""
-
-
-class Running(Message, tag="Running"):
-    """The copy runs."""
-
-
-class Failed(Message, tag="Failed"):
-    """What was asked for could not be done; the body is as it was before."""
-
-    why: str
-
-
-class BodyEnded(Message, tag="BodyEnded"):
-    """The body's life is over: `how` is exit, signal or core.  Offsets of its files by descriptor key.
-
-    `orphans`: descendants that live on at the guest's node, whose relays and files stay until the last has ended.
-    `used`: CPU time of its whole life, with that of its children.
+    `orphans`: how many descendants live on.  Relays and files are served until the last of them has ended.
     """
 
     how: str
     status: int
     offsets: dict[str, int]
     orphans: int = 0
-    used: Times = NO_TIME
 
 
 class MemberGone(Message, tag="MemberGone"):
-    """A descendant with a deputy of its own has ended and was waited for by its parent."""
+    """The guest: a descendant that has a deputy has ended, and its parent has waited for it."""
 
     pid: int
 
 
 class MemberStopped(Message, tag="MemberStopped"):
-    """A descendant with a deputy of its own was stopped, or goes on."""
+    """The guest: a descendant that has a deputy was stopped or continued."""
 
     pid: int
     stopped: bool
 
 
 class BodyStopped(Message, tag="BodyStopped"):
-    """The body was stopped by this signal, after the SIGCONT of this `turn`."""
+    """The guest: the root was stopped by this signal, after the SIGCONT of this `turn`."""
 
     signo: int
     turn: int = 0
 
 
 class BodyContinued(Message, tag="BodyContinued"):
-    """The body goes on."""
+    """The guest: the root was continued."""
 
 
 class Usage(Message, tag="Usage"):
-    """Use on the host: seconds of CPU, resident bytes, seconds of waiting for a CPU; the first two of each member."""
+    """The guest: the root's CPU seconds, resident bytes and run queue delay, and the first two of each descendant."""
 
+    is_effect = False
     cpu_s: float
     rss_bytes: int
     run_delay_s: float = 0.0
@@ -266,50 +230,32 @@ class Usage(Message, tag="Usage"):
 
 
 class Capture(Message, tag="Capture"):
-    """Stop the body and send all of it home, for refilling the original in place."""
+    """Home: stop the tree and send its state, for a restore in place."""
 
 
-class Captured(Message, tag="Captured"):
-    """The body's state (the deputy room's own encoding), unread input by relay, offsets by descriptor, and what
-    the body's descriptors show for each relay.  `members`: the states of its living descendants; `zombies`: PID and
-    wait status of those that have ended and were not waited for; `filled_pipes`: links of pipes that hold bytes;
-    `terminals`: their own, by path; `foreground`: the group in that of the relayed terminal, 0 unknown; `sockets`: the
-    TCP and UDP sockets that hold no bytes, by link;
-    `system_v`: whether the originals might lack System V objects; `processors`: how many the node has;
-    `datagrams`: those that were not read, as frames; `calls`: how many TCP connections wait for it to accept them;
-    `devices`, `used`: as for Prepare; `own_pipes`, `own_sockets`, `own_memory`: what they have for themselves;
-    `options`: of all their sockets, by link.
+class Captured(Sectioned, tag="Captured"):
+    """The guest: the encoded BodyState of the root, and in `members` those of its living descendants.
+
+    `unread`: by relay, the input that the tree has not read; `links`: by relay, what /proc/PID/fd shows for it;
+    `offsets`: by descriptor of the root; `zombies`: PID -> wait status; `processors`: how many the host has.
     """
 
     state: bytes
     unread: dict[int, bytes]
     offsets: dict[str, int]
     links: dict[int, str]
-    members: list[bytes] = msgspec.field(default_factory=list)
-    zombies: dict[int, int] = msgspec.field(default_factory=dict)
-    attributes: dict[int, Attributes] = msgspec.field(default_factory=dict)
+    members: list[bytes] = []
+    zombies: dict[int, int] = {}
+    attributes: dict[int, Attributes] = {}
     processors: int = 1
-    terminals: dict[str, OwnTerminal] = msgspec.field(default_factory=dict)
-    foreground: int = 0
-    filled_pipes: list[str] = msgspec.field(default_factory=list)
-    sockets: dict[str, OpenSocket] = msgspec.field(default_factory=dict)
-    system_v: bool = False
-    datagrams: list[bytes] = msgspec.field(default_factory=list)
-    calls: int = 0
-    devices: KnownDevices | None = None
-    used: dict[int, Used] = {}
-    own_pipes: list[OwnPipe] = msgspec.field(default_factory=list)
-    own_sockets: list[OwnSocket] = msgspec.field(default_factory=list)
-    own_memory: list[OwnMemory] = msgspec.field(default_factory=list)
-    options: dict[str, list[Option]] = msgspec.field(default_factory=dict)
 
 
 class WantPages(Message, tag="WantPages"):
-    """The captured body's memory, please."""
+    """Home: send the memory of the captured tree."""
 
 
 class Pages(Message, tag="Pages"):
-    """Part of the memory of the body, or of its descendant `pid`."""
+    """The guest: part of the memory of the root, or of its descendant `pid`."""
 
     address: int
     data: bytes
@@ -317,19 +263,11 @@ class Pages(Message, tag="Pages"):
 
 
 class PagesEnd(Message, tag="PagesEnd"):
-    """All of the memory was sent."""
-
-
-class Resume(Message, tag="Resume"):
-    """Coming home (or going on) failed: let the body run on where it is."""
-
-
-class Resumed(Message, tag="Resumed"):
-    """The body runs on; whatever was answered to orders before that one has been sent."""
+    """The guest: all of the memory was sent."""
 
 
 class SendOn(Message, tag="SendOn"):
-    """Freeze and dump the body, its pages to the named place, its images in the answer."""
+    """Home: freeze and dump the tree.  Send its pages to this port of the next host, and its images to home."""
 
     address: str
     port: int
@@ -338,69 +276,26 @@ class SendOn(Message, tag="SendOn"):
     token: str
 
 
-class Dumped(Message, tag="Dumped"):
-    """The body is dumped and frozen, and its Images were sent.  `keys`: CRIU's names of the relays there; `offsets`: of
-    every open descriptor; `personality`: see personality(2); `datagrams`: as for Captured; `inside`: as in Addresses;
-    `devices`, `used`: as for Prepare.
+class Dumped(Sectioned, tag="Dumped"):
+    """The guest: the tree is dumped and frozen, and its Images were sent.
+
+    `keys`: by relay, its name in the images; `unread`, `offsets`: as in Captured; `personality`: see personality(2).
     """
 
     keys: dict[int, str]
     unread: dict[int, bytes]
     offsets: dict[str, int]
     personality: int = 0
-    attributes: dict[int, Attributes] = msgspec.field(default_factory=dict)
-    undo: dict[int, Undo] = msgspec.field(default_factory=dict)
-    packet_pipes: list[PacketPipe] = msgspec.field(default_factory=list)
-    socket_states: list[SocketState] = msgspec.field(default_factory=list)
-    datagrams: list[bytes] = msgspec.field(default_factory=list)
-    inside: list[tuple[bytes, int, bytes, int]] = msgspec.field(default_factory=list)
-    devices: KnownDevices | None = None
-    used: dict[int, Used] = {}
+    attributes: dict[int, Attributes] = {}
 
 
-AnyMessage = (
-    Hello
-    | Images
-    | Prepare
-    | Go
-    | Refuse
-    | Finish
-    | Signal
-    | Orphaned
-    | Data
-    | Taken
-    | InputOffer
-    | InputAnswer
-    | OffsetMoved
-    | EndOfInput
-    | Broken
-    | LinkMessage
-    | SocketMessage
-    | NetworkMessage
-    | FifoMessage
-    | SignalMessage
-    | RecallMessage
-    | TerminalSet
-    | ModesChanged
-    | LeaseAsked
-    | LeaseGranted
-    | AtGate
-    | Running
-    | Failed
-    | BodyEnded
-    | MemberGone
-    | MemberStopped
-    | BodyStopped
-    | BodyContinued
-    | Usage
-    | Named
-    | Capture
-    | Captured
-    | WantPages
-    | Pages
-    | PagesEnd
-    | Resume
-    | Resumed
-    | SendOn
-    | Dumped
-)
+class Resume(Message, tag="Resume"):
+    """Home: the move back or onward has failed.  Let the body run on where it is."""
+
+    holds_packets = True  # the network of a stopped body drops them
+
+
+class Resumed(Message, tag="Resumed"):
+    """The guest: the body runs again, and all answers to earlier orders have been sent."""
+
+    is_effect = False

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from migrated.core.recall import Cause
+from migrated.wire.messages import Message
 
 
-class RecallWanted(msgspec.Struct, frozen=True, tag="RecallWanted", tag_field="t"):
+class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[misc]  # msgspec allows that
     """The guest: thread `tid` of process `pid`, both as home counts, waits in a call that may not be right away.
 
     `name`: of the file or command, for people only.  `inode`, `is_writable`: of a shared mapping.  With Cause.MAPPED
     the process has arrived with that mapping, and nobody waits.
     """
 
+    is_effect = False
     cause: Cause
     pid: int
     tid: int = 0
@@ -22,11 +22,8 @@ class RecallWanted(msgspec.Struct, frozen=True, tag="RecallWanted", tag_field="t
     is_writable: bool = False
 
 
-class RecallDeclined(msgspec.Struct, tag="RecallDeclined", tag_field="t"):
+class RecallDeclined(Message, tag="RecallDeclined"):
     """Home: the process stays where it is.  Its call fails with `error`, or runs if that is 0."""
 
     wanted: RecallWanted
     error: int
-
-
-RecallMessage = RecallWanted | RecallDeclined

@@ -7,7 +7,7 @@ from subprocess import TimeoutExpired
 
 import pytest
 
-from migrated.resources.files.guest import CLOSING_PATIENCE_S
+from migrated.guest.root import CLOSING_PATIENCE_S
 from omlab.cluster import Cluster
 from omlab.process import PIPE
 from tests.support.fault_lab import FaultLab, Program, held

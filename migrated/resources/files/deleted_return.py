@@ -21,7 +21,7 @@ from migrated.probe.maps import Mapping
 from migrated.ptrace.fd_state import FLAGS_OF_A_NAME
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.memfd import PREFIX, made_memory
-from migrated.wire.channel_state import OwnMemory
+from migrated.resources.files.messages import OwnMemory
 
 
 class NamelessFiles:

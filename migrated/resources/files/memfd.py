@@ -12,7 +12,7 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.linux.sparse_file import data_in
 from migrated.probe.maps import SHARED_ANONYMOUS
 from migrated.ptrace.process_state import BodyState
-from migrated.wire.channel_state import OwnMemory
+from migrated.resources.files.messages import OwnMemory
 
 PREFIX = "/memfd:"
 

@@ -10,7 +10,7 @@ import stat
 from collections.abc import Iterable
 from pathlib import Path
 
-from migrated.probe.maps import maps_lines
+from migrated.probe.file_users import shared_for_writing
 
 
 def write_back(pids: Iterable[int]) -> None:
@@ -25,15 +25,6 @@ def write_back(pids: Iterable[int]) -> None:
             if stat.S_ISREG(file.st_mode) and (file.st_dev, file.st_ino) not in done:
                 done.add((file.st_dev, file.st_ino))
                 _flush(path)
-
-
-def shared_for_writing(pid: int) -> Iterable[Path]:
-    """Links in /proc to what the process has mapped shared and may write to.  Raises OSError."""
-    for line in maps_lines(pid):
-        if line.is_shared and line.inode != "0":
-            path = Path(f"/proc/{pid}/map_files/{line.map_file}")
-            if path.lstat().st_mode & stat.S_IWUSR:  # how the file was opened: other mappings cannot change it
-                yield path
 
 
 def _flush(path: Path) -> None:

@@ -19,7 +19,7 @@ from migrated.linux.procfs import file_position
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.ptrace.fd_state import is_same_open_file
-from migrated.wire.messages import OffsetMoved
+from migrated.resources.files.messages import OffsetMoved
 
 _FOLLOWED_MAX = 16
 """Each costs some 15 microseconds for every word between the nodes."""

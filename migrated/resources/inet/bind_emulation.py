@@ -19,7 +19,7 @@ from migrated.linux.seccomp_notify import HeardCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.socket_state import copy_socket
 from migrated.relay.pending_syscalls import OpenAnswers
-from migrated.resources.inet.guest import GuestNetwork
+from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.user_sockets import BIND_ADDRESS_NO_PORT, SHARING
 from omprotocol.errors import MosixError
 

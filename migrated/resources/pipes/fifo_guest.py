@@ -19,12 +19,10 @@ from migrated.linux.seccomp_notify import HeardCall, answer
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.thread_activity import Activity
 from migrated.relay.ends import Post, Sink, hung_up
-from migrated.relay.fifo_messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.packet_ends import PacketSource
 from migrated.relay.pending_syscalls import OpenAnswers
 from migrated.relay.reopen import size_of
-from migrated.relay.spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.resources.pipes.fifo_open_waiters import (
     FifoOpening,
     HeldFifo,
@@ -33,6 +31,8 @@ from migrated.resources.pipes.fifo_open_waiters import (
     opening_in,
     opening_of,
 )
+from migrated.resources.pipes.messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
+from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
 

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 
 from migrated.deputy.create import Hollow
 from migrated.deputy.remote_calls import close_descriptors
-from migrated.home.relays import HomeRelays
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import unread_bytes
 from migrated.probe.fds import Descriptor, read_descriptors
@@ -24,13 +23,16 @@ from migrated.probe.other_holders import identity, is_read_elsewhere
 from migrated.probe.status import ProcessVanished
 from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post
-from migrated.relay.fifo_messages import FifoFound, FifoLeft, FifoMessage, FifoReady, FifoTaken, FifoWanted, PipeResized
 from migrated.relay.home_end import HomeRelay
+from migrated.relay.home_table import HomeRelays
+from migrated.relay.messages import Broken, PipeResized
+from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import is_written_to
 from migrated.relay.reopen import own_description, resize
 from migrated.resources.pipes.fifo_open_waiters import held_fifos
 from migrated.resources.pipes.fifo_substitutes import PrivateFifos
-from migrated.wire.messages import Broken
+from migrated.resources.pipes.messages import FifoFound, FifoLeft, FifoReady, FifoTaken, FifoWanted
+from migrated.wire.messages import Message
 
 WAITING_MAX = 1000
 _LOOK_S = 0.1
@@ -96,7 +98,7 @@ class HomeFifos:
             else:
                 os.close(end.fd)
 
-    def handle(self, message: FifoMessage | Broken) -> None:
+    def handle(self, message: Message) -> None:
         """Take a word of the guest; Broken before the relays do."""
         match message:
             case FifoWanted(relay=number) if number in self._waiting or len(self._waiting) < WAITING_MAX:
@@ -215,7 +217,19 @@ class HomeFifos:
             self._relays.relays.append(relay := _relay(number, end))
             if end.is_read:
                 self._close_in_deputies(os.fstat(end.fd))
-        self._relays.carry_fifo(relay)
+        self._attach(relay)
+
+    def _attach(self, relay: HomeRelay) -> None:
+        """Relay a FIFO whose other end has been opened, for the first time or again."""
+        table = self._relays
+        if relay.outward:
+            relay.sink = PacketSink(relay.number, own_description(relay.fd, os.O_WRONLY), table.post)
+            return
+        if relay.source is not None:
+            relay.source.close()
+        relay.source = relay.pipe_source(table.post, table.call_home)
+        if not table.is_paused:
+            relay.source.resume()
 
     def _close_in_deputies(self, fifo: os.stat_result) -> None:
         """They still have both ends of a FIFO that went along, and it would never be at its end."""

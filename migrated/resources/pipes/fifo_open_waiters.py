@@ -10,20 +10,16 @@ import ctypes
 import errno
 import os
 import stat
-import struct
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from migrated.linux.cached_stat import quiet_stat
-from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import OPEN, OPENAT
 from migrated.probe.fds import open_flags
 from migrated.probe.status import syscalls_of_threads
+from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
 
-AT_FDCWD = -100
 _PATH_BYTES = 4096
-_SYS_OPENAT2 = 437
-_RESOLVE_IN_ROOT = 0x10
 
 
 class FifoOpening(NamedTuple):
@@ -130,24 +126,3 @@ def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -
         return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), status.st_ino, access, fd)
     os.close(fd)
     return None
-
-
-def open_as_seen_by(pid: int, directory: int, path: str) -> int:
-    """An O_PATH descriptor for what these arguments of the process's openat(2) lead to.  Raises OSError."""
-    if not path.startswith("/"):
-        start = "cwd" if directory == AT_FDCWD else f"fd/{directory}"
-        path = f"{os.readlink(f'/proc/{pid}/{start}')}/{path}"
-    root = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        return _open_below(root, path)
-    finally:
-        os.close(root)
-
-
-def _open_below(root: int, path: str) -> int:
-    """Names what the path leads to for somebody whose root is `root`.  Raises OSError."""
-    how = struct.pack("=QQQ", os.O_PATH | os.O_CLOEXEC, 0, _RESOLVE_IN_ROOT)
-    fd = libc.syscall(_SYS_OPENAT2, root, os.fsencode(path), how, len(how))
-    if fd < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
-    return int(fd)

@@ -10,21 +10,27 @@ Others may open a FIFO at any time and write there.  So what has gone along is t
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import sys
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 
 from migrated.images.fifo import copied_bytes
+from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.tree import Survey
 from migrated.ptrace.process_state import OpenFile
+from migrated.relay.packet_pipes import packets_in
 from migrated.relay.reopen import resize
+from migrated.resources.pipes.messages import OwnPipe
 
 End = tuple[str, int]
 """Key of a pipe, and the access mode of a descriptor for it."""
 _CHUNK_BYTES = 65536
+_PIPE = "pipe:["
+_STATUS = os.O_NONBLOCK | os.O_DIRECT
 
 
 def filled_pipes(pid: int, files: Iterable[OpenFile]) -> set[str]:
@@ -95,3 +101,61 @@ def _waiting_bytes(path: str) -> int:
         return unread_bytes(descriptor)
     finally:
         os.close(descriptor)
+
+
+def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[OwnPipe]:
+    """The pipes without a name of a stopped family, whose `files` are told by PID, but for `others`."""
+    ends: dict[str, list[tuple[int, OpenFile]]] = {}
+    for pid, entries in files.items():
+        for file in entries:
+            if file.link.startswith(_PIPE) and file.link not in others:
+                ends.setdefault(file.link, []).append((pid, file))
+    found = []
+    for link, holders in ends.items():
+        if any(file.flags & os.O_ASYNC for _, file in holders):
+            continue  # whom it signals would be lost
+        pid, file = holders[0]
+        with contextlib.suppress(OSError):
+            size_bytes, parts = packets_in(f"/proc/{pid}/fd/{file.fd}")
+            found.append(OwnPipe(link, size_bytes, any(one.flags & os.O_DIRECT for _, one in holders), parts))
+    return found
+
+
+class RecreatedPipes:
+    """New pipes with the contents of these, created in the name of `user`.  Close them once the tree has them."""
+
+    def __init__(self, pipes: Iterable[OwnPipe], user: Credentials) -> None:
+        self._held = contextlib.ExitStack()
+        self._pipes: dict[str, int] = {}
+        self._ends: dict[tuple[str, int], int] = {}
+        for pipe in pipes:
+            with contextlib.suppress(OSError):
+                self._pipes[pipe.link] = self._made_pipe(pipe, user)
+
+    def end_of(self, file: OpenFile) -> int | None:
+        """Our descriptor for what the body has as `file`; None if no such pipe was created."""
+        if file.link not in self._pipes:
+            return None
+        key = file.link, file.flags & (os.O_ACCMODE | _STATUS)
+        if key not in self._ends:
+            again = f"/proc/self/fd/{self._pipes[file.link]}"
+            self._ends[key] = end = os.open(again, file.flags & os.O_ACCMODE | os.O_CLOEXEC)
+            self._held.callback(os.close, end)
+            fcntl.fcntl(end, fcntl.F_SETFL, file.flags & _STATUS)
+        return self._ends[key]
+
+    def close(self) -> None:
+        """Drop our own descriptors."""
+        self._held.close()
+
+    def _made_pipe(self, pipe: OwnPipe, user: Credentials) -> int:
+        with acting_as(user):  # who may open it again by its name in /proc
+            reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK | (os.O_DIRECT if pipe.has_packets else 0))
+        self._held.callback(os.close, reader)
+        self._held.callback(os.close, writer)
+        if fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ) != pipe.size_bytes:
+            fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, pipe.size_bytes)
+        for part in pipe.parts:
+            if os.write(writer, part) != len(part):
+                raise BlockingIOError(f"{pipe.link} does not take what was in it")
+        return reader

@@ -12,9 +12,10 @@ import os
 from migrated.linux.queues import unread_bytes
 from migrated.relay.ends import Sink, Source, hung_up, reading_end
 from migrated.relay.home_end import HomeRelay
+from migrated.relay.messages import Broken, Data, EndOfInput, Taken
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.reopen import resize, size_of
-from migrated.wire.messages import AnyMessage, Broken, Data, EndOfInput, Taken
+from migrated.wire.messages import Message
 
 
 class Feed:
@@ -53,7 +54,7 @@ class Feed:
         self._source.close()
         self._sink.close()
 
-    def _take(self, message: AnyMessage) -> None:
+    def _take(self, message: Message) -> None:
         match message:
             case Data(data=data):
                 self._sink.data(data)

@@ -11,7 +11,7 @@ import termios
 from collections.abc import Callable, Collection
 
 from migrated.relay.ends import WINDOW_BYTES, Post, hung_up
-from migrated.relay.input_messages import InputAnswer, KeysFlushed, KeysLeft
+from migrated.relay.messages import InputAnswer, KeysFlushed, KeysLeft
 from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.termios import type_in_front
 from migrated.resources.tty.other_readers import has_pager

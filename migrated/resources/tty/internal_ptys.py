@@ -17,7 +17,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.termios import peer_of, push_input, read_state, take_input, write_modes, write_size
-from migrated.wire.messages import OwnTerminal
+from migrated.resources.tty.messages import OwnTerminal
 
 MASTERS = ("/dev/ptmx", "/dev/pts/ptmx")
 _TIOCPKT, _TIOCGPKT = 0x5420, 0x80045438

@@ -19,9 +19,8 @@ from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.seccomp_notify import HeardCall, answer
 from migrated.mfs.server.socket_files import FOR_DATAGRAMS
 from migrated.probe.maps import read_status
-from migrated.probe.socket_state import copy_socket
 from migrated.probe.status import read_facts
-from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.relay.pending_syscalls import OpenAnswers, socket_of_call
 from migrated.resources.unix.datagram_guest import GuestDatagrams
 from omprotocol.errors import MosixError
 
@@ -36,14 +35,16 @@ class ToldBindings(OpenAnswers):
         super().__init__()
         self.is_at_home = False
 
-    def take(self, listener: int, call: HeardCall, family: Collection[int], datagrams: GuestDatagrams | None) -> None:
-        """See that a heard bind(2) is answered.  Raises ProcessGone."""
-        pid = int(read_status(call.tid)["Tgid"])
-        sock = _socket_of(pid, call) if pid in family else None  # else it is CRIU, which restores it
-        if datagrams is None or sock is None:
-            answer(listener, call, None)
-            return
+    def take(self, listener: int, call: HeardCall, pids: Collection[int], datagrams: GuestDatagrams) -> bool:
+        """Carry out a bind(2) of a unix datagram socket; False for any other.  Raises ProcessGone."""
+        if (found := socket_of_call(call, pids)) is None:
+            return False
+        pid, sock = found
+        if sock.family != socket.AF_UNIX or sock.type != socket.SOCK_DGRAM:
+            sock.close()
+            return False
         self._begin(listener, lambda own: self._bind(own, call, pid, sock, datagrams), "bind")
+        return True
 
     async def _bind(
         self, listener: int, call: HeardCall, pid: int, sock: socket.socket, datagrams: GuestDatagrams
@@ -68,18 +69,6 @@ class ToldBindings(OpenAnswers):
         finally:
             thread.shutdown(wait=False)
             answer(listener, call, error)
-
-
-def _socket_of(pid: int, call: HeardCall) -> socket.socket | None:
-    """A copy of the socket that is to get a name, if it is one for datagrams."""
-    try:
-        sock = copy_socket(pid, call.integer(0))
-    except OSError:
-        return None
-    if sock.family == socket.AF_UNIX and sock.type == socket.SOCK_DGRAM:
-        return sock
-    sock.close()
-    return None
 
 
 def _name(call: HeardCall) -> bytes:

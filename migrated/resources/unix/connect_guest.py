@@ -21,11 +21,12 @@ from migrated.probe.fds import read_descriptors
 from migrated.relay.datagram_ends import AddressedSource
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
+from migrated.relay.messages import Closed
 from migrated.relay.socket_ends import refuse_descriptors, room_to_send
-from migrated.relay.socket_messages import Called, CalledByName, Closed, Door, DoorMade, Found
 from migrated.relay.socket_pairs import JailSockets
-from migrated.relay.spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.resources.unix.local_connection import OuterSocket
+from migrated.resources.unix.messages import Called, CalledByName, Door, DoorMade, Found
+from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 
 _BACKLOG = 128
 _NAMES_MAX = 256

@@ -13,13 +13,14 @@ import errno
 import os
 import socket
 
-from migrated.home.relays import HomeRelays
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
 from migrated.mfs.server.socket_files import ANSWER, BOUND, RENAMED, REQUEST
 from migrated.relay.ends import Post
-from migrated.relay.socket_messages import Answered, Called, Claim, Claimed, Door, DoorMade, Listens, Renamed
-from migrated.wire.messages import Broken, EndOfInput
+from migrated.relay.home_table import HomeRelays
+from migrated.relay.messages import Broken, EndOfInput
+from migrated.resources.unix.home_sockets import HomeSockets
+from migrated.resources.unix.messages import Answered, Called, Claim, Claimed, Door, DoorMade, Listens, Renamed
 from omprotocol.timeouts import scaled
 
 DOORS_MAX = 1000
@@ -44,8 +45,8 @@ class HomeDoors:
         self._is_awaited = self._is_open = False
         self._claimed: dict[bytes, socket.socket] = {}
         self._early: list[Called | Listens | Claim] = []
-        self._relays = HomeRelays()
         self._user = Credentials(0, 0)
+        self._sockets = HomeSockets(HomeRelays(), (0, 0, 0))
         self._loop = asyncio.get_running_loop()
         if channel is not None:
             channel.setblocking(False)
@@ -55,9 +56,9 @@ class HomeDoors:
         """The body is about to run.  Whoever has found a socket before that only restores it, and needs no door."""
         self._is_awaited = True
 
-    def open(self, relays: HomeRelays, user: Credentials) -> None:
+    def open(self, sockets: HomeSockets, user: Credentials) -> None:
         """The body runs: ask for doors, and connect whom it calls."""
-        self._relays, self._user = relays, user
+        self._sockets, self._user = sockets, user
         if not self._is_open:
             self._is_open = True
             for number in self._waiting:
@@ -145,7 +146,7 @@ class HomeDoors:
             sock = self._claimed.pop(message.name, None) or self._named(message.name, message.type)
         if sock.type != socket.SOCK_DGRAM:
             sock.listen(message.backlog)
-        self._relays.add(message.relay, sock, (message.directory, message.name))
+        self._sockets.add(message.relay, sock, (message.directory, message.name))
 
     def _claim(self, name: bytes) -> None:
         error = 0
@@ -183,7 +184,7 @@ class HomeDoors:
         kind = self._kinds[message.door]
         try:
             with acting_as(self._user):
-                if self._relays.connect(relay, f"/proc/self/fd/{file}"):
+                if self._sockets.connect(relay, f"/proc/self/fd/{file}"):
                     return
                 sock = socket.socket(socket.AF_UNIX, kind | socket.SOCK_NONBLOCK)
                 try:
@@ -199,5 +200,5 @@ class HomeDoors:
             self._post(EndOfInput(relay=relay))
             self._post(Broken(relay=relay))
         else:
-            self._relays.add(relay, sock, address=os.dup(file) if message.with_sender else b"")
+            self._sockets.add(relay, sock, address=os.dup(file) if message.with_sender else b"")
             self._post(Answered(relay=relay))

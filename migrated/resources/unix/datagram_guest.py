@@ -22,12 +22,13 @@ from migrated.probe.unix_diag import OPEN_FILE
 from migrated.relay.datagram_ends import AddressedSink, address_of
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
+from migrated.relay.messages import Closed
 from migrated.relay.socket_ends import room_to_send
-from migrated.relay.socket_messages import Claim, Closed, Listens
 from migrated.relay.socket_pairs import JailSockets
-from migrated.relay.spec import FIRST_NEW, LAST_NEW, RelaySpec
 from migrated.resources.unix.connect_guest import GuestDoors
+from migrated.resources.unix.messages import Claim, Listens
 from migrated.resources.unix.unreachable_names import HiddenNames
+from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.timeouts import scaled
 
 _SENDERS_MAX = 64

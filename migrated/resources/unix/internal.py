@@ -1,4 +1,4 @@
-"""Pipes and unix sockets that a family has with itself, on their way home: made anew there, with all that lies in them.
+"""Unix sockets that a tree has for itself, on their way home: created again there, with their unread data.
 
 Looking changes nothing: the family may have to go on where it is.  What cannot be made again is left out, and the
 family then comes home behind its deputies.  Source: unix(7); unix_stream_read_generic and unix_release_sock.
@@ -7,7 +7,6 @@ family then comes home behind its deputies.  Source: unix(7); unix_stream_read_g
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import socket
 from collections.abc import Container, Iterable, Mapping
@@ -19,38 +18,17 @@ from migrated.probe.socket_peek import look_into
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
-from migrated.relay.packet_pipes import packets_in
 from migrated.relay.socket_ends import room_to_send
-from migrated.wire.channel_state import OwnPipe, OwnSocket
+from migrated.resources.unix.messages import OwnSocket
 
-_PIPE = "pipe:["
-_STATUS = os.O_NONBLOCK | os.O_DIRECT
 _ENDS_RECEIVING, _ENDS_SENDING = 1, 2
 _ENDED = _ENDS_RECEIVING | _ENDS_SENDING
-
-
-def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[OwnPipe]:
-    """The pipes without a name of a stopped family, whose `files` are told by PID, but for `others`."""
-    ends: dict[str, list[tuple[int, OpenFile]]] = {}
-    for pid, entries in files.items():
-        for file in entries:
-            if file.link.startswith(_PIPE) and file.link not in others:
-                ends.setdefault(file.link, []).append((pid, file))
-    found = []
-    for link, holders in ends.items():
-        if any(file.flags & os.O_ASYNC for _, file in holders):
-            continue  # whom it signals would be lost
-        pid, file = holders[0]
-        with contextlib.suppress(OSError):
-            size_bytes, parts = packets_in(f"/proc/{pid}/fd/{file.fd}")
-            found.append(OwnPipe(link, size_bytes, any(one.flags & os.O_DIRECT for _, one in holders), parts))
-    return found
 
 
 def read_sockets(
     files: Mapping[int, Iterable[OpenFile]], others: Container[str], known: Mapping[int, UnixSocket]
 ) -> list[OwnSocket]:
-    """The same for unix sockets; `known`: those of the family's network, by inode."""
+    """Those of a stopped tree, except `others`.  `files`: by PID; `known`: all in its namespace, by inode."""
     holders = {file.inode: (pid, file) for pid, entries in files.items() for file in entries if file.kind == "socket"}
     found = []
     for inode, (pid, file) in holders.items():
@@ -70,22 +48,12 @@ def read_sockets(
     return found
 
 
-def bytes_in(channels: Iterable[OwnPipe | OwnSocket]) -> int:
-    """How much lies in them."""
-    return sum(len(part) for one in channels for part in one.parts)
+class RecreatedSockets:
+    """New sockets like these, created in the name of `user`.  Close them once the tree has them."""
 
-
-class OwnChannels:
-    """Pipes and sockets made from these, in the name of `user`.  Close them when the family has them."""
-
-    def __init__(self, pipes: Iterable[OwnPipe], sockets: Iterable[OwnSocket], user: Credentials) -> None:
+    def __init__(self, sockets: Iterable[OwnSocket], user: Credentials) -> None:
         self._held = contextlib.ExitStack()
-        self._pipes: dict[str, int] = {}
-        self._ends: dict[tuple[str, int], int] = {}
         self._sockets: dict[str, socket.socket] = {}
-        for pipe in pipes:
-            with contextlib.suppress(OSError):
-                self._pipes[pipe.link] = self._made_pipe(pipe, user)
         waiting = {one.link: one for one in sockets}
         while waiting:
             _, one = waiting.popitem()
@@ -99,31 +67,11 @@ class OwnChannels:
         if (sock := self._sockets.get(file.link)) is not None:
             os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)
             return sock.fileno()
-        if file.link not in self._pipes:
-            return None
-        key = file.link, file.flags & (os.O_ACCMODE | _STATUS)
-        if key not in self._ends:
-            again = f"/proc/self/fd/{self._pipes[file.link]}"
-            self._ends[key] = end = os.open(again, file.flags & os.O_ACCMODE | os.O_CLOEXEC)
-            self._held.callback(os.close, end)
-            fcntl.fcntl(end, fcntl.F_SETFL, file.flags & _STATUS)
-        return self._ends[key]
+        return None
 
     def close(self) -> None:
         """Drop our own descriptors."""
         self._held.close()
-
-    def _made_pipe(self, pipe: OwnPipe, user: Credentials) -> int:
-        with acting_as(user):  # who may open it again by its name in /proc
-            reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK | (os.O_DIRECT if pipe.has_packets else 0))
-        self._held.callback(os.close, reader)
-        self._held.callback(os.close, writer)
-        if fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ) != pipe.size_bytes:
-            fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, pipe.size_bytes)
-        for part in pipe.parts:
-            if os.write(writer, part) != len(part):
-                raise BlockingIOError(f"{pipe.link} does not take what was in it")
-        return reader
 
     def _make_sockets(self, one: OwnSocket, other: OwnSocket | None, user: Credentials) -> None:
         with acting_as(user):

@@ -20,10 +20,11 @@ from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.probe.unix_diag import OPEN_FILE
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
-from migrated.relay.socket_messages import Answered, Closed, Incoming, Listens
+from migrated.relay.messages import Closed
 from migrated.relay.socket_pairs import JailSockets
-from migrated.relay.spec import FIRST_NEW, LAST_NEW, RelaySpec
+from migrated.resources.unix.messages import Answered, Incoming, Listens
 from migrated.resources.unix.unreachable_names import HiddenNames
+from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.timeouts import scaled
 
 _BIND_S = scaled(10.0)

@@ -12,9 +12,10 @@ import pytest
 
 from migrated.core.commit_states import State
 from migrated.deputy.process_lock import Claim
-from migrated.home.dispatch import Conversation
+from migrated.home.dispatch import Dispatcher
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState
+from migrated.resources.interface import Session
 from migrated.wire.link import Connection, Link
 from migrated.wire.messages import Hello, LeaseAsked, LeaseGranted, Pages, Resume, Resumed
 from omprotocol.certificates import Identity
@@ -36,7 +37,7 @@ def shim(tmp_path: Path) -> Iterator[HomeState]:
 
 async def test_an_order_called_off_costs_no_lease_and_answers_no_later_one(shim: HomeState) -> None:
     ours, theirs = [Link(Connection(*await asyncio.open_connection(sock=end)), HELLO) for end in socket.socketpair()]
-    conversation = Conversation(shim, ours, lambda _: None)
+    conversation = Dispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
     talk = asyncio.create_task(conversation.run())
     for address in range(100):
         await theirs.send(Pages(address=address, data=b""))
@@ -56,7 +57,7 @@ async def test_an_order_called_off_costs_no_lease_and_answers_no_later_one(shim:
 
 async def test_patience_ends_also_for_what_is_being_waited_for(shim: HomeState) -> None:
     ours, theirs = [Link(Connection(*await asyncio.open_connection(sock=end)), HELLO) for end in socket.socketpair()]
-    conversation = Conversation(shim, ours, lambda _: None)
+    conversation = Dispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
     conversation.patience_s = 0.1
     talk = asyncio.create_task(conversation.run())
     await asyncio.sleep(0)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from migrated.relay.datagram_ends import AddressedSink, AddressedSource, address_of, name_if_addressed
-from migrated.relay.socket_messages import Closed
+from migrated.relay.messages import Closed, Data, Taken
 from migrated.resources.unix.unreachable_names import HiddenNames
-from migrated.wire.messages import AnyMessage, Data, Taken
+from migrated.wire.messages import Message
 
 pytestmark = pytest.mark.root
 TIMEOUT_S = 60.0
@@ -39,9 +39,9 @@ def test_a_name_leads_nowhere_and_can_be_given_again(tmp_path: Path) -> None:
 async def test_senders_keep_their_names(tmp_path: Path) -> None:
     """More datagrams than wait in a socket, so that the relay has to wait for who reads them."""
     names = HiddenNames(tmp_path / "names")
-    told: list[AnyMessage] = []
+    told: list[Message] = []
 
-    def take(message: AnyMessage) -> None:
+    def take(message: Message) -> None:
         match message:
             case Data(data=data):
                 sink.data(data)

@@ -9,14 +9,15 @@ from pathlib import Path
 import pytest
 
 from migrated.relay.ends import Source, reading_end
+from migrated.relay.messages import Data, EndOfInput
 from migrated.relay.packet_ends import PacketSource
-from migrated.wire.messages import AnyMessage, Data, EndOfInput
+from migrated.wire.messages import Message
 
 
 @pytest.mark.parametrize("kind", [Source, PacketSource])
 def test_a_new_writer_who_says_nothing_does_not_hold_up_the_source(tmp_path: Path, kind: type[Source]) -> None:
     os.mkfifo(fifo := tmp_path / "fifo")
-    told: list[AnyMessage] = []
+    told: list[Message] = []
 
     async def read(original: int) -> None:
         fifo.write_bytes(b"")

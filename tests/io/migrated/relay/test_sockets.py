@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 import pytest
 
+from migrated.relay.messages import Broken, Closed, Data, EndOfInput, Taken
 from migrated.relay.socket_ends import SocketSink, SocketSource, unread_in
-from migrated.relay.socket_messages import Closed
-from migrated.wire.messages import AnyMessage, Broken, Data, EndOfInput, Taken
+from migrated.wire.messages import Message
 
 KINDS = [socket.SOCK_STREAM, socket.SOCK_SEQPACKET, socket.SOCK_DGRAM]
 TIMEOUT_S = 60.0
@@ -25,12 +25,12 @@ class Relay:
         self.said, source = socket.socketpair(socket.AF_UNIX, kind)
         self.kept, self.heard = socket.socketpair(socket.AF_UNIX, kind)  # as a source for the other direction has it
         self.heard.settimeout(TIMEOUT_S)
-        self.told: list[AnyMessage] = []
+        self.told: list[Message] = []
         self.changed = asyncio.Event()
         self.sink = SocketSink(1, self.kept.dup(), self._take, is_gone, (os.getpid(), 77, 78))
         self.source = SocketSource(1, source, self._take, is_gone)
 
-    def _take(self, message: AnyMessage) -> None:
+    def _take(self, message: Message) -> None:
         match message:
             case Data(data=data):
                 self.sink.data(data)
@@ -40,7 +40,7 @@ class Relay:
                 self.told.append(message)
                 self.changed.set()
 
-    async def tells(self) -> list[AnyMessage]:
+    async def tells(self) -> list[Message]:
         async with asyncio.timeout(TIMEOUT_S):
             await self.changed.wait()
         return self.told

@@ -14,7 +14,7 @@ from migrated.probe.maps import read_layout
 from migrated.ptrace.short_transfers import held_unnoticed
 from migrated.resources.cputime.account import read_account, write_account
 from migrated.resources.cputime.counters import used_by
-from migrated.resources.cputime.home import HomeCpuTime
+from migrated.resources.cputime.home_side import HomeCpuTime
 from migrated.resources.cputime.hooks import find_account
 
 pytestmark = pytest.mark.root

@@ -6,15 +6,16 @@ import asyncio
 import os
 import termios
 
+from migrated.relay.messages import Data
 from migrated.resources.tty.home_input import HomeTerminalSource
-from migrated.wire.messages import AnyMessage, Data
+from migrated.wire.messages import Message
 
 
 def test_nothing_to_read_is_the_end_of_a_line_only() -> None:
-    async def read() -> list[AnyMessage]:
+    async def read() -> list[Message]:
         master, slave = os.openpty()
         os.set_blocking(slave, False)
-        posted: list[AnyMessage] = []
+        posted: list[Message] = []
         source = HomeTerminalSource(7, os.dup(slave), posted.append, lambda: True, ())
         try:
             modes = termios.tcgetattr(slave)

@@ -1,6 +1,5 @@
 """Which nodes may exchange processes, and the message when they may not."""
 
-import typing
 from pathlib import Path
 
 import msgspec
@@ -10,7 +9,7 @@ from migrated.core.compatibility import PROBLEM_CHARACTERS, PROTOCOL, Profile, d
 from migrated.core.processor import FEATURES, Processor
 from migrated.daemon.admission import admit
 from migrated.linux.cpuid import this_processor
-from migrated.wire.messages import AnyMessage
+from migrated.wire.framing import message_types
 from omdiscd.wire.messages import PROFILE_LIMIT_BYTES
 from omprotocol.errors import MosixError
 from tests.support.paths import TESTS
@@ -103,5 +102,5 @@ async def test_a_uid_that_no_account_of_the_host_has_is_admitted():
 
 
 def test_the_tags_of_the_first_release_are_all_still_understood():
-    tags = {kind.__struct_config__.tag for kind in typing.get_args(AnyMessage)}
+    tags = {kind.__struct_config__.tag for kind in message_types()}
     assert set((TESTS / "samples/0.1.0/shim-tags.txt").read_text().split()) <= tags

@@ -10,9 +10,9 @@ from typing import cast
 import pytest
 
 from migrated.deputy.create import Hollow
-from migrated.resources.tasks.messages import SignalAnswered, SignalSent
-from migrated.resources.tasks.signals_home import HomeSignals, may_signal
-from migrated.wire.messages import AnyMessage
+from migrated.resources.signals.home_side import HomeSignals, may_signal
+from migrated.resources.signals.messages import SignalAnswered, SignalSent
+from migrated.wire.messages import Message
 
 ROOT, USER, OTHER = (0, 0, 0), (1000, 1000, 1000), (1001, 1001, 1001)
 
@@ -39,7 +39,7 @@ def test_a_body_that_has_given_up_rights_has_no_more_by_its_original(
 
 @pytest.mark.parametrize("sign", [1, -1], ids=["process", "group"])
 def test_a_process_is_not_taken_for_a_child_that_was_born_away_and_has_ended(sign: int) -> None:
-    answers: list[AnyMessage] = []
+    answers: list[Message] = []
     with subprocess.Popen(["sleep", "60"], process_group=0) as somebody:
         deputies = {1: cast(Hollow, object())}
         signals = HomeSignals(lambda: deputies, range(somebody.pid, somebody.pid + 10))

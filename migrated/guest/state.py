@@ -1,0 +1,67 @@
+"""What the steps of a guest shim share.  To the resource kinds it is their `Guest`, which documents its members."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from migrated.jail.guest_records import GuestSpec
+from migrated.jail.jail import Jail
+from migrated.registry.table import RESOURCES
+from migrated.relay.guest_table import GuestRelays
+from migrated.relay.messages import Data
+from migrated.resources.interface import Departure
+from migrated.wire.link import Link
+from migrated.wire.messages import Message
+
+
+class GuestState:
+    """The one guest of this shim."""
+
+    def __init__(self, spec: GuestSpec, link: Link) -> None:
+        self.spec = spec
+        self.link = link
+        self.relays = GuestRelays()
+        self.started_jail: Jail | None = None
+        self.body = 0
+        self.kinds = [resource.guest(self) for resource in RESOURCES]
+
+    @property
+    def jail(self) -> Jail:
+        assert self.started_jail is not None
+        return self.started_jail
+
+    def pids(self) -> list[int]:
+        """The tree by PIDs on this machine, the root first."""
+        return [self.body, *(pid for pid in self.jail.family() if pid != self.body)]
+
+    def post_output(self, message: Message) -> None:
+        if isinstance(message, Data):
+            for kind in self.kinds:
+                kind.before_output()
+            self.relays.tell_shown_read()
+        self.link.post(message)
+
+    def drain_output(self) -> None:
+        """Post all that the stopped or ended body has written."""
+        for kind in self.kinds:
+            kind.drain()
+        self.relays.drain_output()
+
+    def is_unsettled(self, pids: Collection[int]) -> bool:
+        """Whether a slightly later moment would be better for a move."""
+        return any(kind.is_unsettled(pids) for kind in self.kinds)
+
+    async def detach(self, departure: Departure) -> None:
+        """Send all output of the frozen tree, and put its unread input into the answer."""
+        for kind in self.kinds:
+            await kind.quiesce(departure)
+        self.drain_output()
+        for kind in self.kinds:
+            kind.detach(departure)
+        departure.answer.unread = self.relays.take_unread(departure.pids)
+
+    def reattach(self) -> None:
+        """Undo `detach`, also half of it: the body stays."""
+        self.relays.give_back()
+        for kind in self.kinds:
+            kind.cancel()

@@ -1,0 +1,90 @@
+"""The plan of a return in place: for each descriptor of the body, the deputy's own or one that the shim injects."""
+
+from __future__ import annotations
+
+import os
+
+from migrated.deputy.stops import Stop
+from migrated.home.remote_session import file_server_of
+from migrated.home.state import HomeState
+from migrated.inplace.new_children import Newborns
+from migrated.inplace.restore_process import Refill
+from migrated.inplace.restore_tree import FamilyRefill
+from migrated.inplace.shared_descriptions import first_holders, mark_parted
+from migrated.inplace.status_flags import rightful_flags
+from migrated.probe.fds import read_descriptors
+from migrated.probe.tree import Survey
+from migrated.resources.interface import ProcessReturn, Return, ReturnSide
+
+
+def born_away(shim: HomeState, back: Return) -> list[int]:
+    """The returning processes, living or zombie, that have no deputy."""
+    zombies, living = back.captured.zombies, [state.pid for state in back.states]
+    for pid in shim.family.pids:
+        if pid not in zombies and pid not in living:
+            shim.member_gone(pid)  # the message about it may still be queued
+    return [pid for pid in living if pid not in shim.hollows] + [pid for pid in zombies if pid not in shim.family.pids]
+
+
+def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborns: Newborns) -> FamilyRefill:
+    """The restore of a tree in which every process has a deputy.  Raises OSError, ProcessVanished."""
+    hollows, kin = shim.hollows | newborns.hollows, back.states[0].kin
+    states = sorted(back.states, key=lambda state: state.pid in newborns.hollows)
+    inherited = first_holders(states, newborns.hollows)
+    surveys = {one.facts.pid: one for one in shim.tree.everyone}
+    present = {state.pid: read_descriptors(state.pid) for state in states}
+    mark_parted(states, present)
+    for side in sides:
+        side.prepare(present)
+    restores = {}
+    for state in states:
+        pid, original = state.pid, surveys[newborns.ancestors.get(state.pid, state.pid)]
+        shared = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
+        files = [file for file in state.files if file.fd not in shared]
+        process = ProcessReturn(state, original, present[pid], files, inherited, _relayed(shim, back, original))
+        _match(process, sides)
+        restores[pid] = Refill(
+            pid,
+            hollows[pid],
+            state,
+            process.kept,
+            process.injected,
+            file_server_of(shim),
+            process.locks,
+            process.mapped,
+            shared,
+        )
+    ended = {pid: (hollows[pid], status) for pid, status in back.captured.zombies.items() if pid in hollows}
+    followed = {pid for pid, halt in shim.halts.items() if halt.follows_body}
+    stops = {one.pid: Stop(one.stop_signal, kin[one.pid].is_stop_told, one.pid in followed) for one in states}
+    return FamilyRefill(restores, ended, kin, newborns.ancestors, stops)
+
+
+def _relayed(shim: HomeState, back: Return, original: Survey) -> dict[str, int]:
+    """The body's link of each relay -> the deputy's descriptor for it."""
+    numbers = {relay.number: relay.numbers.get(original.facts.pid) for relay in shim.relays.relays}
+    return {link: fds[0] for number, link in back.captured.links.items() if (fds := numbers.get(number))}
+
+
+def _match(process: ProcessReturn, sides: list[ReturnSide]) -> None:
+    for side in sides:
+        side.match(process)
+    _keep_home_flags(process)
+    for file in process.files:
+        if file.link not in process.kept and file.fd not in process.injected:
+            offered = (side.replacement(process, file) for side in sides)
+            if (ours := next((fd for fd in offered if fd is not None), None)) is not None:
+                process.injected[file.fd] = ours
+
+
+def _keep_home_flags(process: ProcessReturn) -> None:
+    """Processes at home may have changed the status flags of a description that they share with the deputy."""
+    departed = {entry.fd: entry for entry in process.original.descriptors}
+    here = {entry.fd: entry for entry in process.present}
+    for file in process.state.files:
+        number = process.kept.get(file.link, file.fd)
+        before, after = departed.get(number), here.get(number)
+        if before is None or after is None or before.access != file.flags & os.O_ACCMODE:
+            continue
+        if file.link in process.kept or before.inode == file.inode:
+            file.flags = rightful_flags(before.flags, after.flags, file.flags)

@@ -1,0 +1,42 @@
+"""The kinds of resource, in the order in which every hook is called.
+
+Where the order matters:
+
+* `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
+  back can still fail a return, after which UDP datagrams would have been delivered twice.
+* `files` before `locks`: locks are matched to descriptors by the paths that `files` has corrected.
+* `files` before `inet`: dirty pages reach home before the network stops.
+* `sysv` after the kinds that hold descriptors: it thaws the tree for a moment to inject system calls.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from migrated.resources.anonfd.kind import ANONYMOUS
+from migrated.resources.cputime.kind import CPU_TIME
+from migrated.resources.files.kind import FILES
+from migrated.resources.inet.kind import INET
+from migrated.resources.inotify.kind import INOTIFY
+from migrated.resources.locks.kind import LOCKS
+from migrated.resources.names.kind import NAMES
+from migrated.resources.pipes.kind import PIPES
+from migrated.resources.signals.kind import SIGNALS
+from migrated.resources.sysv.kind import SYSTEM_V
+from migrated.resources.tty.kind import TERMINALS
+from migrated.resources.unix.kind import UNIX
+
+RESOURCES: Final = (
+    SIGNALS,
+    NAMES,
+    TERMINALS,
+    PIPES,
+    UNIX,
+    FILES,
+    LOCKS,
+    INOTIFY,
+    ANONYMOUS,
+    INET,
+    SYSTEM_V,
+    CPU_TIME,
+)

@@ -1,0 +1,148 @@
+"""The host's table of relays: fresh pipes, sockets and a pseudo terminal that stand for those at home.
+
+The resource kinds create the relays.  The body inherits one end of each through CRIU, and the guest shim keeps the
+other.  The shim closes its copy of the body's end once the body has it, so that end of file and a missing reader are
+noticed.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from migrated.probe.fds import read_descriptors
+from migrated.ptrace.process_state import OpenFile
+from migrated.relay.ends import Post
+from migrated.relay.guest_end import GuestRelay
+from migrated.relay.messages import Broken, Data, EndOfInput, InputShown, InputWaits, Taken
+from migrated.relay.read_on_demand import SharedInput
+from migrated.wire.messages import Message
+
+
+class GuestRelays:
+    """All relays of one guest.  `master` and `slave` are the ends of its terminal, or -1."""
+
+    handles = (Data, Taken, InputWaits, InputShown, EndOfInput, Broken)
+
+    def __init__(self) -> None:
+        self.by_number: dict[int, GuestRelay] = {}
+        self.shared_input = SharedInput()
+        self.slave = -1
+        self.master = -1
+
+    def __iter__(self) -> Iterator[GuestRelay]:
+        return iter(self.by_number.values())
+
+    @property
+    def inherited(self) -> dict[str, int]:
+        """The body's end of each pipe and socket by CRIU's key."""
+        return {relay.spec.key: relay.body_fd for relay in self.by_number.values() if relay.spec.kind != "tty"}
+
+    def keys(self, host_pids: Mapping[int, int]) -> dict[int, str]:
+        """What each relay is called in images made now (see RelaySpec), by relay number.  A FIFO that nobody of the
+        family has any more is left out.
+        """
+        keys = {number: relay.identity for number, relay in self.by_number.items() if relay.identity}
+        fifos = {relay.inode: number for number, relay in self.by_number.items() if relay.spec.kind == "fifo"}
+        for pid, host_pid in host_pids.items() if fifos else ():
+            for entry in read_descriptors(host_pid):
+                if entry.kind == "fifo" and entry.inode in fifos:
+                    keys.setdefault(fifos[entry.inode], f"{pid}/{entry.fd}")
+        return keys
+
+    def links(self, files: Iterable[OpenFile]) -> dict[int, str]:
+        """What the body's /proc/PID/fd shows for each relay, by relay number; `files`: all that the family has open."""
+        fifos = {file.inode: file.link for file in files if file.kind == "pipe"}
+        links: dict[int, str] = {}
+        for number, relay in self.by_number.items():
+            if relay.spec.kind == "tty":
+                links[number] = os.readlink(f"/proc/self/fd/{self.slave}")
+            elif relay.identity:
+                links[number] = relay.identity
+            elif relay.inode in fifos:
+                links[number] = fifos[relay.inode]
+        return links
+
+    def handed_over(self) -> None:
+        """The body has its ends: close ours of the pipes and sockets, unless `return_lent` needs them."""
+        for relay in self.by_number.values():
+            if relay.spec.kind != "tty" and not relay.spec.is_lent and relay.body_fd >= 0:
+                os.close(relay.body_fd)
+                relay.body_fd = -1
+            if relay.spec.kind == "unix" and relay.source is not None:
+                relay.source.resume()  # not before: a word of the body means that it runs
+            if relay.sink is not None:
+                relay.sink.count_given()
+            if relay.spec.kind == "pipe" and relay.sink is not None:
+                relay.sink.heed_readers()
+
+    def handle(self, message: Message) -> None:
+        """Act on one of `handles`.  A message about an unknown relay is ignored."""
+        match message:
+            case Data(relay=number, data=data):
+                relay = self.by_number.get(number)
+                if relay is not None and relay.sink is not None:
+                    self.shared_input.served(number)
+                    relay.sink.data(data)
+            case Taken(relay=number, count=count):
+                relay = self.by_number.get(number)
+                if relay is not None and relay.source is not None:
+                    relay.source.taken(count)
+            case InputWaits(relay=number):
+                relay = self.by_number.get(number)
+                if relay is not None and ((relay.sink is not None and relay.sink.fd >= 0) or relay.spec.listens):
+                    self.shared_input.told(number, relay.awaited(relay.sink))
+            case InputShown(relay=number, data=data) if number in self.by_number:
+                if data:
+                    self.shared_input.served(number)
+                self.by_number[number].show(data)
+            case EndOfInput(relay=number):
+                relay = self.by_number.get(number)
+                if relay is not None and relay.sink is not None and relay.spec.kind != "tty":
+                    relay.sink.end()
+            case Broken(relay=number):
+                relay = self.by_number.get(number)
+                if relay is not None and relay.source is not None and relay.spec.kind != "tty":
+                    relay.source.hang_up()
+
+    def drain_output(self) -> None:
+        """Post all that the stopped or ended body has written."""
+        for relay in self:
+            if relay.source is not None:
+                relay.source.drain()
+
+    def tell_shown_read(self) -> None:
+        """Post what the body has read of the copies that it is shown."""
+        for relay in self:
+            if relay.shown is not None:
+                relay.shown.look()
+
+    def take_unread(self, pids: Collection[int]) -> dict[int, bytes]:
+        """Take back all input that the stopped processes `pids` have not read, by relay."""
+        unread = {number: relay.take_unread(pids, self.slave) for number, relay in self.by_number.items()}
+        return {number: data for number, data in unread.items() if data}
+
+    def give_back(self) -> None:
+        """Undo `take_unread`: the body goes on here."""
+        for relay in self:
+            if relay.sink is not None and relay.withheld:
+                relay.sink.give(relay.withheld)
+            relay.withheld = b""
+
+    def return_lent(self, post: Post, *, has_orphans: bool) -> None:
+        """The root has ended: withdraw what it was shown and, if the whole tree is gone, return what it left unread."""
+        for relay in self:
+            relay.show(b"")
+            if not has_orphans:
+                relay.return_lent(post)
+
+    def close(self) -> None:
+        """Close every end."""
+        for relay in self:
+            for end in (relay.source, relay.sink):
+                if end is not None:
+                    end.close()
+            if relay.body_fd >= 0:
+                os.close(relay.body_fd)
+        self.by_number.clear()
+        self.slave = self.master = -1

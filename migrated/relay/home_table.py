@@ -1,0 +1,198 @@
+"""Home's table of relays: the descriptors that a process left behind, and the bytes on their way through them.
+
+Each relay holds a copy of the original's open file description (pidfd_getfd).  The resource kinds give it its source
+and its sink, on non-blocking descriptions of their own where possible, since the original's flags are shared with its
+shell.  The table survives a change of host: `detach` keeps what the last guest had not read, and what has not been read
+at home yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Container
+
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.pipe_peers import OtherEnds
+from migrated.probe.tree import Survey
+from migrated.relay.ends import Post
+from migrated.relay.home_end import HomeRelay
+from migrated.relay.messages import Broken, Data, EndOfInput, InputWanted, KeysFlushed, KeysLeft, ShownRead, Taken
+from migrated.relay.read_on_demand import OnDemand
+from migrated.relay.socket_ends import SocketSource
+from migrated.wire.messages import Message
+from migrated.wire.relay_spec import RelaySpec
+
+
+class HomeRelays:
+    """All relays of one process tree."""
+
+    handles = (Data, Taken, InputWanted, ShownRead, KeysLeft, KeysFlushed, EndOfInput, Broken)
+
+    def __init__(self) -> None:
+        self.relays: list[HomeRelay] = []
+        self.other_ends: dict[str, OtherEnds] = {}
+        """By key: the processes outside the tree that hold the same pipe or socket."""
+        self.post: Post = _discard
+        self.call_home: Callable[[], None] | None = None
+        """Asks for the process to be brought home; None where that is of no use."""
+        self.is_paused = False
+
+    def take(self, found: Survey) -> None:
+        """Copy what is relayed out of the frozen tree.  Raises OSError when a process is gone."""
+        for number, (pid, descriptor) in enumerate(found.relayed):
+            numbers = {
+                one.facts.pid: [entry.fd for entry in one.descriptors if entry.key == descriptor.key]
+                for one in found.everyone
+            }
+            holders = {holder: fds for holder, fds in numbers.items() if fds}
+            self.relays.append(HomeRelay(number, descriptor, copy_descriptor(pid, descriptor.fd), holders))
+
+    def of(self, *kinds: str) -> list[HomeRelay]:
+        """The relays of these kinds of descriptor that are still open."""
+        return [relay for relay in self.relays if relay.descriptor.kind in kinds and relay.fd >= 0]
+
+    @property
+    def terminal(self) -> HomeRelay | None:
+        """The relay of the terminal, if there is one."""
+        return next((relay for relay in self.relays if relay.is_terminal), None)
+
+    def specs(self, keys: dict[int, str] | None = None, unread: dict[int, bytes] | None = None) -> list[RelaySpec]:
+        """What a guest shim must build; `keys` and `unread` are the last guest's when the images come from there.
+
+        A FIFO or socket that the body has closed since is not among them.
+        """
+        return [
+            relay.spec((keys or {}).get(relay.number, relay.key), (unread or {}).get(relay.number, b""))
+            for relay in self.relays
+            if (keys is None or relay.number in keys or relay.descriptor.kind not in ("fifo", "unix"))
+            and (relay.fd >= 0 or not relay.is_socket)
+        ]
+
+    def attach(self, post: Post, call_home: Callable[[], None] | None) -> None:
+        """The guest is now reached by `post`.  The kinds attach their ends next."""
+        self.post, self.call_home = post, call_home
+
+    def handle(self, message: Message) -> None:
+        """Act on one of `handles`.  A message about an unknown relay is ignored."""
+        match message:
+            case Data(relay=number, data=data):
+                relay = self.find(number)
+                if relay is not None and relay.sink is not None:
+                    relay.sink.data(data)
+                elif relay is not None and relay.is_lent and relay.fd >= 0:
+                    relay.take_back(data)
+            case Taken(relay=number, count=count):
+                relay = self.find(number)
+                if relay is not None and relay.source is not None:
+                    relay.source.taken(count)
+            case InputWanted() | ShownRead() | KeysLeft() | KeysFlushed():
+                relay = self.find(message.relay)
+                if relay is not None and isinstance(relay.source, OnDemand):
+                    relay.source.hear(message)
+            case EndOfInput(relay=number):
+                relay = self.find(number)
+                if relay is not None and relay.sink is not None and not relay.is_terminal:
+                    relay.sink.end()
+            case Broken(relay=number):
+                relay = self.find(number)
+                if relay is not None and relay.source is not None and not relay.is_terminal:
+                    relay.source.hang_up()
+
+    async def written(self, timeout_s: float | None) -> bool:
+        """Wait until all output is at its place; False when a reader does not take it within `timeout_s`."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                for relay in self.relays:
+                    if relay.sink is not None:
+                        await relay.sink.written()
+        except TimeoutError:
+            return False
+        return True
+
+    def widen(self) -> bool:
+        """Put all output into its pipes now, read or not; False when one cannot hold it."""
+        fitted = [relay.sink.widen() for relay in self.relays if relay.sink is not None]
+        return all(fitted)
+
+    def pause_input(self) -> None:
+        """Read nothing more at home until `resume_input`."""
+        self.is_paused = True
+        for relay in self.relays:
+            if relay.source is not None:
+                relay.source.pause()
+
+    def resume_input(self) -> None:
+        """Read at home again, requeued input first.  A terminal stays paused: its kind knows when it may be read."""
+        self.is_paused = False
+        for relay in [one for one in self.relays if one.descriptor.fd < 0]:
+            if not (relay.source or relay.sink or relay.is_waiting):
+                self.release(relay)
+        for relay in self.relays:
+            if relay.sink is not None:
+                relay.sink.count_given()
+                if relay.descriptor.kind == "pipe":
+                    relay.sink.heed_readers()
+            if relay.source is None:
+                continue
+            relay.drop_copied()
+            if relay.front:
+                front, relay.front = relay.front, b""
+                relay.source.put_in_front(front)
+            if not relay.is_terminal:
+                relay.source.resume()
+
+    def call_no_more(self) -> None:
+        """The process was called home and cannot come: read on."""
+        self.call_home = None
+        for relay in self.relays:
+            if isinstance(relay.source, SocketSource):
+                relay.source.call_no_more()
+                if not self.is_paused:
+                    relay.source.resume()
+
+    def detach(self, unread: dict[int, bytes]) -> None:
+        """Stop carrying; `unread` came back from the guest and goes in front, unless the next one has it."""
+        for relay in self.relays:
+            if relay.sink is not None:
+                relay.rest = relay.sink.unwritten()
+            for end in (relay.source, relay.sink):
+                if end is not None:
+                    end.close()
+            relay.source = relay.sink = None
+            front = unread.get(relay.number, b"")
+            relay.front = b"" if relay.goes_ahead(front) else front
+
+    def left_behind(self, taken: Container[int]) -> None:
+        """The body lives elsewhere now: drop FIFOs, and what it has got while away, that it has not `taken` along."""
+        for relay in [one for one in self.relays if one.number not in taken]:
+            is_new = relay.descriptor.fd < 0 and not relay.is_waiting
+            for end in (relay.source, relay.sink):
+                if end is not None and (is_new or relay.descriptor.kind == "fifo"):
+                    end.close()
+            if is_new:
+                self.release(relay)
+
+    def close(self) -> None:
+        """Drop everything."""
+        self.detach({})
+        for relay in self.relays:
+            relay.close()
+        self.relays.clear()
+
+    def release(self, relay: HomeRelay) -> dict[int, list[int]]:
+        """Drop our copy of a finished relay; returns the family's descriptors for it by PID, to be closed there."""
+        relay.close()
+        if relay.descriptor.fd < 0:
+            self.relays.remove(relay)
+        numbers, relay.numbers = relay.numbers, {}
+        return numbers
+
+    def find(self, number: int) -> HomeRelay | None:
+        """The relay of this number; a number of another node's making gives None."""
+        if 0 <= number < len(self.relays) and self.relays[number].number == number:
+            return self.relays[number]
+        return next((relay for relay in self.relays if relay.number == number), None)
+
+
+def _discard(_: Message) -> None:
+    """There is no guest yet."""

@@ -1,0 +1,113 @@
+"""CPU time as home sees to it: what sets out, what comes back, and what those who wait for the process are told.
+
+`time` is answered in a process that has never moved: a shell, or make below it.  Such ancestors get an account as well,
+which stops each for a moment.  Only those of the same user and session are touched, with one thread, without a seccomp
+filter or a tracer, and never init.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from migrated.core.cpu_time import NO_TIME, Account, Times, Used
+from migrated.deputy.process_lock import Claim
+from migrated.inplace.restore_tree import FamilyRefill
+from migrated.probe.maps import read_status
+from migrated.probe.status import ProcessVanished, children, read_facts
+from migrated.ptrace.short_transfers import held_unnoticed
+from migrated.resources.cputime.account import read_account, write_account
+from migrated.resources.cputime.counters import accounts_for, used_by
+from migrated.resources.cputime.messages import TotalTime, UsedTime
+from migrated.resources.interface import Home, HomeSide, Move, Return, ReturnSide
+from migrated.wire.messages import BodyEnded, Prepare
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+LEAST_NS: Final = 100_000_000
+"""For less, no ancestor is disturbed."""
+_CLAIM_TIMEOUT_S: Final = scaled(1.0)
+"""The shims of its other children have an ancestor for a millisecond each."""
+
+
+class HomeCpuTime(HomeSide):
+    """Does nothing unless the setting `carry_cpu_time` is on.  Its hooks block for some milliseconds."""
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self._pid = home.pid
+        self._away_dir = home.work_dir.parent
+        self._is_carried = home.carries_cpu_time
+        self._told = NO_TIME
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if move.dumped is not None:
+            prepare.add(move.dumped.section(UsedTime))
+            return
+        used = used_by(self._pid, {}) if self._is_carried else {}
+        self._told = accounts_for(self._pid, used).get(self._pid, Account()).total  # at its earlier returns
+        prepare.add(UsedTime(used))
+
+    def returning(self, back: Return) -> ReturnSide:
+        return _Returning(self, back)
+
+    def write_accounts(self, used: Mapping[int, Used], restore: FamilyRefill) -> None:
+        """The deputies have the memory of bodies that have `used` so much.  An exec has cost a process its hooks."""
+        accounts = accounts_for(self._pid, used) if self._is_carried else {}
+        for pid in accounts.keys() & restore.held.keys():
+            write_account(restore.held[pid], pid, accounts[pid], may_hook=pid in restore.other_programs)
+        self._tell_ancestors(accounts.get(self._pid, Account()).total)
+
+    def exited(self, ended: BodyEnded) -> None:
+        if self._is_carried and (counted := used_by(self._pid, {}).get(self._pid)) is not None:
+            self._tell_ancestors(ended.section(TotalTime).used - counted.own - counted.children)
+
+    def _tell_ancestors(self, lacking: Times) -> None:
+        more = lacking - self._told
+        if more.user_ns + more.system_ns < LEAST_NS:
+            return
+        self._told += more
+        for child, parent in itertools.pairwise(_line(self._pid)):
+            try:
+                self._credit(parent, child, more)
+            except (MosixError, OSError) as error:
+                _log.info("cpu_time.ancestor_not_told", extra={"pid": self._pid, "ancestor": parent, "why": str(error)})
+
+    def _credit(self, pid: int, child: int, more: Times) -> None:
+        claim = Claim.take(self._away_dir / str(pid), pid, _CLAIM_TIMEOUT_S)
+        try:
+            if _may_be_touched(pid):
+                with held_unnoticed(pid) as tracee:
+                    if child in (present := children(pid)):
+                        account = (read_account(pid, pid) or Account()).settled(present)
+                        write_account(tracee, pid, account.credited(child, more), may_hook=True)
+        finally:
+            claim.release()
+
+
+class _Returning(ReturnSide):
+    def __init__(self, side: HomeCpuTime, back: Return) -> None:
+        super().__init__(side.home, back)
+        self._side = side
+
+    def fill(self, restore: FamilyRefill, groups: Collection[int]) -> None:
+        self._side.write_accounts(self.back.captured.section(UsedTime).used, restore)
+
+
+def _line(pid: int) -> Iterator[int]:
+    """The process, its parent and so on, as long as they have its user and its session."""
+    with contextlib.suppress(ProcessVanished):
+        first = facts = read_facts(pid)
+        while facts.pid > 1 and (facts.uids, facts.sid) == (first.uids, first.sid):
+            yield facts.pid
+            facts = read_facts(facts.ppid)
+
+
+def _may_be_touched(pid: int) -> bool:
+    status = read_status(pid)
+    is_plain = (status["Threads"], status["TracerPid"], status.get("Seccomp", "0")) == ("1", "0", "0")
+    return is_plain and status["State"][0] in "RS"

@@ -1,0 +1,94 @@
+"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, and what stat and fstatfs report."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Iterable
+
+from migrated.linux.seccomp_notify import FSTATFS, STATS, HeardCall
+from migrated.mfs.server.shared_descriptions import FILES_MAX
+from migrated.mfs.server.socket_files import DIRECTORY
+from migrated.relay.guest_end import GuestRelay
+from migrated.resources.files.fstatfs_emulation import ToldFileSystems
+from migrated.resources.files.memfd import read_memories
+from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved, SeenDevices
+from migrated.resources.files.msync import write_back
+from migrated.resources.files.shared_offsets import GuestOffsets
+from migrated.resources.files.stat_emulation import ToldDevices
+from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.wire.messages import Message
+
+
+class GuestFiles(GuestSide):
+    handles = (OffsetMoved,)
+    relayed = ("file",)
+    syscalls = (FSTATFS, *STATS)
+
+    def __init__(self, guest: Guest) -> None:
+        super().__init__(guest)
+        self._offsets = GuestOffsets()
+        self._file_systems = ToldFileSystems()
+        self._devices = ToldDevices()
+
+    def prepare(self, arrival: Arrival) -> None:
+        plan, devices = arrival.prepare.section(FilePlan), arrival.prepare.section(SeenDevices).devices
+        self._file_systems.kinds = plan.file_systems
+        arrival.options |= {"track": plan.tracked, "stats": devices is not None}
+        if devices is not None:  # in this machine's own directories it would find other device numbers
+            arrival.prepare.jail["identical"] = {}
+
+    async def before_restore(self, arrival: Arrival) -> None:
+        is_at_home = self.guest.spec.root == "local"
+        for spec in arrival.prepare.relays:
+            if spec.kind == "file":
+                self.guest.relays.by_number[spec.relay] = GuestRelay.of_file(spec, is_at_home=is_at_home)
+
+    async def at_barrier(self, arrival: Arrival) -> None:
+        plan = arrival.prepare.section(FilePlan)
+        self._offsets.take(self.guest.body, plan.followed)
+        if plan.has_tmpfiles and self.guest.spec.root == "mfs":
+            await asyncio.to_thread(_open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root")
+
+    def before_start(self, arrival: Arrival) -> None:
+        if (devices := arrival.prepare.section(SeenDevices).devices) is not None:
+            self._devices.begin(devices, self.guest.jail)
+
+    async def obey(self, message: Message) -> None:
+        assert isinstance(message, OffsetMoved)
+        await self._offsets.hear(message, self.guest.link.post)
+
+    def intercept(self, listener: int, call: HeardCall) -> bool:
+        (self._file_systems if call.number == FSTATFS else self._devices).take(listener, call)
+        return True
+
+    @property
+    def is_busy(self) -> bool:
+        return self._file_systems.is_busy or self._devices.is_busy
+
+    def updates(self) -> Iterable[Message]:
+        return self._offsets.changes()
+
+    async def quiesce(self, departure: Departure) -> None:
+        await asyncio.to_thread(write_back, departure.pids)
+
+    async def save(self, departure: Departure) -> None:
+        departure.answer.add(SeenDevices(self._devices.known(self.guest.jail)))
+        if departure.states is not None:
+            departure.answer.add(MemoryFiles(read_memories(departure.states, departure.room_bytes)))
+
+    def close(self) -> None:
+        self._offsets.close()
+        self._devices.close()
+
+
+def _open_tmpfiles(root: str) -> None:
+    """Make the kernel know them as tmpfiles, so that they can be linked: in this directory home serves one by one."""
+    directory = os.open(f"{root}/{DIRECTORY.decode()}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        with contextlib.suppress(FileNotFoundError):
+            for _ in range(FILES_MAX):
+                os.close(os.open(".", os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, dir_fd=directory))
+    finally:
+        os.close(directory)

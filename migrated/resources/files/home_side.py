@@ -1,0 +1,109 @@
+"""Regular files in the home shim.  A move opens files by path, so their names are checked before it commits."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
+from typing import Any
+
+from migrated.core.devices import KnownDevices
+from migrated.criu.dump import DumpRequest
+from migrated.images.ghost_files import ghost_directories
+from migrated.linux.credentials import acting_as
+from migrated.probe.mounts import devices_of_mounts, kinds_of_mounts, known_devices
+from migrated.ptrace.freezer import Freezer
+from migrated.resources.files.final_offsets import put_offsets
+from migrated.resources.files.messages import FilePlan, OffsetMoved, SeenDevices
+from migrated.resources.files.renamed import Names, check_names, names_held, names_served
+from migrated.resources.files.return_side import ReturningFiles
+from migrated.resources.files.shared_files import SharedFiles
+from migrated.resources.interface import Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.wire.messages import BodyEnded, Message, Prepare
+from migrated.wire.relay_spec import RelaySpec
+
+
+class HomeFiles(HomeSide):
+    handles = (OffsetMoved,)
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self._files = SharedFiles(home.pid, home.run_dir)
+        self._names_before: Names = set()
+        self._images: Images = {}
+        self._handed: list[RelaySpec] = []
+        self._ghosts: dict[Session, list[str]] = {}
+        """Directories that a restore creates at home for a moment, to open deleted files in them."""
+
+    def take(self, freezer: Freezer) -> None:
+        self._files.take(self.home.tree, self.home.user)
+
+    def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
+        self._names_before = self._names(None)
+        return contextlib.nullcontext()
+
+    async def settle(self, move: Move | None) -> None:
+        if move is not None:
+            self._names_before = self._names(move.source)
+
+    def file_server_arguments(self, session: Session) -> dict[str, Any]:
+        return {"common": self._files.for_server()}
+
+    def edit_images(self, images: Images, move: Move) -> Images:
+        if move.source is None:
+            images = self._files.departs(images)
+        else:
+            if move.source.file_server is not None:
+                self._files.take_anew(move.source.file_server.pid, self.home.user)
+            images = self._files.goes_on(images)
+        self._ghosts[move.target] = ghost_directories(images)
+        self._images, self._handed = images, []
+        if not move.target.has_file_server:
+            images, self._handed = self._files.hand_in(images)
+        return images
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        files, dumped = self._files, move.dumped
+        tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
+        prepare.add(FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, kinds_of_mounts(self.home.pid)))
+        devices = known_devices(self.home.tree) if dumped is None else dumped.section(SeenDevices).devices
+        if dumped is not None and devices is not None and not devices.home:
+            devices = KnownDevices(devices_of_mounts(self.home.pid), devices.instead)
+        prepare.add(SeenDevices(devices))
+        prepare.relays.extend(self._handed)
+
+    def verify(self, move: Move) -> None:
+        images, self._images = self._images, {}
+        check_names(self.home.pid, self._names(move.source) - self._names_before, images)
+
+    def close_session(self, session: Session) -> None:
+        for directory in reversed(self._ghosts.pop(session, [])):
+            # Only a restore that was cut off leaves one.  Its path may come from another node.
+            with contextlib.suppress(OSError), acting_as(self.home.user):
+                os.rmdir(directory)
+
+    def handle(self, message: Message, session: Session) -> None:
+        assert isinstance(message, OffsetMoved)
+        self._files.offsets.hear(message)
+
+    def updates(self) -> Iterable[Message]:
+        return self._files.offsets.changes()
+
+    def returning(self, back: Return) -> ReturnSide:
+        return ReturningFiles(self.home, back, self._files)
+
+    def exited(self, ended: BodyEnded) -> None:
+        put_offsets(self.home.tree, self._files, ended.offsets)
+        self._files.close()  # or the parent could not execute a file that it has written
+
+    def close(self) -> None:
+        self._files.close()
+
+    def _names(self, source: Session | None) -> Names:
+        """The files that the tree has open or mapped, by the names that they have at home now."""
+        if source is None:
+            return names_held(one.facts.pid for one in self.home.tree.everyone)
+        if source.file_server is None:
+            return names_held(self.home.local_pids())
+        return names_served(source.file_server.pid)

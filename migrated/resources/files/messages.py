@@ -1,0 +1,56 @@
+"""The messages and sections of regular files.  Pure."""
+
+from __future__ import annotations
+
+import msgspec
+
+from migrated.core.devices import KnownDevices
+from migrated.wire.messages import Captured, Dumped, Message, Prepare, Section
+
+
+class OffsetMoved(Message, tag="OffsetMoved"):
+    """The file that was descriptor `fd` at departure has this offset here; `as_told`: since the other side said so."""
+
+    holds_packets = True
+    fd: int
+    offset: int
+    as_told: bool = False
+
+
+class OwnMemory(msgspec.Struct):
+    """A memfd: inode number, name, size, seals (F_GET_SEALS), what is in it by offset, permissions and owner."""
+
+    inode: int
+    name: str
+    size_bytes: int
+    seals: int
+    parts: list[tuple[int, bytes]]
+    mode: int = 0o777
+    uid: int = 0
+    gid: int = 0
+
+
+class FilePlan(Section):
+    """`tracked`: the root's descriptors whose last offset home needs; `followed`: see shared_offsets;
+    `file_systems`: the type of home's file systems, by mount point.
+    """
+
+    carriers = (Prepare,)
+    tracked: dict[str, int] = {}
+    followed: dict[int, tuple[int, int]] = {}
+    has_tmpfiles: bool = False
+    file_systems: dict[str, str] = {}
+
+
+class SeenDevices(Section):
+    """The device numbers that the tree must go on seeing; None if it does not walk directories."""
+
+    carriers = (Prepare, Dumped, Captured)
+    devices: KnownDevices | None = None
+
+
+class MemoryFiles(Section):
+    """The memfds of a returning tree."""
+
+    carriers = (Captured,)
+    own_memory: list[OwnMemory] = []

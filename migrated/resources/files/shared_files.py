@@ -1,0 +1,261 @@
+"""The open files that a family has in common with others at home (see migrated.mfs.server.shared_descriptions), from move to move.
+
+Away it has them through its file server.  At home it gets them themselves: in place they stay or are gifts, behind its
+deputy CRIU hands them in.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections import defaultdict
+from collections.abc import Iterable
+from pathlib import Path
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.deputy.file_locks import read_file_locks
+from migrated.images.ghost_files import without_ghost
+from migrated.images.open_files import Opened, as_one, opened_files, regular_files, with_path
+from migrated.linux.credentials import Credentials
+from migrated.linux.syscalls import copy_descriptor
+from migrated.mfs.dfsa.identical import fingerprints
+from migrated.mfs.protocol.inode import Key
+from migrated.mfs.server.open_fd_access import served_files
+from migrated.mfs.server.shared_descriptions import FILES_MAX, CommonFile, CommonFiles, open_in_mount_of
+from migrated.probe.fds import Descriptor, external_file
+from migrated.probe.other_holders import descriptors_elsewhere, identity
+from migrated.probe.tree import Survey
+from migrated.ptrace.fd_state import FLAGS_OF_A_NAME, is_same_open_file
+from migrated.ptrace.process_state import OpenFile
+from migrated.resources.files.deleted import staying
+from migrated.resources.files.memfd import PREFIX
+from migrated.resources.files.shared_offsets import HomeOffsets
+from migrated.wire.relay_spec import LAST_NEW, RelaySpec
+from omprotocol.errors import MosixError
+
+Images = dict[str, bytes]
+_MADE_AWAY = "//"
+"""Behind its directory, for a tmpfile that was made through FUSE."""
+_OUTPUTS = (1, 2)
+
+
+class SharedFiles(CommonFiles):
+    """Those of the family of `pid`.  All methods raise OSError, those with images ValueError as well."""
+
+    def __init__(self, pid: int, run_dir: Path) -> None:
+        super().__init__()
+        self._pid = pid
+        self._run_dir = run_dir
+        self._handed: list[int] = []
+        self._taken = 0
+        self._lost_away: dict[Key, str] = {}
+        self.offsets = HomeOffsets()
+        self.tracked: dict[str, int] = {}
+        """Descriptors whose last offset others need.  No more: the jail keeps these open, and with them their locks."""
+
+    def take(self, found: Survey, user: Credentials) -> None:
+        """Find those of a frozen family.  Raises MosixError when they are too many."""
+        files = [(one.facts.pid, entry) for one in found.everyone for entry in one.descriptors]
+        wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
+        family = {one.facts.pid for one in found.everyone}
+        others = _others(family, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
+
+        def is_shared(pid: int, entry: Descriptor) -> bool:
+            return any(is_same_open_file((pid, entry.fd), other) for other in others.get(entry.target, ()))
+
+        self.tracked = {str(entry.fd): entry.fd for entry in found.files if is_shared(self._pid, entry)}
+        # Deleted files of one name may be as many files as processes: each of an MPI job has /dev/shm/open_mpi.0000.
+        theirs = {identity(_link(fd, pid)) for descriptors in others.values() for pid, fd in descriptors}
+        wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # of each file the last descriptor counts
+        common = {key: (pid, entry) for pid, entry in wanted if (key := (entry.device, entry.inode)) in theirs}
+        if len(common) > FILES_MAX:
+            raise self._refusal(f"more than {FILES_MAX} files")
+        deleted = {(one.device, one.inode): _link(one.fd, pid) for pid, one in wanted if one.kind == "deleted"}
+        locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if common or deleted else set()
+        for pid, entry in common.values():
+            if _is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
+                file = self.add(copy_descriptor(pid, entry.fd))
+                file.next_offset = entry.position if file.is_at_end() else None
+            else:  # a copy would keep its locks when the family has closed it
+                self.add(os.open(_link(entry.fd, pid), os.O_PATH))
+        self._taken = len(self._files)
+        for key in self._staying(deleted, {identity(_link(fd, pid)) for pid, fd in locks}, user):
+            self.add(os.open(deleted[key], os.O_PATH))
+        shared = [entry for entry in found.files if str(entry.fd) in self.tracked and not entry.flags & os.O_APPEND]
+        self.offsets.take(self._pid, [entry for entry in shared if self._log_of(entry) is None])
+
+    def take_anew(self, server: int, user: Credentials) -> None:
+        """Choose again among the deleted files that only the family has, which is away with this file server."""
+        served = served_files(server)
+        locked = {identity(_link(lock.fd, pid)) for pid in (server, self._pid) for lock in read_file_locks(pid)}
+        ours = {file.key: os.dup(file.fd) for file in self._files[self._taken :] if file.key in served}
+        try:
+            self._close_all_but(self._taken)
+            self._lost_away.clear()
+            links = {key: _link(fd) for key, fd in ours.items()}
+            links |= {key: uses[0].link for key, uses in served.items() if key not in ours}
+            for key in self._staying(links, locked, user):
+                if key in ours:
+                    self.add(ours.pop(key))
+                    continue
+                with contextlib.suppress(OSError):  # then it travels as a copy
+                    use = served[key][0]
+                    self.add(open_in_mount_of(os.path.dirname(use.path), use.link, os.O_PATH))
+                    self._lost_away[key] = use.path  # ours may have another of its names
+        finally:
+            for fd in ours.values():
+                os.close(fd)
+
+    def _staying(self, links: dict[Key, str], locked: set[Key], user: Credentials) -> list[Key]:
+        known = {file.key for file in self}
+        links = {key: link for key, link in links.items() if key not in known}
+        chosen = staying(links, locked, map(_path, self), user, fingerprints(self._run_dir)) if links else []
+        return chosen[: FILES_MAX - len(known)]
+
+    @property
+    def has_tmpfiles(self) -> bool:
+        """Whether one of them is such."""
+        return any(file.is_tmpfile for file in self)
+
+    def close(self) -> None:
+        """As in CommonFiles."""
+        super().close()
+        self.offsets.close()
+        self._close_handed()
+
+    def departs(self, images: Images) -> Images:
+        """As `goes_on`, from home."""
+        if not self._files:
+            return images
+        images = self.goes_on(images)
+        opened = _by_path(images)
+        for file in self:
+            images = _follow_log(images, file, opened[_path(file)])
+        return images
+
+    def goes_on(self, images: Images) -> Images:
+        """The images, in which each has the path by which a file server knows it.
+
+        Raises MosixError when that could not tell two of them apart.
+        """
+        if not self._files:
+            return images
+        opened = _by_path(images)
+        lost = {file.key: _path(file) for file in self if file.is_nameless()} | self._lost_away
+        if len(set(map(os.path.basename, lost.values()))) < len(lost):
+            raise self._refusal("two deleted files of one name")
+        for file in self:
+            handed = opened[external_file(file.fd)]
+            images = _follow_log(images, file, handed)
+            descriptions = {entry.description for entry in handed}
+            if file.key in lost:
+                paths = lost[file.key].removesuffix(DELETED), os.path.dirname(lost[file.key]) + _MADE_AWAY
+                alike = {entry.description for path in paths for entry in opened[path]}
+                images, copied = without_ghost(images, alike, file.key[1])
+                descriptions |= copied
+            images = with_path(images, descriptions, _path(file))
+        return images
+
+    def hand_in(self, images: Images) -> tuple[Images, list[RelaySpec]]:
+        """For the way home behind the deputy: the images of `goes_on`, and what the guest shim is to take from us."""
+        self._close_handed()
+        opened = _by_path(images)
+        with_descriptor = {entry.description for entries in opened_files(images).values() for entry in entries}
+        for file in self:
+            for entry in opened[_path(file)]:
+                if file.is_log_with(entry.flags) and entry.position == file.next_offset:
+                    self._handed.append(os.dup(file.fd))
+                elif file.is_nameless():
+                    # Of one that is only mapped the images do not say whether it is written to.
+                    flags = entry.flags & ~FLAGS_OF_A_NAME if entry.description in with_descriptor else os.O_RDWR
+                    self._handed.append(os.open(_link(file.fd), flags))
+                    if entry.position:
+                        os.lseek(self._handed[-1], entry.position, os.SEEK_SET)
+                else:
+                    continue
+                images = with_path(images, {entry.description}, _link(self._handed[-1]))
+        specs = [RelaySpec(LAST_NEW + fd, _link(fd)[1:], "file", inward=False, outward=False) for fd in self._handed]
+        return images, specs
+
+    def gifts(self, files: Iterable[OpenFile]) -> dict[int, int]:
+        """For the way home in place: the body's number of each log that it writes on -> our descriptor."""
+        ours = {(_path(file), file.key[1]): file for file in self}
+        pairs = [(theirs, ours.get((theirs.link, theirs.inode))) for theirs in files]
+        return {theirs.fd: file.fd for theirs, file in pairs if file is not None and self._writes_on(file, theirs)}
+
+    def agreed_offset(self, entry: Descriptor) -> int:
+        """The offset of a file of the survey as far as home knows what the body has done with it."""
+        log = self._log_of(entry)
+        return self.offsets.agreed(entry) if log is None else log.next_offset or 0
+
+    def _log_of(self, entry: Descriptor) -> CommonFile | None:
+        key = entry.device, entry.inode
+        return next((file for file in self if file.key == key and file.is_log_with(entry.flags)), None)
+
+    def _writes_on(self, file: CommonFile, theirs: OpenFile) -> bool:
+        """Behind its deputy the body has the common open file itself, whose offset has gone on since it got that."""
+        if file.next_offset is None or not file.is_log_with(theirs.flags):
+            return False
+        is_handed = any(is_same_open_file((os.getpid(), fd), (os.getpid(), file.fd)) for fd in self._handed)
+        last = os.lseek(file.fd, 0, os.SEEK_CUR) if is_handed else file.next_offset
+        return file.next_offset <= theirs.offset <= last
+
+    def _close_handed(self) -> None:
+        while self._handed:
+            os.close(self._handed.pop())
+
+    def _refusal(self, what: str) -> MosixError:
+        return MosixError("unmovable", f"Process #{self._pid} is unmovable: it has {what} in common with others.", 255)
+
+
+def _others(family: set[int], paths: set[str]) -> dict[str, list[tuple[int, int]]]:
+    """PID and number of the descriptors that others have for these files."""
+    found: dict[str, list[tuple[int, int]]] = {}
+    for path, descriptor in descriptors_elsewhere(family, paths) if paths else ():
+        found.setdefault(path, []).append(descriptor)
+    return found
+
+
+def _may_change(pid: int, entry: Descriptor, uid: int) -> bool:
+    """Whether it is a file that the family writes to, or a deleted one of its user's."""
+    if entry.kind not in ("file", "deleted") or entry.target.startswith(PREFIX) or entry.flags & os.O_PATH:
+        return False
+    return entry.access != os.O_RDONLY or (entry.kind == "deleted" and os.stat(_link(entry.fd, pid)).st_uid == uid)
+
+
+def _is_like_a_log(entry: Descriptor) -> bool:
+    """Who can read a file as well is likely to write at places of his choice, unless it is his output."""
+    mode = entry.flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT)
+    return mode == os.O_WRONLY or (mode == os.O_RDWR and entry.fd in _OUTPUTS)
+
+
+def _is_plain(pid: int, entry: Descriptor, files: list[tuple[int, Descriptor]], locks: set[tuple[int, int]]) -> bool:
+    """Whether the family, which has `files` and `locks` by PID, has no lock on it, which a gift would end, and has not
+    opened it twice alike, which a file server could not tell apart.
+    """
+    same = {(holder, one.fd): one.access for holder, one in files if one.target == entry.target}
+    alike = [other for other, access in same.items() if access == entry.access]
+    return locks.isdisjoint(same) and all(is_same_open_file((pid, entry.fd), other) for other in alike)
+
+
+def _link(fd: int, pid: int = 0) -> str:
+    return f"/proc/{pid or os.getpid()}/fd/{fd}"
+
+
+def _path(file: CommonFile) -> str:
+    return os.readlink(_link(file.fd))
+
+
+def _by_path(images: Images) -> defaultdict[str, list[Opened]]:
+    found = defaultdict(list)
+    for entry in regular_files(images).values():
+        found[entry.path].append(entry)
+    return found
+
+
+def _follow_log(images: Images, file: CommonFile, entries: list[Opened]) -> Images:
+    """The family was dumped with the common open file itself, as these `entries`, and others have written meanwhile."""
+    alike = [entry for entry in entries if file.is_log_with(entry.flags)]
+    if alike:
+        file.next_offset = alike[0].position
+    return as_one(images, alike[0].description, {entry.description for entry in alike[1:]}) if alike[1:] else images

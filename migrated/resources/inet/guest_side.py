@@ -1,0 +1,127 @@
+"""TCP and UDP in the guest shim: connects the tunnel of guest_network.py to the steps of a move."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Collection
+from contextlib import AbstractContextManager
+
+from migrated.images.tcp import uses_network
+from migrated.linux.seccomp_notify import BIND, LISTEN, HeardCall
+from migrated.linux.socket_options import read_options
+from migrated.probe.fds import socket_links
+from migrated.probe.pending_connects import calls_itself, has_callers
+from migrated.probe.socket_state import copy_socket, quiet_sockets
+from migrated.relay.messages import SocketOptions
+from migrated.relay.pending_syscalls import socket_of_call
+from migrated.resources.inet.bind_emulation import ToldPorts
+from migrated.resources.inet.guest_network import GuestNetwork
+from migrated.resources.inet.messages import (
+    Frame,
+    InputThere,
+    InternalConnections,
+    NetworkPlan,
+    PortFound,
+    QuietSockets,
+    SocketStates,
+    UnreadDatagrams,
+)
+from migrated.resources.inet.socket_states import give_states, socket_states
+from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.wire.messages import BodyEnded, Message
+
+
+class GuestInet(GuestSide):
+    handles = (Frame, PortFound, InputThere)
+    syscalls = (BIND, LISTEN)
+
+    def __init__(self, guest: Guest) -> None:
+        super().__init__(guest)
+        self._network = GuestNetwork(guest.link)
+        self._ports = ToldPorts(self._network)
+
+    async def configure(self, arrival: Arrival) -> None:
+        if (addresses := arrival.prepare.section(NetworkPlan).addresses) is not None:
+            await self._network.furnish(self.guest.jail.init_pid, addresses)
+
+    async def before_restore(self, arrival: Arrival) -> None:
+        if uses_network(arrival.images_dir):  # otherwise the restore need not wait for the interfaces
+            await arrival.configured
+
+    def restored(self, arrival: Arrival) -> None:
+        give_states(arrival.prepare.section(SocketStates).socket_states, arrival.host_pids)
+
+    def before_start(self, arrival: Arrival) -> None:
+        self._network.before_it_runs()
+
+    def resume(self) -> None:
+        self._network.start()
+
+    def handle(self, message: Message) -> None:
+        match message:
+            case Frame(data=data):
+                self._network.frame(data)
+            case PortFound():
+                self._network.port_found(message)
+            case InputThere() if (awaited := self._network.awaited(message)) is not None:
+                self.guest.relays.shared_input.told((message.local, message.remote), awaited)
+
+    def intercept(self, listener: int, call: HeardCall) -> bool:
+        if call.number == BIND:
+            return self._ports.take(listener, call, self.guest.jail.family())
+        # Home listens before the call returns, so that a client that is told of the port can connect.
+        if (found := socket_of_call(call, self.guest.jail.family())) is not None:
+            with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
+                if sock.family != socket.AF_UNIX:
+                    sock.listen(call.integer(1))
+                    self._network.look()
+        return False
+
+    @property
+    def is_busy(self) -> bool:
+        return self._ports.is_busy
+
+    def before_output(self) -> None:
+        self._network.look()  # the output may say that the body listens now
+
+    async def obstacle(self, pids: list[int]) -> str:
+        await self._network.said()
+        if self._network.calls_itself or calls_itself(pids, self._network.asking):  # home cannot make those again
+            return "it does not accept, or read, a connection that it has made with itself"
+        return ""
+
+    def is_unsettled(self, pids: Collection[int]) -> bool:
+        return self._network.is_unsettled(pids)
+
+    async def quiesce(self, departure: Departure) -> None:
+        if departure.states is None:
+            self._network.stop()
+            self._network.give_up_calls(departure.pids)
+        else:
+            await self._network.said()
+        departure.answer.add(UnreadDatagrams(self._network.take_datagrams(departure.pids)))
+
+    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
+        departure.answer.add(SocketStates(socket_states(departure.host_pids)))
+        return contextlib.nullcontext()
+
+    async def save(self, departure: Departure) -> None:
+        if departure.states is None:
+            departure.answer.add(InternalConnections(self._network.inside))
+            return
+        waiting = self._network.waiting_calls() + has_callers(departure.pids, self._network.asking)
+        quiet, options = QuietSockets(calls=waiting), SocketOptions()
+        for pid, files in departure.files.items():
+            quiet.sockets |= quiet_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
+            for link, number in socket_links(pid).items():
+                with copy_socket(pid, number) as sock:
+                    options.options[link] = read_options(sock)
+        departure.answer.add(quiet)
+        departure.answer.add(options)
+
+    async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
+        await self._network.written()
+
+    def close(self) -> None:
+        self._network.close()

@@ -1,0 +1,42 @@
+"""The resource kind for TCP and UDP sockets."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+
+from migrated.images.syscall_restart import end_connects
+from migrated.images.tcp import close_refused, end_connections
+from migrated.probe.fds import Descriptor
+from migrated.probe.finished_connects import made_connections
+from migrated.probe.inet_diag import listening_sockets
+from migrated.probe.socket_state import socket_reasons
+from migrated.resources.inet.guest_side import GuestInet
+from migrated.resources.inet.home_side import HomeInet
+from migrated.resources.inet.refused_connects import refused_sockets
+from migrated.resources.inet.unread import last_words
+from migrated.resources.interface import Check, Resource
+
+
+class InetCheck(Check):
+    """Judges every socket that no earlier kind has claimed."""
+
+    @functools.cached_property
+    def _listening(self) -> set[int]:
+        return listening_sockets()
+
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+        if entry.kind != "socket":
+            return None
+        # Inspecting a listener that is being closed would keep its port busy.
+        return [] if entry.inode in self._listening else socket_reasons(pid, entry.fd)
+
+
+def _refresh_images(images_dir: str, pids: Sequence[int]) -> None:
+    """Peers have closed, refused or accepted connections since the freeze."""
+    end_connections(images_dir, last_words(pids))
+    close_refused(images_dir, refused_sockets(pids))
+    end_connects(images_dir, made_connections(pids))
+
+
+INET = Resource("inet", InetCheck, HomeInet, GuestInet, _refresh_images)

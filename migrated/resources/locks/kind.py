@@ -1,0 +1,161 @@
+"""File locks over a move.  A lock is never released on the way: a move that cannot hand it over waits, or fails.
+
+The deputies keep the locks that the tree had at home.  Those that it takes while away are held by its file server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from typing import Any
+
+from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.taken_locks import TakenLock, close_taken_locks
+from migrated.images.file_locks import has_file_locks, with_file_locks
+from migrated.images.open_files import Opened, opened_files
+from migrated.inplace.shared_descriptions import with_first_holder
+from migrated.resources.interface import (
+    Home,
+    HomeSide,
+    Images,
+    Move,
+    Pinned,
+    ProcessReturn,
+    Resource,
+    Return,
+    ReturnSide,
+    Session,
+)
+from migrated.resources.locks.session_locks import HomeLocks, Phase
+from migrated.wire.messages import BodyEnded
+from omprotocol.timeouts import scaled
+
+_POLL_S = 0.005
+_RELEASE_TIMEOUT_S = scaled(2.0)
+
+
+class HoldsLock(Pinned):
+    """The process has taken a lock while away that it would lose, if only for a moment."""
+
+    def __init__(self, side: HomeFileLocks, node: int) -> None:
+        text = f"Process {side.home.pid} goes on at node {node}: it holds a lock on a file."
+        super().__init__("holds-lock", text, 255)
+        self._side = side
+
+    async def until_released(self, timeout_s: float) -> bool:
+        return await self._side.until_unlocked(timeout_s)
+
+
+class HomeFileLocks(HomeSide):
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self.sessions: dict[Session | None, HomeLocks] = {}
+        """Those that have a file server."""
+
+    def open_session(self, session: Session) -> list[socket.socket]:
+        if not session.has_file_server:
+            return []
+        self.sessions[session] = locks = HomeLocks(lambda: self.home.hollows, self.home.mark_effect)
+        return [locks.server_end]
+
+    def file_server_arguments(self, session: Session) -> dict[str, Any]:
+        return {"locks": self.sessions[session].for_server()}
+
+    def edit_images(self, images: Images, move: Move) -> Images:
+        """Put in the deputies' locks and those taken while away.  Beside its deputy a body can have neither."""
+        if move.source is None:
+            return images
+        locks = [lock for pid in self.home.hollows for lock in read_file_locks(pid)]
+        if move.source.file_server is None:
+            taken: list[TakenLock] | None = None if has_file_locks(images) else []
+        else:
+            taken = self.sessions[move.source].take_from(move.source.file_server.pid, opened_files(images))
+        target = self.sessions.get(move.target)
+        if taken is None or (target is None and (locks or taken)):
+            close_taken_locks(taken or [])
+            raise HoldsLock(self, move.source.node)
+        if target is not None:
+            target.bring(taken)
+        return with_file_locks(images, [*locks, *(one.lock for one in taken)])
+
+    def committed(self, move: Move) -> None:
+        self.enter(move.target, Phase.HELD_UP if move.source is None else Phase.RUNNING)
+
+    def taken_over(self, move: Move) -> None:
+        self.enter(move.source, Phase.OVER)
+
+    def resume(self) -> None:
+        for locks in self.sessions.values():
+            if locks.phase is Phase.HELD_UP:
+                locks.enter(Phase.RUNNING)
+
+    def close_session(self, session: Session) -> None:
+        if (locks := self.sessions.pop(session, None)) is not None:
+            locks.close()
+
+    def returning(self, back: Return) -> ReturnSide:
+        return _Returning(self, back)
+
+    async def before_exit(self, ended: BodyEnded) -> None:
+        """The parent may want the locks as soon as its wait(2) returns."""
+        if not ended.orphans and (locks := self.sessions.get(self.home.session)) is not None:
+            await locks.none_taken_away(_RELEASE_TIMEOUT_S)
+
+    def enter(self, session: Session | None, phase: Phase) -> None:
+        """Advance the locks of this session, if it has any."""
+        if (locks := self.sessions.get(session)) is not None:
+            locks.enter(phase)
+
+    def has_local_lock(self) -> bool:
+        """Whether a body behind its deputy holds a lock, which it has from home's kernel directly."""
+        return any(any(read_file_locks(pid)) for pid in self.home.local_pids())
+
+    async def until_unlocked(self, timeout_s: float) -> bool:
+        """Wait until the body holds no lock that it has taken since it left; False if that takes too long."""
+        if (locks := self.sessions.get(self.home.session)) is not None:
+            return await locks.none_taken_away(timeout_s)
+        deadline = time.monotonic() + timeout_s
+        while self.has_local_lock():
+            if time.monotonic() > deadline:
+                return False
+            await asyncio.sleep(_POLL_S)
+        return True
+
+
+class _Returning(ReturnSide):
+    """Raises HoldsLock if the deputies could not take the locks over without a gap."""
+
+    def __init__(self, side: HomeFileLocks, back: Return) -> None:
+        super().__init__(side.home, back)
+        self._side = side
+        self._taken: list[TakenLock] = []
+        if back.source.file_server is None:
+            return
+        opened = {
+            state.pid: [
+                Opened(one.fd, one.link, one.twin, one.flags, one.inode) for one in state.files if one.kind == "file"
+            ]
+            for state in back.states
+        }
+        taken = side.sessions[back.source].take_from(back.source.file_server.pid, opened)
+        if taken is None or not all(lock.fits_process for lock in taken):
+            close_taken_locks(taken or [])
+            raise HoldsLock(side, back.source.node)
+        self._taken = taken
+
+    def reasons(self) -> list[str]:
+        return ["it has locked a file behind its deputy"] if self._side.has_local_lock() else []
+
+    def match(self, process: ProcessReturn) -> None:
+        locks = (with_first_holder(one, process.inherited) for one in self._taken)
+        process.locks += [one for one in locks if one.lock.pid == process.state.pid]
+
+    def finish(self) -> None:
+        self._side.enter(self.back.source, Phase.OVER)
+
+    def close(self) -> None:
+        close_taken_locks(self._taken)
+
+
+LOCKS = Resource("locks", home=HomeFileLocks)

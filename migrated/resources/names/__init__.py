@@ -1,0 +1,1 @@
+"""The name and command line that a deputy shows for its body."""

@@ -1,0 +1,94 @@
+"""Pipes and FIFOs in the home shim.  One with an end outside the tree is relayed; the others go along in the images."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from contextlib import AbstractContextManager
+
+from migrated.criu.dump import DumpRequest
+from migrated.probe.tree import PIPES
+from migrated.ptrace.freezer import Freezer
+from migrated.relay.messages import Broken, PipeResized
+from migrated.relay.packet_ends import PacketSink
+from migrated.relay.packet_pipes import packet_pipes_at_home, plain
+from migrated.relay.reopen import own_description
+from migrated.resources.interface import Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.pipes.fifo_home import HomeFifos
+from migrated.resources.pipes.fifo_substitutes import PrivateFifos
+from migrated.resources.pipes.internal import copied_fifos, throw_away
+from migrated.resources.pipes.messages import FifoFound, FifoLeft, FifoTaken, FifoWanted, PacketPipes
+from migrated.resources.pipes.return_side import ReturningPipes
+from migrated.wire.messages import Message, Prepare
+
+
+class HomePipes(HomeSide):
+    handles = (FifoWanted, FifoFound, FifoTaken, FifoLeft, PipeResized, Broken)
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self._substitutes = PrivateFifos(home.work_dir / "images")
+        self._packet_pipes = PacketPipes()
+        self._copied_fifos: list[tuple[int, int, int]] = []
+        self._fifos: HomeFifos | None = None
+        self._return: ReturningPipes | None = None
+        self._lingering: HomeFifos | None = None
+
+    def take(self, freezer: Freezer) -> None:
+        relays = self.home.relays
+        for relay in relays.of(*PIPES):
+            relay.know_pipe(relays.other_ends.get(relay.descriptor.key, []))
+        self._packet_pipes = PacketPipes(packet_pipes_at_home(self.home.tree))
+
+    def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
+        request.parted_pipes = self.home.tree.parted_pipes
+        return plain(self._packet_pipes.packet_pipes, {pid: pid for pid in self.home.pids})
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        prepare.add(self._packet_pipes if move.dumped is None else move.dumped.section(PacketPipes))
+
+    def edit_images(self, images: Images, move: Move) -> Images:
+        if move.source is None:
+            self._copied_fifos = copied_fifos(self.home.tree, images)
+            return images
+        images = self._substitutes.reveal(images)
+        return images if move.target.has_file_server else self._substitutes.conceal(images)
+
+    def attach(self, session: Session) -> None:
+        home, post = self.home, session.link.post
+        for relay in home.relays.of(*PIPES):
+            if relay.outward:
+                relay.attach_sink(PacketSink(relay.number, own_description(relay.fd, os.O_WRONLY), post))
+            if relay.inward:
+                relay.source = relay.pipe_source(post, home.relays.call_home)
+        self._fifos = self._fifos or HomeFifos(home.relays, home.user, self._substitutes, lambda: home.hollows)
+        self._fifos.attach(post, is_at_home=not session.has_file_server)
+
+    def taken_over(self, move: Move) -> None:
+        """What the images have of a FIFO is taken out of home's, where others may write more."""
+        while self._copied_fifos:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed just now
+                throw_away(*self._copied_fifos.pop())
+
+    def handle(self, message: Message, session: Session) -> None:
+        if self._fifos is not None:
+            self._fifos.handle(message)
+
+    def returning(self, back: Return) -> ReturnSide:
+        self._return = ReturningPipes(self.home, back, self._substitutes)
+        return self._return
+
+    def close(self) -> None:
+        fifos, self._fifos = self._fifos, None
+        if fifos is not None and self._return is not None and self._return.is_finished:
+            fifos.came_home(self.home.pids)
+            self._lingering = fifos
+        elif fifos is not None:
+            fifos.close()
+
+    async def linger(self) -> None:
+        if self._return is not None:
+            await asyncio.gather(*(feed.run() for feed in self._return.feeds))
+        if self._lingering is not None:
+            await self._lingering.lingered()

@@ -1,0 +1,47 @@
+"""The resource kind for pipes and FIFOs."""
+
+from __future__ import annotations
+
+import os
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.probe.fds import Descriptor
+from migrated.probe.other_holders import held_elsewhere, is_held_elsewhere, is_read_elsewhere
+from migrated.probe.tree import Survey, inner_pipes
+from migrated.resources.interface import Check, Resource, Tables
+from migrated.resources.pipes.guest_side import GuestPipes
+from migrated.resources.pipes.home_side import HomePipes
+from migrated.resources.pipes.shared import with_parted_pipes
+
+
+class PipesCheck(Check):
+    def __init__(self, pids: set[int]) -> None:
+        super().__init__(pids)
+        self._shared: set[str] = set()
+        """Keys of the pipes of which the tree has both ends, and other processes have one."""
+
+    def classify(self, tables: Tables) -> Tables:
+        internal = inner_pipes([entry for table in tables.values() for entry in table])
+        self._shared = held_elsewhere(self.pids, internal) if internal else set()
+        return with_parted_pipes(tables, self._shared)
+
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+        if entry.kind in ("pipe", "fifo") and entry.flags & os.O_PATH:  # CRIU takes it for a reading end, and fails
+            return [f"descriptor {entry.fd} only names a pipe or FIFO (O_PATH)"]
+        return None
+
+    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+        everything = [entry for one in tree for entry in one.descriptors]
+        internal = inner_pipes(everything)
+        reasons = ["holds both ends of a pipe that others hold too"] if internal & self._shared else []
+        fifos = [entry for entry in everything if entry.kind == "fifo" and entry.key in internal]
+        # A reader with an O_RDWR description never sees end of file, so other writers do not matter to it.
+        tolerate_writers = all(entry.access != os.O_RDONLY and not entry.flags & os.O_DIRECT for entry in fifos)
+        have_names = not any(entry.target.endswith(DELETED) for entry in fifos)
+        is_shared = is_read_elsewhere if tolerate_writers and have_names else is_held_elsewhere
+        if fifos and is_shared(self.pids, {one.target for one in fifos}, {(one.device, one.inode) for one in fifos}):
+            reasons.append("holds both ends of a FIFO that others hold too")
+        return reasons
+
+
+PIPES = Resource("pipes", PipesCheck, HomePipes, GuestPipes)

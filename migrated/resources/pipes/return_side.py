@@ -1,0 +1,92 @@
+"""Pipes and FIFOs in a return in place: the deputy's own where they still fit, else new ones, and unread input."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+
+from migrated.inplace.restore_tree import FamilyRefill
+from migrated.probe.tree import PIPES, inner_pipes
+from migrated.ptrace.process_state import OpenFile
+from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide, Tables
+from migrated.resources.pipes.fifo_return import FifoEnds
+from migrated.resources.pipes.fifo_substitutes import PrivateFifos
+from migrated.resources.pipes.internal import End, RecreatedPipes, kept_pipes, resize_at, throw_away
+from migrated.resources.pipes.messages import InternalPipes
+from migrated.resources.pipes.unread_input import Feed
+
+
+class ReturningPipes(ReturnSide):
+    """`feeds` must be run once the return `is_finished`."""
+
+    def __init__(self, home: Home, back: Return, substitutes: PrivateFifos) -> None:
+        super().__init__(home, back)
+        self._internal = back.captured.section(InternalPipes)
+        self._substitutes = substitutes
+        self._kept: set[str] = set()
+        self._recreated: RecreatedPipes | None = None
+        self._fifos: FifoEnds | None = None
+        self.feeds: list[Feed] = []
+        self.is_finished = False
+
+    def reasons(self) -> list[str]:
+        unread = self.back.captured.unread
+        if any(relay.is_lent and (relay.front or unread.get(relay.number)) for relay in self.home.relays.relays):
+            return ["it has not read what it was given of a pipe that others read, too"]
+        return []
+
+    def prepare(self, present: Tables) -> None:
+        captured, states = self.back.captured, self.back.states
+        self._recreated = RecreatedPipes(self._internal.own_pipes, self.home.user)
+        files = (file for state in states for file in state.files)
+        self._fifos = FifoEnds(self.home, captured, files, self._substitutes)
+        internal = self.home.tree.inner_pipes & inner_pipes([entry for table in present.values() for entry in table])
+        ends: dict[int, dict[int, End]] = {
+            pid: {entry.fd: (entry.key, entry.access) for entry in table if entry.key in internal}
+            for pid, table in present.items()
+        }
+        others = {*captured.links.values(), *self._internal.filled_pipes}
+        self._kept = kept_pipes(ends, {state.pid: state.files for state in states}, others)
+
+    def match(self, process: ProcessReturn) -> None:
+        assert self._fifos is not None
+        sizes = {pipe.link: pipe.size_bytes for pipe in self._internal.own_pipes}
+        for file in process.state.files:
+            if file.link in self._kept and file.link not in process.kept:
+                process.kept[file.link] = file.fd
+                if file.link.startswith("pipe:"):
+                    throw_away(process.state.pid, file.fd)
+                if file.link in sizes:
+                    resize_at(process.state.pid, file.fd, sizes[file.link])
+        for file in process.files:  # the deputy has this FIFO, but for another kind of access
+            is_other_end = file.link in process.kept and self._fifos.is_other_end(file)
+            if is_other_end and (end := self._fifos.end_of(file)) is not None:
+                process.injected[file.fd] = end
+
+    def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
+        assert self._recreated is not None
+        assert self._fifos is not None
+        end = self._recreated.end_of(file)
+        return self._fifos.end_of(file) if end is None and file.kind == "pipe" else end
+
+    def fill(self, restore: FamilyRefill, groups: Collection[int]) -> None:
+        """Unread input goes into a new pipe, which the shim feeds from the old one."""
+        for relay in self.home.relays.relays:
+            unread = self.back.captured.unread.get(relay.number, b"") + relay.front
+            if unread and relay.descriptor.kind in PIPES:
+                self.feeds.append(feed := Feed(relay, unread))
+                try:
+                    restore.put(feed.reader, relay.numbers)
+                finally:
+                    os.close(feed.reader)
+
+    def finish(self) -> None:
+        self.is_finished = True
+        self.back.is_fed = bool(self.feeds)
+
+    def close(self) -> None:
+        while self.feeds and not self.is_finished:
+            self.feeds.pop().close()
+        for made in (self._recreated, self._fifos):
+            if made is not None:
+                made.close()

@@ -1,0 +1,1 @@
+"""Signals that a guest sends to processes at home."""

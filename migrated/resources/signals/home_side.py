@@ -1,0 +1,116 @@
+"""Signals of the body for others at home: its original sends them.
+
+So they come from the right process, and the kernel decides with the original's rights what may be sent, and what the
+answer is.  The guest's node cannot do more with it than the process could have done here; a body that has given up
+rights while away may do less.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from collections.abc import Iterable
+
+from migrated.core.errors import ProcessGone
+from migrated.core.x86 import Call
+from migrated.deputy.create import Hollow
+from migrated.deputy.remote_calls import order
+from migrated.probe.maps import read_status
+from migrated.probe.status import ProcessVanished, read_facts
+from migrated.ptrace.tracee import Tracee
+from migrated.resources.interface import Home, HomeSide, Session
+from migrated.resources.signals.messages import SignalAnswered, SignalSent
+from migrated.wire.messages import Message
+from omprotocol.errors import MosixError
+
+_SIGNALS_MAX = 64
+_SIGINFO_BYTES = 128
+_WAITING_MAX = 1024
+_EVERYBODY, _INIT = -1, 1
+
+
+class HomeSignals(HomeSide):
+    """Has the deputies send the signals."""
+
+    handles = (SignalSent,)
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self._waiting: list[tuple[SignalSent, Session]] = []
+
+    def handle(self, message: Message, session: Session) -> None:
+        """Blocks for a millisecond.  Until there are deputies, the request waits for `resume`."""
+        assert isinstance(message, SignalSent)
+        if not self.home.hollows:
+            if len(self._waiting) < _WAITING_MAX:
+                self._waiting.append((message, session))
+            return
+        try:
+            error = self._send(message)
+        except (OSError, MosixError, TimeoutError) as failure:
+            error = getattr(failure, "errno", None) or errno.EPERM  # the deputy is being traced, or has ended
+        session.link.post(SignalAnswered(message.number, error))
+
+    def resume(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for message, session in waiting:
+            self.handle(message, session)
+
+    def _send(self, sent: SignalSent) -> int:
+        if not 0 <= sent.signo <= _SIGNALS_MAX or len(sent.info) not in (0, _SIGINFO_BYTES) or not sent.target:
+            return errno.EINVAL
+        if abs(sent.target) in self.home.remote_pids:
+            return errno.ESRCH  # a child that has ended, or a group made away; who has the number here is another
+        hollows = self.home.hollows
+        hollow = hollows.get(sent.sender) or next(iter(hollows.values()))
+        targets = [sent.target] if sent.target > 0 else _meant(sent.target, {*hollows, os.getpid(), _INIT})
+        allowed = [pid for pid in targets if may_signal(sent.uids, _uids(hollow.pid), _uids(pid))]
+
+        def send(tracee: Tracee) -> set[int]:
+            if sent.info:
+                tracee.write(hollow.stack, sent.info)
+            return {_one(tracee, hollow, sent, pid) for pid in allowed}
+
+        results = order(hollow.pid, hollow, send) if allowed else set()
+        if len(allowed) < len(targets):
+            results.add(errno.EPERM)
+        return next((code for code in (0, errno.EPERM, *results) if code in results), errno.ESRCH)
+
+
+def _one(tracee: Tracee, hollow: Hollow, sent: SignalSent, pid: int) -> int:
+    try:
+        if sent.info:
+            tracee.call(Call.RT_SIGQUEUEINFO, pid, sent.signo, hollow.stack)
+        else:
+            tracee.call(Call.KILL, pid, sent.signo)
+    except OSError as error:
+        return error.errno or errno.EPERM
+    return 0
+
+
+def may_signal(sender: tuple[int, ...], original: tuple[int, ...], target: tuple[int, ...]) -> bool:
+    """Whether `sender`, which has other user ids than its `original`, may do what the kernel lets that do.
+
+    Real, effective and saved user ids; of the sender the first two; empty for a process that is gone.  See kill(2).
+    """
+    if not target or sender[:2] == original[:2] or not sender[1]:
+        return True
+    return bool({*sender[:2]} & {target[0], target[2]})
+
+
+def _uids(pid: int) -> tuple[int, ...]:
+    try:
+        return tuple(map(int, read_status(pid)["Uid"].split()[:3]))
+    except ProcessGone:
+        return ()
+
+
+def _meant(target: int, but: Iterable[int]) -> list[int]:
+    """Everybody at home in the group -`target`, or everybody, `but` for some."""
+    found = []
+    for pid in {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*but}:
+        with contextlib.suppress(ProcessVanished):
+            if target == _EVERYBODY or read_facts(pid).pgid == -target:
+                found.append(pid)
+    return found

@@ -1,1 +1,0 @@
-"""The processes themselves: children, signals, stops, names and priorities."""

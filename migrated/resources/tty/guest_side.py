@@ -1,0 +1,109 @@
+"""Terminals in the guest shim.
+
+The relay terminal is made by the jail if it can have the same number as at home, and by the shim otherwise.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping, Sequence
+
+from migrated.probe.maps import own_id, read_status
+from migrated.ptrace.tracee import Tracee
+from migrated.relay.guest_end import GuestRelay
+from migrated.relay.messages import Broken, EndOfInput
+from migrated.relay.termios import open_relay, packet_mode, peer_of, write_size
+from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.tty.controlling import take_terminal
+from migrated.resources.tty.internal_ptys import MASTERS, fill_own_terminals, take_own_terminals
+from migrated.resources.tty.messages import InternalTerminals, OwnTerminal, RelayedTerminal, TerminalSet
+from migrated.resources.tty.relay_terminal import RelayTerminal
+from migrated.wire.messages import Message
+from omprotocol.errors import MosixError
+
+
+class GuestTerminal(GuestSide):
+    handles = (TerminalSet, EndOfInput, Broken)
+    relayed = ("tty",)
+
+    def __init__(self, guest: Guest) -> None:
+        super().__init__(guest)
+        self._relays = guest.relays
+        self._terminal: RelayTerminal | None = None
+        self._emptied: dict[str, OwnTerminal] = {}
+        self._emptied_of: list[int] = []
+
+    def prepare(self, arrival: Arrival) -> None:
+        specs = [spec for spec in arrival.prepare.relays if spec.kind == "tty"]
+        arrival.options["tty_keys"] = [spec.key for spec in specs]
+        if specs and arrival.prepare.jail.get("tty_index") is None:
+            self._adopt(arrival, *open_relay())
+
+    async def before_restore(self, arrival: Arrival) -> None:
+        jail = self.guest.jail
+        if jail.spec.tty_index is not None:
+            master, jail.tty_master_fd = jail.tty_master_fd, None
+            if master is None:
+                raise MosixError("no-terminal", "its terminal could not be made")
+            packet_mode(master)
+            self._adopt(arrival, master, peer_of(master))
+
+    async def at_barrier(self, arrival: Arrival) -> None:
+        state = arrival.prepare.section(RelayedTerminal).terminal
+        if state is not None and self._terminal is not None:
+            self._terminal.set_modes(state)
+
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+        spec = self.guest.jail.spec
+        if spec.leads_terminal:
+            take_terminal(held[self.guest.body][0], self._relays.slave, spec.foreground_pgid)
+
+    def handle(self, message: Message) -> None:
+        terminal, master = self._terminal, self._relays.master
+        match message:
+            case TerminalSet(size=size, modes=modes, foreground=foreground):
+                if modes is not None and terminal is not None and master >= 0:
+                    terminal.set_modes(modes)
+                if size is not None and master >= 0:
+                    write_size(master, size)
+                if foreground is not None:
+                    self.guest.jail.send("foreground", value=foreground)
+            case EndOfInput() | Broken() if terminal is not None and message.relay == terminal.sink.relay:
+                terminal.hang_up()
+                self._relays.master = -1
+
+    async def save(self, departure: Departure) -> None:
+        if departure.states is None:
+            return
+        groups = {os.getpgid(pid): own_id(read_status(pid), "NSpgid") for pid in departure.pids}
+        holders = [pid for pid, files in departure.files.items() if any(file.link in MASTERS for file in files)]
+        self._emptied, self._emptied_of = take_own_terminals(holders, groups), departure.pids
+        master = self._relays.master
+        departure.answer.add(
+            InternalTerminals(self._emptied, groups.get(os.tcgetpgrp(master), 0) if master >= 0 else 0)
+        )
+
+    def cancel(self) -> None:
+        emptied, self._emptied = self._emptied, {}
+        for pid in self._emptied_of if emptied else ():
+            with contextlib.suppress(MosixError, OSError):  # it loses the terminal's contents, but runs on
+                fill_own_terminals(pid, emptied)
+
+    def _adopt(self, arrival: Arrival, master: int, slave: int) -> None:
+        """Relay home's terminal through this one, which is in packet mode.  Owns both descriptors."""
+        spec = next((spec for spec in arrival.prepare.relays if spec.kind == "tty"), None)
+        if spec is None:
+            os.close(master)
+            os.close(slave)
+            return
+        self._relays.master, self._relays.slave = master, slave
+        status = os.fstat(slave)
+        relay = GuestRelay(spec, slave, f"tty[{status.st_rdev:x}:{status.st_dev:x}]")
+        self._terminal = terminal = RelayTerminal(spec.relay, master, slave, self.guest.post_output)
+        relay.source, relay.sink = terminal.source, terminal.sink
+        self._relays.by_number[spec.relay] = relay
+        if (state := arrival.prepare.section(RelayedTerminal).terminal) is not None:
+            with contextlib.suppress(OSError):
+                write_size(master, state.size)
+            terminal.set_modes(state)

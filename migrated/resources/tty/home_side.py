@@ -1,0 +1,146 @@
+"""The terminal in the home shim: its modes, its size, and whether the tree is in the foreground.
+
+It is read only while the tree is in the foreground; otherwise what is typed is the shell's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import termios
+from functools import partial
+from signal import SIGWINCH
+
+from migrated.deputy.channel import ForwardedSignal
+from migrated.jail.devpts import INDEX_LIMIT
+from migrated.probe.fds import kernel_device
+from migrated.ptrace.freezer import Freezer
+from migrated.relay.ends import Sink, hung_up
+from migrated.relay.messages import EndOfInput
+from migrated.relay.reopen import own_description
+from migrated.relay.termios import TerminalState, are_alike, pseudo_terminal_index, read_size, read_state, write_modes
+from migrated.resources.interface import CannotMove, Home, HomeSide, Move, Return, ReturnSide, Session
+from migrated.resources.tty.home_input import HomeTerminalSource
+from migrated.resources.tty.messages import ModesChanged, RelayedTerminal, TerminalSet
+from migrated.resources.tty.other_readers import reader_elsewhere
+from migrated.resources.tty.return_side import ReturningTerminals
+from migrated.wire.messages import Message, Prepare
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+_SI_KERNEL = 0x80
+_OUTPUT_TIMEOUT_S = scaled(2.0)
+
+
+class HomeTerminal(HomeSide):
+    handles = (ModesChanged,)
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self._is_foreground = self._is_controlling = False
+        self._state: TerminalState | None = None
+        """As the guest knows it."""
+        self._deferred = 0
+
+    async def before_freeze(self) -> None:
+        if (reader := await asyncio.to_thread(reader_elsewhere, self.home.tree)) is not None:
+            raise CannotMove(self.home.pid, [f"process {reader} of another session reads its terminal"])
+
+    def take(self, freezer: Freezer) -> None:
+        relay, facts = self.home.relays.terminal, self.home.tree.facts
+        self._is_foreground = relay is not None and facts.foreground_pgid == facts.pgid
+        self._is_controlling = relay is not None and facts.tty_device == kernel_device(relay.descriptor.special_device)
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if move.source is not None:
+            self._is_foreground = self.home.is_in_foreground()
+        path = next((entry.target for _, entry in self.home.tree.relayed if entry.kind == "tty"), "")
+        index = pseudo_terminal_index(path)
+        prepare.jail |= {
+            "ctty": self._is_controlling,
+            "foreground": self._is_foreground and self._is_controlling,
+            "tty_index": index if index is not None and index <= INDEX_LIMIT else None,
+        }
+        prepare.add(RelayedTerminal(self._read_state()))
+
+    def attach(self, session: Session) -> None:
+        post = session.link.post
+        for relay in self.home.relays.of("tty"):
+            if not hung_up(relay.fd):
+                relay.attach_sink(Sink(relay.number, own_description(relay.fd, os.O_WRONLY), post))
+                fd = own_description(relay.fd, os.O_RDONLY)
+                relay.source = HomeTerminalSource(relay.number, fd, post, self.home.is_in_foreground, relay.numbers)
+
+    def resume(self) -> None:
+        relay = self.home.relays.terminal
+        if relay is not None and relay.source is None:
+            self.home.relays.post(EndOfInput(relay=relay.number))
+        elif relay is not None and relay.source is not None and self._is_foreground:
+            relay.source.resume()
+
+    def handle(self, message: Message, session: Session) -> None:
+        """Modes apply to the output that follows them, such as a password prompt, and not to what came before."""
+        assert isinstance(message, ModesChanged)
+        relay = self.home.relays.terminal
+        if not self._deferred and (relay is None or relay.sink is None or relay.sink.is_written):
+            self._set_modes(message.terminal)
+        else:
+            self._deferred += 1
+            self.home.defer(partial(self._set_modes_after_output, message.terminal))
+
+    def intercept(self, signal: ForwardedSignal) -> bool:
+        relay = self.home.relays.terminal
+        if relay is None:
+            return False
+        if signal.is_from_key and isinstance(relay.source, HomeTerminalSource):
+            relay.source.interrupted()
+        is_resize = signal.signo == SIGWINCH and signal.code == _SI_KERNEL
+        if is_resize:
+            self.home.relays.post(TerminalSet(size=read_size(relay.fd)))
+        return is_resize
+
+    def before_continue(self) -> None:
+        self.poll()  # or a job that is back in the foreground is stopped again
+
+    def poll(self) -> None:
+        relay, post = self.home.relays.terminal, self.home.relays.post
+        if relay is None or relay.source is None:
+            return
+        if relay.source.fd >= 0 and hung_up(relay.fd):
+            relay.source.close()
+            post(EndOfInput(relay=relay.number))
+        is_foreground = self.home.is_in_foreground()
+        change = TerminalSet(foreground=is_foreground if is_foreground != self._is_foreground else None)
+        self._is_foreground, known = is_foreground, self._state
+        # Another process may have set it, such as the shell while the job was in the background.
+        if is_foreground and known is not None and (state := self._read_state()) is not None:
+            change.modes = None if are_alike(known, state) else state
+            change.size = None if known.size == state.size else state.size
+        if change != TerminalSet():
+            post(change)
+        (relay.source.resume if is_foreground else relay.source.pause)()
+
+    def returning(self, back: Return) -> ReturnSide:
+        return ReturningTerminals(self.home, back)
+
+    async def _set_modes_after_output(self, state: TerminalState) -> None:
+        if self._is_foreground:
+            await self.home.relays.written(_OUTPUT_TIMEOUT_S)
+        self._deferred -= 1
+        self._set_modes(state)
+
+    def _set_modes(self, state: TerminalState) -> None:
+        relay = self.home.relays.terminal
+        if relay is not None and self._is_foreground:
+            with contextlib.suppress(OSError, MosixError, termios.error):
+                write_modes(relay.fd, state)
+                self._read_state()
+
+    def _read_state(self) -> TerminalState | None:
+        """The present state, which the guest has set or is about to be told; None when the terminal is hung up."""
+        self._state = None
+        if (relay := self.home.relays.terminal) is not None:
+            with contextlib.suppress(OSError, termios.error):
+                self._state = read_state(relay.fd)
+        return self._state

@@ -1,0 +1,41 @@
+"""The resource kind for terminals."""
+
+from __future__ import annotations
+
+from migrated.probe.fds import Descriptor, kernel_device
+from migrated.probe.other_holders import identity, is_held_elsewhere
+from migrated.probe.status import ProcessFacts
+from migrated.probe.tree import Survey, inner_terminals
+from migrated.resources.interface import Check, Resource
+from migrated.resources.tty.guest_side import GuestTerminal
+from migrated.resources.tty.home_side import HomeTerminal
+
+
+class TerminalsCheck(Check):
+    def process_reasons(self, facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
+        """A session leader gets a controlling terminal on the host, which can only be a pseudo terminal."""
+        leads = facts.sid == facts.pid and facts.tty_device != 0
+        has_console = any(entry.kind == "tty" and not entry.target.startswith("/dev/pts/") for entry in descriptors)
+        return ["leads the session of a console"] if leads and has_console else []
+
+    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+        everything = [entry for one in tree for entry in one.descriptors]
+        internal = inner_terminals(everything)
+        slaves = {identity(f"/proc/{min(self.pids)}/root{path}") for path in internal}
+        reasons = []
+        if slaves and is_held_elsewhere(self.pids, internal, slaves):
+            reasons.append("holds a terminal that others use")
+        if len({entry.key for entry in everything if entry.kind == "tty" and entry.target not in internal}) > 1:
+            reasons.append("more than one terminal")
+        if any(_leads_session_on(one, internal) for one in tree):  # as script(1) makes one: a move may end it
+            reasons.append("holds the terminal of a session")
+        return reasons
+
+
+def _leads_session_on(process: Survey, terminals: set[str]) -> bool:
+    facts = process.facts
+    devices = {kernel_device(entry.special_device) for entry in process.descriptors if entry.target in terminals}
+    return facts.sid == facts.pid and facts.tty_device != 0 and facts.tty_device in devices
+
+
+TERMINALS = Resource("tty", TerminalsCheck, HomeTerminal, GuestTerminal)

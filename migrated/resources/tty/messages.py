@@ -1,0 +1,48 @@
+"""The messages and sections of terminals.  Pure."""
+
+from __future__ import annotations
+
+import msgspec
+
+from migrated.relay.termios import TerminalState
+from migrated.wire.messages import Captured, Message, Prepare, Section
+
+
+class OwnTerminal(msgspec.Struct):
+    """A pseudo terminal that a family has for itself: its state, the group in its foreground (0 unknown), and what its
+    master and its slave have not read yet.
+    """
+
+    state: TerminalState
+    foreground: int
+    output: bytes
+    input: bytes
+
+
+class TerminalSet(Message, tag="TerminalSet"):
+    """The home terminal changed: its size, its modes, or whether the body's group is in the foreground."""
+
+    size: list[int] | None = None
+    modes: TerminalState | None = None
+    foreground: bool | None = None
+
+
+class ModesChanged(Message, tag="ModesChanged"):
+    """The body changed the modes of its terminal."""
+
+    terminal: TerminalState
+
+
+class RelayedTerminal(Section):
+    """The state of home's terminal; None without one, or when it is hung up."""
+
+    carriers = (Prepare,)
+    terminal: TerminalState | None = None
+
+
+class InternalTerminals(Section):
+    """A returning tree's own pseudo terminals by path, and the foreground group of its relayed one, 0 if unknown."""
+
+    carriers = (Captured,)
+    terminals: dict[str, OwnTerminal] = {}
+    foreground: int = 0

@@ -1,0 +1,157 @@
+"""The pseudo terminal that stands for home's at the guest: its modes, and the two ends of its relay."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import select
+import termios
+from collections.abc import Callable
+
+from migrated.linux.poll import readable
+from migrated.relay.ends import Post, Sink, Source
+from migrated.relay.messages import KeysFlushed
+from migrated.relay.termios import (
+    TerminalState,
+    adds_returns,
+    are_alike,
+    as_relay,
+    home_state,
+    read_state,
+    without_returns,
+    write_modes,
+)
+from migrated.resources.tty.messages import ModesChanged
+
+_NEWLINE_WAIT_S = 0.02
+
+
+class RelayTerminal:
+    """`source` owns `master`, which is in packet mode; `slave` stays the caller's."""
+
+    def __init__(self, relay: int, master: int, slave: int, post: Post) -> None:
+        self._slave = slave
+        self._post = post
+        self._homes: TerminalState | None = None
+        self.source = GuestTerminalSource(relay, master, post, self._changed)
+        self.sink = GuestTerminalSink(relay, os.dup(master), slave, post)
+
+    def set_modes(self, state: TerminalState) -> None:
+        """Have the modes that go with `state` at home."""
+        write_modes(self._slave, as_relay(state))
+        self._homes, self.source.adds_returns = state, adds_returns(state.modes)
+
+    def hang_up(self) -> None:
+        """As home's terminal has been.  Idempotent."""
+        self.source.close()
+        self.sink.close()
+
+    def _changed(self, status: int) -> None:
+        """The body has set modes or thrown input away: keep the relay's own modes, and tell home what it meant."""
+        if self._homes is None:
+            return
+        if status & termios.TIOCPKT_FLUSHREAD:
+            self.sink.unwritten()
+            self._post(KeysFlushed(self.sink.relay))
+        state = read_state(self._slave)
+        self.source.adds_returns = adds_returns(state.modes)
+        before, self._homes = self._homes, home_state(state, self._homes.modes)
+        if state.modes != as_relay(self._homes).modes:
+            self.set_modes(self._homes)
+        if not are_alike(before, self._homes):
+            self._post(ModesChanged(terminal=self._homes))
+        self.sink.go_on()
+
+
+class GuestTerminalSink(Sink):
+    """The master.  Under EXTPROC a read takes all there is, and only a lone end-of-file character is the end: so who
+    reads lines is given the next when it has read the last.
+    """
+
+    def __init__(self, relay: int, fd: int, slave: int, post: Post) -> None:
+        super().__init__(relay, fd, post)
+        self._slave = slave
+        self._reads = select.epoll()  # each of the slave wakes who writes to the master (n_tty_check_unthrottle)
+        self._reads.register(fd, select.EPOLLOUT | select.EPOLLET)
+
+    def go_on(self) -> None:
+        """The body has read, or set other modes."""
+        if self.fd >= 0:
+            self._reads.poll(0)
+            self._writable()
+
+    def close(self) -> None:
+        """Forget what is queued and close the description."""
+        super().close()
+        self._reads.close()
+
+    def _write(self, data: bytes) -> int:
+        with contextlib.suppress(termios.error):  # it is hung up
+            modes = termios.tcgetattr(self._slave)
+            if modes[3] & termios.ICANON:
+                # A word of the body comes first: it may have thrown away what it has, and so all this.
+                if readable([self._slave], 0) or _has_status(self.fd):
+                    raise BlockingIOError
+                line = re.match(rb"[^\n%s]*\n?" % re.escape(modes[6][termios.VEOF]), data)
+                data = line[0] if line and line[0] else data[:1]
+        return os.write(self.fd, data)
+
+    def _watch(self, wanted: bool) -> None:
+        if wanted and not self._watched:
+            self._loop.add_reader(self._reads.fileno(), self.go_on)
+        elif self._watched and not wanted:
+            self._loop.remove_reader(self._reads.fileno())
+        self._watched = wanted
+
+
+def _has_status(master: int) -> bool:
+    poll = select.poll()
+    poll.register(master, select.POLLPRI)
+    return any(event & select.POLLPRI for _, event in poll.poll(0))
+
+
+class GuestTerminalSource(Source):
+    """The master of the relay terminal in packet mode: strips the control byte and reports one that is set.
+
+    `adds_returns`: so the terminal does, and they are taken away again.  One at the end of what there is waits a moment
+    for its newline.
+    """
+
+    def __init__(self, relay: int, fd: int, post: Post, changed: Callable[[int], None]) -> None:
+        self._changed = changed
+        self._return = b""
+        self._timer: asyncio.TimerHandle | None = None
+        self.adds_returns = False
+        super().__init__(relay, fd, post, terminal=True)
+
+    def drain(self) -> None:
+        """Read and post everything that is there now."""
+        super().drain()
+        self._let_return_go()
+
+    def close(self) -> None:
+        """Stop and close the description."""
+        if self._timer is not None:
+            self._timer.cancel()
+        super().close()
+
+    def _deliver(self, data: bytes) -> None:
+        if data[0]:
+            self._let_return_go()
+            self._changed(data[0])
+            return
+        written = self._return + data[1:]
+        self._return = b""
+        if self.adds_returns:
+            written, self._return = without_returns(written)
+        if written:
+            super()._deliver(written)
+        if self._return:
+            self._timer = self._loop.call_later(_NEWLINE_WAIT_S, self._let_return_go)
+
+    def _let_return_go(self) -> None:
+        waiting, self._return = self._return, b""
+        if waiting:
+            super()._deliver(waiting)

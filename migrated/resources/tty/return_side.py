@@ -1,0 +1,44 @@
+"""Terminals in a return in place: unread input, the tree's own pseudo terminals, and foreground groups."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from migrated.inplace.restore_tree import FamilyRefill
+from migrated.probe.fds import kernel_device
+from migrated.probe.status import read_facts
+from migrated.probe.tree import Survey
+from migrated.relay.ends import hung_up
+from migrated.relay.termios import type_in_front
+from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide
+from migrated.resources.tty.internal_ptys import fill_own_terminals, pair_own_terminals
+from migrated.resources.tty.messages import InternalTerminals
+
+
+class ReturningTerminals(ReturnSide):
+    def __init__(self, home: Home, back: Return) -> None:
+        super().__init__(home, back)
+        self._internal = back.captured.section(InternalTerminals)
+
+    def match(self, process: ProcessReturn) -> None:
+        process.kept |= pair_own_terminals(process.original.descriptors, process.state.files, self._internal.terminals)
+
+    def fill(self, restore: FamilyRefill, groups: Collection[int]) -> None:
+        if (relay := self.home.relays.terminal) is not None:
+            self.back.terminal = relay.descriptor.target
+            unread = self.back.captured.unread.get(relay.number, b"") + relay.front
+            if unread and not hung_up(relay.fd):
+                type_in_front(relay.fd, unread)
+        for one in self.home.tree.everyone:
+            if self._internal.terminals:
+                fill_own_terminals(one.facts.pid, self._internal.terminals)
+            if one.facts.sid == one.facts.pid:
+                self._set_foreground(restore, one, groups)
+
+    def _set_foreground(self, restore: FamilyRefill, leader: Survey, groups: Collection[int]) -> None:
+        for entry in leader.descriptors:
+            if entry.kind == "tty" and kernel_device(entry.special_device) == leader.facts.tty_device:
+                group = self._internal.terminals.get(entry.target, self._internal).foreground
+                if group in groups and group != read_facts(leader.facts.pid).foreground_pgid:
+                    restore.take_foreground(leader.facts.pid, entry.fd, group)
+                return

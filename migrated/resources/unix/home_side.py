@@ -1,0 +1,79 @@
+"""Unix sockets in the home shim: those that the tree left behind, and those that it connects or binds while away."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from typing import Any
+
+from migrated.probe.socket_state import copy_socket
+from migrated.probe.unix_diag import place_of, unix_sockets
+from migrated.ptrace.freezer import Freezer
+from migrated.relay.home_end import listens
+from migrated.relay.messages import Closed
+from migrated.resources.interface import Home, HomeSide, Return, ReturnSide, Session
+from migrated.resources.unix.connect_home import HomeDoors
+from migrated.resources.unix.home_sockets import HomeSockets
+from migrated.resources.unix.messages import Answered, Called, CalledByName, Claim, DoorMade, Found, Listens
+from migrated.resources.unix.return_side import ReturningUnix
+from migrated.wire.messages import Message
+
+
+class HomeUnix(HomeSide):
+    handles = (CalledByName, Answered, Closed, DoorMade, Called, Listens, Claim, Found)
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self._proxies: dict[Session, HomeDoors] = {}
+        self._server_ends: dict[Session, socket.socket] = {}
+        self._attached: HomeDoors | None = None
+
+    @property
+    def _sockets(self) -> HomeSockets:
+        user = self.home.user
+        return HomeSockets(self.home.relays, (self.home.pid, user.uid, user.gid))
+
+    def take(self, freezer: Freezer) -> None:
+        relays = self.home.relays
+        for relay in relays.of("unix"):
+            relay.is_shared = bool(relays.other_ends.get(relay.descriptor.key))
+            if listens(relay.fd) and not relay.is_shared:
+                relay.place = place_of(next(iter(relay.numbers)), unix_sockets()[relay.descriptor.inode])
+
+    def open_session(self, session: Session) -> list[socket.socket]:
+        ours = None
+        if session.has_file_server:
+            ours, self._server_ends[session] = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._proxies[session] = HomeDoors(ours, session.link.post)
+        return [self._server_ends[session]] if ours is not None else []
+
+    def file_server_arguments(self, session: Session) -> dict[str, Any]:
+        return {"doors": self._server_ends[session]}
+
+    def attach(self, session: Session) -> None:
+        self._sockets.attach()
+        self._attached = self._proxies[session]
+        self._attached.expect()
+
+    def resume(self) -> None:
+        if self._attached is not None:
+            self._attached.open(self._sockets, self.home.user)
+            self._sockets.announce_waiting()
+
+    def close_session(self, session: Session) -> None:
+        self._server_ends.pop(session, None)
+        if (proxies := self._proxies.pop(session, None)) is not None:
+            proxies.close()
+
+    def handle(self, message: Message, session: Session) -> None:
+        match message:
+            case CalledByName() | Answered() | Closed():
+                self._sockets.handle(message)
+            case DoorMade() | Called() | Listens() | Claim() if self._attached is not None:
+                self._attached.handle(message)
+            case Found() if session is self.home.session and session.is_local:  # no other may name a process here
+                with contextlib.suppress(OSError):  # then the body has a socket without a peer
+                    self._sockets.keep(message.relay, copy_socket(message.pid, message.fd))
+
+    def returning(self, back: Return) -> ReturnSide:
+        return ReturningUnix(self.home, back)

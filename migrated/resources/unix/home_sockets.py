@@ -1,0 +1,139 @@
+"""Home's ends of the relays of unix sockets: connections, listeners and named datagram sockets."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import socket
+from functools import partial
+
+from migrated.relay.datagram_ends import AddressedSink, AddressedSource, SharedAddressedSource, name_if_addressed
+from migrated.relay.home_end import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
+from migrated.relay.home_table import HomeRelays
+from migrated.relay.messages import Closed
+from migrated.relay.read_on_demand import SharedSocketSource
+from migrated.relay.socket_ends import SocketSink, SocketSource
+from migrated.resources.unix.listen_home import HomeListener, SharedListener
+from migrated.resources.unix.messages import Answered, CalledByName, Incoming
+from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW
+
+
+class HomeSockets:
+    """The unix sockets in `table`.  `sender`: the process, user and group in whose name they are written to."""
+
+    def __init__(self, table: HomeRelays, sender: tuple[int, int, int]) -> None:
+        self._table = table
+        self._sender = sender
+
+    def attach(self) -> None:
+        """Give each its ends.  Input stays paused."""
+        for relay in self._table.of("unix"):
+            self._attach_socket(relay)
+
+    def announce_waiting(self) -> None:
+        """Tell the guest again of the connections that the body has not accepted yet."""
+        for relay in self._table.relays:
+            if relay.is_waiting:
+                self._announce(relay)
+
+    def handle(self, message: CalledByName | Answered | Closed) -> None:
+        """Act on a message of the guest.  One about an unknown relay is ignored."""
+        relay = self._table.find(message.relay)
+        match message:
+            case CalledByName(relay=number, name=name):
+                self._call(number, name, name if message.with_sender else b"")
+            case Answered() if relay is not None and relay.is_waiting:
+                relay.listener = -1
+                self._begin(relay)
+            case Closed() if relay is not None and relay.is_waiting:
+                self._table.release(relay)
+            case Closed() if relay is not None and relay.source is not None and relay.is_socket:
+                relay.is_closed = True
+                relay.source.close()
+                if relay.sink is not None:
+                    relay.sink.leave()
+
+    def _attach_socket(self, relay: HomeRelay) -> None:
+        if relay.is_waiting:
+            return
+        if listens(relay.fd):
+            listener = SharedListener if relay.is_shared else HomeListener
+            relay.source = listener(
+                relay.number, socket_of(relay.fd), self._table.post, partial(self._accepted, relay.number)
+            )
+            return
+        source: type[SocketSource]
+        if name_if_addressed(relay.fd):
+            source = SharedAddressedSource if relay.is_shared else AddressedSource
+        else:
+            source = SharedSocketSource if relay.is_shared else SocketSource
+            relay.attach_sink(self._socket_sink(relay))
+        relay.source = source(
+            relay.number, socket_of(relay.fd), self._table.post, _is_never, paused=True, call_home=self._table.call_home
+        )
+
+    def _socket_sink(self, relay: HomeRelay) -> SocketSink:
+        sock = socket_of(relay.fd)
+        if not relay.address:
+            return SocketSink(relay.number, sock, self._table.post, _is_never, self._sender)
+        address = os.dup(relay.address) if isinstance(relay.address, int) else relay.address
+        return AddressedSink(relay.number, sock, self._table.post, _is_never, self._sender, address, self._named)
+
+    def _named(self, name: bytes) -> socket.socket | None:
+        for relay in self._table.relays:
+            if relay.is_socket and relay.fd >= 0 and type_of(relay.fd) == socket.SOCK_DGRAM and relay.own_name == name:
+                return socket_of(relay.fd)
+        return None
+
+    def _accepted(self, listener: int, caller: socket.socket) -> None:
+        relay = self.keep(random.randrange(FIRST_NEW, LAST_NEW), caller)
+        relay.listener = listener
+        self._announce(relay)
+
+    def _announce(self, relay: HomeRelay) -> None:
+        self._table.post(Incoming(relay=relay.number, listener=relay.listener, peer=peer_of(relay.fd)))
+
+    def keep(self, number: int, sock: socket.socket) -> HomeRelay:
+        """Carry a socket, which is owned, from the next `attach` on; it is forgotten if the body goes on before."""
+        relay = HomeRelay(number, NEW_SOCKET, sock.detach())
+        self._table.relays.append(relay)
+        return relay
+
+    def add(
+        self, number: int, sock: socket.socket, place: tuple[str, bytes] = ("", b""), address: int | bytes = b""
+    ) -> None:
+        """Carry a socket that the body has connected, or at which it listens in `place`, since it is away; with an
+        `address`, by which several send there.  Owns them.
+        """
+        relay = self.keep(number, sock)
+        relay.place, relay.address = place, address
+        self._begin(relay)
+
+    def _begin(self, relay: HomeRelay) -> None:
+        """Carry a new socket.  What would be read for a body that is on its way would go to where it was."""
+        self._attach_socket(relay)
+        if relay.source is not None and not self._table.is_paused:
+            relay.source.resume()
+
+    def _call(self, number: int, name: bytes, address: bytes) -> None:
+        """Whoever has this abstract name may have gone, which is told when something is sent there."""
+        if name.startswith(b"\0") and not self.connect(number, name):
+            sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+            with contextlib.suppress(OSError):
+                sock.connect(name)
+            self.add(number, sock, address=address)
+            self._table.post(Answered(relay=number))
+
+    def connect(self, number: int, to: str | bytes) -> bool:
+        """Connect the socket of a relay, as the body has done with its own; false when there is no such relay."""
+        relay = self._table.find(number)
+        if relay is not None:
+            with socket_of(relay.fd) as sock, contextlib.suppress(OSError):  # who was there has gone
+                sock.connect(to)
+        return relay is not None
+
+
+def _is_never() -> bool:
+    """Whether the peer here has closed its end: the guest need not know more than that it neither says nor hears."""
+    return False

@@ -1,0 +1,53 @@
+"""The resource kind for unix sockets."""
+
+from __future__ import annotations
+
+from migrated.probe.fds import Descriptor
+from migrated.probe.other_holders import held_elsewhere
+from migrated.probe.socket_state import unix_reasons
+from migrated.probe.tree import Survey
+from migrated.probe.unix_diag import UnixSocket
+from migrated.resources.interface import Check, Resource, Tables
+from migrated.resources.unix.classify import (
+    inner_sockets,
+    known_sockets,
+    lost_name_reasons,
+    name_reasons,
+    with_outer_sockets,
+)
+from migrated.resources.unix.guest_side import GuestUnix
+from migrated.resources.unix.home_side import HomeUnix
+
+
+class UnixCheck(Check):
+    def __init__(self, pids: set[int]) -> None:
+        super().__init__(pids)
+        self._known: dict[int, UnixSocket] = {}
+        self._pairs: set[int] = set()
+        """Inodes of the sockets of which only the tree holds both ends.  They go along in the images."""
+
+    def classify(self, tables: Tables) -> Tables:
+        everything = [entry for table in tables.values() for entry in table]
+        self._known = known = known_sockets(everything)
+        pairs = inner_sockets(everything, known)
+        shared = held_elsewhere(self.pids, {f"socket:[{inode}]" for inode in pairs}) if pairs else set()
+        staying = {inode for inode in pairs if f"socket:[{inode}]" in shared}  # a fork has inherited an end
+        self._pairs = pairs - staying - {known[inode].peer for inode in staying}
+        return {pid: with_outer_sockets(table, known, self._pairs) for pid, table in tables.items()}
+
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+        if entry.kind == "unix":
+            return unix_reasons(pid, entry.fd)
+        return [] if entry.kind == "socket" and entry.inode in self._pairs else None
+
+    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+        reasons = name_reasons([entry for one in tree for entry in one.descriptors], self._known)
+        return reasons + [
+            reason for one in (tree if self._known else ()) for reason in lost_name_reasons(one.facts.pid)
+        ]
+
+    def acquired_reasons(self, pid: int) -> list[str]:
+        return lost_name_reasons(pid)
+
+
+UNIX = Resource("unix", UnixCheck, HomeUnix, GuestUnix)

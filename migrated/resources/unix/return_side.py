@@ -1,0 +1,54 @@
+"""Unix sockets in a return in place: home's own get the body's options and unread datagrams, internal ones are new."""
+
+from __future__ import annotations
+
+import os
+import socket
+
+from migrated.linux.socket_options import set_options
+from migrated.ptrace.process_state import OpenFile
+from migrated.relay.home_end import socket_of
+from migrated.relay.messages import SocketOptions
+from migrated.resources.interface import Home, NotInPlace, ProcessReturn, Return, ReturnSide, Tables
+from migrated.resources.unix.datagram_return import fits, put_back
+from migrated.resources.unix.internal import RecreatedSockets
+from migrated.resources.unix.messages import InternalSockets
+
+
+class ReturningUnix(ReturnSide):
+    def __init__(self, home: Home, back: Return) -> None:
+        super().__init__(home, back)
+        links = back.captured.links
+        self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
+        self._recreated: RecreatedSockets | None = None
+
+    def reasons(self) -> list[str]:
+        relays, unread = self.home.relays.relays, self.back.captured.unread
+        full = sum(relay.is_socket and not fits(relay, unread.get(relay.number, b"")) for relay in relays)
+        reasons = [f"{full} of its unix sockets hold what it has not read"] if full else []
+        waiting = sum(relay.is_waiting for relay in relays)
+        return [*reasons, f"{waiting} calls wait for it to accept them"] if waiting else reasons
+
+    def prepare(self, present: Tables) -> None:
+        self._recreated = RecreatedSockets(self.back.captured.section(InternalSockets).own_sockets, self.home.user)
+
+    def match(self, process: ProcessReturn) -> None:
+        options = self.back.captured.section(SocketOptions).options
+        for file in process.state.files:
+            if (relay := self._relays.get(file.link)) is not None:
+                os.set_blocking(relay.fd, not file.flags & os.O_NONBLOCK)
+                with socket_of(relay.fd) as sock:
+                    # Not SO_PASSCRED: should the return fail, the relay would take credentials for descriptors.
+                    set_options(sock, (one for one in options.get(file.link, ()) if one[1] != socket.SO_PASSCRED))
+
+    def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
+        assert self._recreated is not None
+        return self._relays[file.link].fd if file.link in self._relays else self._recreated.end_of(file)
+
+    def requeue(self) -> None:
+        if not put_back(self.home.relays.relays, self.back.captured.unread, self.home.work_dir / "names"):
+            raise NotInPlace(self.home.pid, ["its unix sockets are sent more than they hold"])
+
+    def close(self) -> None:
+        if self._recreated is not None:
+            self._recreated.close()
