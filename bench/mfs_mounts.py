@@ -17,7 +17,7 @@ import msgspec
 from migrated.clusterfs.client_main import ClientSpec
 from migrated.clusterfs.server_main import ServerSpec
 from migrated.linux.credentials import Credentials
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.session import ServerOptions
 from omprotocol import cluster_key
@@ -37,7 +37,7 @@ def native(base: Path) -> Iterator[Path]:
 def away(base: Path) -> Iterator[Path]:
     lab = Lab(
         away=base / "away",
-        view=View(credentials=Credentials(NOBODY, NOBODY)),
+        view=Export(credentials=Credentials(NOBODY, NOBODY)),
         tls=make_certificate(base / "certificate"),
         options=ServerOptions(watch=True, ahead=True),
         locks=Locks(),

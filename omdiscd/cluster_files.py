@@ -19,7 +19,7 @@ import msgspec
 
 from migrated.clusterfs.client_main import ClientSpec
 from migrated.clusterfs.server_main import ServerSpec
-from migrated.linux.spawn import LOOK_AGAIN, Shims
+from migrated.linux.spawn import RELOAD_SIGNAL, Shims
 from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.evacuation import nobody_listens
@@ -165,7 +165,7 @@ class ClusterFiles:
         if nodes != self._published:
             _write(self._directory / "nodes.json", msgspec.json.encode(nodes))
             self._published = nodes
-            self._shims.tell(self._running.get(CLIENT, 0), LOOK_AGAIN)
+            self._shims.tell(self._running.get(CLIENT, 0), RELOAD_SIGNAL)
 
     async def _ensure_running(self, name: str, specification: Any) -> None:
         """Make sure that the helper `name` runs with this specification, adopting it if it already does."""
@@ -176,7 +176,7 @@ class ClusterFiles:
         if record is not None and record.specification == encoded.decode():
             self._running[name] = record.pid
             self._shims.watch(record.pid, lambda: self._ended(name))
-            self._shims.tell(record.pid, LOOK_AGAIN)
+            self._shims.tell(record.pid, RELOAD_SIGNAL)
             return
         self._end(name)
         try:

@@ -17,7 +17,7 @@ from random import SystemRandom
 from typing import Any
 
 from migrated.core.compatibility import Profile, encode_profile
-from migrated.daemon.own_profile import examine
+from migrated.daemon.own_profile import read_own_profile
 from omdiscd import __version__, logs
 from omdiscd.accounting.service import Accounting
 from omdiscd.admin.plugin import Administration
@@ -82,7 +82,7 @@ class Daemon:
         if not found:
             raise _no_address(settings.interfaces)
         number, found = settings.numbering.own(found)
-        profile, problems = examine()
+        profile, problems = read_own_profile()
         for problem in problems:
             log.error("node.cannot_migrate", extra={"why": problem})
         boot_id = os.urandom(BOOT_ID_BYTES)
@@ -204,7 +204,7 @@ class Daemon:
         """Reread the settings and the node's profile. If they changed, restart and return True. Raises MosixError."""
         self.control.admin_gid = await asyncio.to_thread(admin_group_id)
         settings = await asyncio.to_thread(self._reread)  # resolves host names
-        profile, _ = await asyncio.to_thread(examine)
+        profile, _ = await asyncio.to_thread(read_own_profile)
         if settings == self._settings and profile == self.node.profile_of(self.node.number):
             return False
         self._restart()

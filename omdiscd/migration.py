@@ -17,12 +17,12 @@ import msgspec
 
 from migrated.core.compatibility import Profile, obstacle
 from migrated.core.hints import NO_HINTS, Hints
-from migrated.core.lease import GRACE_S, LEASE_S, Terms
+from migrated.core.lease import GRACE_S, LEASE_S, LeaseTerms
 from migrated.daemon.admission import offered_uids
-from migrated.daemon.arguments import find_family, find_node, find_process
+from migrated.daemon.arguments import find_node, find_process, find_process_or_deputy
 from migrated.daemon.refusal import refusal
 from migrated.daemon.service import GUEST_PORTS, MigrationService
-from migrated.daemon.suspensions import Holds
+from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import Guest
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
@@ -104,12 +104,12 @@ class Migration:
         self.recalls = Recalls()
         self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
-        terms, ports = Terms(form.lease_s, form.grace_s, form.carry_cpu_time), (form.first_port, form.last_port)
+        terms, ports = LeaseTerms(form.lease_s, form.grace_s, form.carry_cpu_time), (form.first_port, form.last_port)
         self._accepts_root = form.accept_root
         self._facts = _Facts(node, form.waive_cpu_features)
         self.service = MigrationService(self._facts, self._veto, terms, ports)
         self.guest_ports = range(form.first_port, form.last_port + 1)
-        self.holds = Holds(node.paths.run_dir, self.service.shims)
+        self.holds = Suspensions(node.paths.run_dir, self.service.shims)
 
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
         if 0 in offered_uids(offer) and offer.get("root") != "local" and not self._accepts_root:
@@ -150,7 +150,7 @@ class Migration:
 
     async def run(self) -> None:
         """Adopt the migrated processes of an earlier daemon, then serve until cancelled."""
-        await self.holds.put_right()
+        await self.holds.resume_leftovers()
         await self.service.run()
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
@@ -223,7 +223,7 @@ class Migration:
         attempt = Attempt.begin(pid, self._current(pid), target, by_balancer)
         try:
             async with self._turns.turn(self._root_of(pid), rank):
-                await self.holds.let_go(pid)
+                await self.holds.resume(pid)
                 report = await self.service.move(pid, target, progress, msgspec.to_builtins(hints or NO_HINTS))
         except Exception as error:
             self._report_attempt(attempt.failed(error))
@@ -267,7 +267,7 @@ class Migration:
         return next((entry.node for entry in self.away() if pid in entry.family), self._node.number)
 
     async def _migrate(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        facts = find_family(args.get("pid"))
+        facts = find_process_or_deputy(args.get("pid"))
         if not all(map(caller.may_act_for, facts.uids)):  # a setuid program does not belong to its caller
             raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
         try:
@@ -286,7 +286,7 @@ class Migration:
                 self.recalls.note(pid, read_facts(pid).start_ticks, recall.why, time.monotonic())
 
     async def _where(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        facts = find_family(args.get("pid"))
+        facts = find_process_or_deputy(args.get("pid"))
         entry = next((one for one in self.away() if facts.pid in one.family), None)
         if entry is None:
             return {"pid": facts.pid, "node": 0, "nmigs": self.nmigs(facts.pid)}
@@ -295,7 +295,7 @@ class Migration:
         return {"pid": facts.pid, "node": entry.node, "nmigs": entry.nmigs, **usage}
 
     async def _cantmove(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        facts = find_family(args.get("pid"))
+        facts = find_process_or_deputy(args.get("pid"))
         return {"pid": facts.pid, "reasons": list(self.cantmove(facts.pid))}
 
     async def _list_away(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
@@ -308,7 +308,7 @@ class Migration:
         return await self.service.accept_guest(peer.node, args, peer.address)
 
     async def _guest_fate(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
-        return {"fate": self.service.fate(str(args.get("migration_id", "")))}
+        return {"fate": self.service.outcome(str(args.get("migration_id", "")))}
 
     async def _guest_wanted(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return {"wanted": await self.service.wants(whole(args, "pid"), str(args.get("migration_id", "")))}

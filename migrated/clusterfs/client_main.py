@@ -18,9 +18,9 @@ import uvloop
 
 from migrated.clusterfs.router import Router
 from migrated.linux import fs_syscalls
-from migrated.linux.spawn import LOOK_AGAIN
+from migrated.linux.spawn import RELOAD_SIGNAL
 from migrated.linux.syslog import log_to_syslog
-from migrated.mfs.dfsa.mount_point import detach_ours, say_mounted
+from migrated.mfs.dfsa.mount_point import detach_ours, record_mount_point
 from migrated.mfs.protocol.mount import mount_fuse, open_device, show_inner_root
 from omprotocol.certificates import Identity, client_context
 from omprotocol.cluster_key import load
@@ -65,7 +65,7 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
     try:
         await asyncio.to_thread(show_inner_root, spec.mount_point)
-        say_mounted(Path(spec.run_dir), spec.mount_point)
+        record_mount_point(Path(spec.run_dir), spec.mount_point)
         sys.stdout.write(f"{os.getpid()}\n")
         sys.stdout.flush()
         await asyncio.wait({serving, watching}, return_when=asyncio.FIRST_COMPLETED)
@@ -80,11 +80,11 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
 
 async def _watch_nodes_file(router: Router, path: Path) -> None:
     changed = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(LOOK_AGAIN, changed.set)
+    asyncio.get_running_loop().add_signal_handler(RELOAD_SIGNAL, changed.set)
     while True:
         changed.clear()
         try:
-            router.know(msgspec.json.decode(path.read_bytes(), type=dict[int, str]))
+            router.set_nodes(msgspec.json.decode(path.read_bytes(), type=dict[int, str]))
         except (OSError, msgspec.DecodeError) as error:
             log.warning("mfs.nodes_unknown", extra={"path": str(path), "why": str(error)})
         await changed.wait()

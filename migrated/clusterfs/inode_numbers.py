@@ -17,7 +17,7 @@ BRANCH_SHIFT: Final = 40
 MAX_BRANCHES: Final = 1 << 64 - BRANCH_SHIFT
 GREETING: Final = struct.Struct("=8sQ")
 """A client's first message: the protocol's magic string (below) and the first ID of its branch."""
-GREETING_WORD: Final = b"mfs 4\n\0\0"
+GREETING_MAGIC: Final = b"mfs 4\n\0\0"
 MAX_WRITE_BYTES: Final = 256 << 10
 _SECOND_NODE: Final[dict[int, int]] = {Opcode.RENAME: 0, Opcode.RENAME2: 0, Opcode.LINK: 0, Opcode.COPY_FILE_RANGE: 16}
 """For requests that name a second inode: the offset of its ID in the request body."""
@@ -34,7 +34,7 @@ def branch_of(node_id: int) -> int:
     return node_id >> BRANCH_SHIFT
 
 
-def crosses(opcode: int, node_id: int, body: Buffer) -> bool:
+def crosses_branches(opcode: int, node_id: int, body: Buffer) -> bool:
     """Whether a request names inodes of two branches, which count as separate file systems.  Raises WireError."""
     offset = _SECOND_NODE.get(opcode)
     if offset is None:

@@ -19,7 +19,7 @@ NAMES: Final = ("here", "home", "lastexec", "magic", "selected")
 _ASK_S: Final = scaled(2.0)
 
 
-def node_meant(name: str, pid: int, own: int, run_dir: Path) -> int:
+def resolve_link(name: str, pid: int, own: int, run_dir: Path) -> int:
     """Return the node to which link `name` (one of NAMES) points for local process `pid`.  `own` is this node."""
     if name in ("here", "magic"):
         return own

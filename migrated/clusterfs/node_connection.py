@@ -16,9 +16,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from migrated.clusterfs.inode_numbers import GREETING, GREETING_WORD, first_id
+from migrated.clusterfs.inode_numbers import GREETING, GREETING_MAGIC, first_id
 from migrated.linux.poll import until_readable
-from migrated.mfs.client.connection import LAZY_S, Ended, Line, PumpReason
+from migrated.mfs.client.connection import LAZY_S, Ended, ProxyConnection, ProxyEndReason
 from migrated.mfs.client.device import FuseDevice
 from migrated.mfs.protocol.fuse_constants import UNANSWERED
 from migrated.mfs.protocol.fuse_structs import HEADER
@@ -48,13 +48,13 @@ class Branch:
         self._notify_blocking = slowly
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[bytes] = deque()  # requests waiting for buffer space; the kernel limits their number
-        self._line: Line | None = None
+        self._line: ProxyConnection | None = None
         self._stream_fd = -1
         self._is_writing = False
         self._flush_timer: asyncio.TimerHandle | None = None
-        self._ended: asyncio.Future[PumpReason] = self._loop.create_future()
+        self._ended: asyncio.Future[ProxyEndReason] = self._loop.create_future()
 
-    def ask(self, message: bytes) -> bool:
+    def forward(self, message: bytes) -> bool:
         """Forward one complete request.  Returns whether another is likely to follow soon."""
         self._waiting.append(message)
         return self._step()
@@ -100,11 +100,13 @@ class Branch:
             except ssl.SSLWantReadError:
                 await until_readable(stream.fileno())
             else:
-                stream.send(GREETING.pack(GREETING_WORD, first_id(self.number)))
+                stream.send(GREETING.pack(GREETING_MAGIC, first_id(self.number)))
                 return stream
 
-    async def _run_connection(self, stream: ssl.SSLSocket) -> PumpReason:
-        self._line = line = Line(self._device.fd, stream, Counts(), self._notify_blocking, for_everybody=True)
+    async def _run_connection(self, stream: ssl.SSLSocket) -> ProxyEndReason:
+        self._line = line = ProxyConnection(
+            self._device.fd, stream, Counts(), self._notify_blocking, for_everybody=True
+        )
         self._stream_fd = stream.fileno()
         self._loop.add_reader(self._stream_fd, self._step, True)
         try:
@@ -113,7 +115,7 @@ class Branch:
                 await asyncio.wait([self._ended], timeout=STALL_S - silent_s)
                 if self._ended.done():
                     return self._ended.result()
-            return PumpReason.STALLED
+            return ProxyEndReason.STALLED
         finally:
             self._line = None
             self._loop.remove_reader(self._stream_fd)

@@ -15,12 +15,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from migrated.clusterfs.inode_numbers import MAX_WRITE_BYTES, branch_of, crosses, first_id
-from migrated.clusterfs.magic_links import NAMES, node_meant
+from migrated.clusterfs.inode_numbers import MAX_WRITE_BYTES, branch_of, crosses_branches, first_id
+from migrated.clusterfs.magic_links import NAMES, resolve_link
 from migrated.clusterfs.node_connection import Branch
 from migrated.clusterfs.root_directory import RootDirectory, inner_root, link
 from migrated.core.fuse_root import INNER_ROOT
-from migrated.mfs.client.blocking_notifications import SlowNews
+from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.device import FuseDevice
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
@@ -39,7 +39,7 @@ class Router:
 
     def __init__(self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path) -> None:
         self._device = FuseDevice(fd, _LIMIT_BYTES, self._route)
-        self._notifications = SlowNews(fd)
+        self._notifications = BlockingNotifier(fd)
         self._init = b""
         self._own = own
         self._port = port
@@ -66,7 +66,7 @@ class Router:
         finally:
             self._notifications.end()
 
-    def know(self, addresses: Mapping[int, str]) -> None:
+    def set_nodes(self, addresses: Mapping[int, str]) -> None:
         """Set the live nodes (number -> address).  Pending requests to any other node fail."""
         self._addresses = addresses
         for node, branch in list(self._of_node.items()):
@@ -79,9 +79,9 @@ class Router:
             if (branch := self._branches.get(branch_of(header.nodeid))) is not None:
                 if header.opcode == Opcode.GETXATTR and branch.answers(data):
                     return True
-                if crosses(header.opcode, header.nodeid, memoryview(data)[HEADER_BYTES:]):
+                if crosses_branches(header.opcode, header.nodeid, memoryview(data)[HEADER_BYTES:]):
                     raise OSError(errno.EXDEV, "these are files of two nodes")
-                return branch.ask(data)
+                return branch.forward(data)
             answer = self._answer(header, data)
         except WireError:
             answer = error_reply(header.unique, errno.EINVAL)
@@ -132,7 +132,7 @@ class Router:
             gid=header.gid,
             pid=header.pid,
         )
-        branch.ask(lookup)
+        branch.forward(lookup)
         return None
 
     def _branch_to(self, node: int) -> Branch:
@@ -140,7 +140,7 @@ class Router:
         if branch is None:
             assert self._tasks is not None
             branch = Branch(next(self._serial), node, self._device, self._notifications.tell)
-            branch.ask(self._init)  # tell the server this kernel's capabilities; no process waits for the reply
+            branch.forward(self._init)  # tell the server this kernel's capabilities; no process waits for the reply
             self._branches[branch.number] = self._of_node[node] = branch
             self._connections[branch.number] = self._tasks.create_task(self._connect(branch), name=f"node {node}")
         return branch
@@ -154,8 +154,8 @@ class Router:
     def _forget(self, node_id: int, count: int) -> None:
         branch = self._branches.get(branch_of(node_id))
         if branch is not None:
-            branch.ask(request(Opcode.FORGET, 0, node_id, count.to_bytes(8, "little")))
+            branch.forward(request(Opcode.FORGET, 0, node_id, count.to_bytes(8, "little")))
 
     async def _look_up_link(self, header: Header, name: str) -> None:
-        node = await asyncio.to_thread(node_meant, name, header.pid, self._own, self._run_dir)
+        node = await asyncio.to_thread(resolve_link, name, header.pid, self._own, self._run_dir)
         self._device.send(reply(header.unique, link(name, node)))

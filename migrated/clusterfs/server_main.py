@@ -18,10 +18,10 @@ from typing import Final
 
 import msgspec
 
-from migrated.clusterfs.inode_numbers import GREETING, GREETING_WORD, MAX_WRITE_BYTES
+from migrated.clusterfs.inode_numbers import GREETING, GREETING_MAGIC, MAX_WRITE_BYTES
 from migrated.linux.fork_child import Child, fork_child
 from migrated.linux.syslog import log_to_syslog
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.wire.tls_streams import tune
@@ -83,10 +83,10 @@ def _serve(plain: socket.socket, context: ssl.SSLContext, own: int) -> int:
         log.warning("mfs.refused", extra={"why": str(error)})
         return 1
     magic, first_id = GREETING.unpack(greeting)
-    if magic != GREETING_WORD:
+    if magic != GREETING_MAGIC:
         log.warning("mfs.refused", extra={"node": peer, "why": "it speaks another version"})
         return 1
     options = ServerOptions(max_write=MAX_WRITE_BYTES, first_id=first_id, node=own, ahead=True)
-    end = serve(stream, View(for_everybody=True), options)
+    end = serve(stream, Export(for_everybody=True), options)
     log.info("mfs.client_gone", extra={"node": peer, "why": end.value})
     return 0

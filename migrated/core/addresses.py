@@ -20,7 +20,7 @@ class Addresses(msgspec.Struct):
     inside: list[tuple[bytes, int, bytes, int]] = []
 
 
-class UnacceptedCall(msgspec.Struct, frozen=True, array_like=True):
+class UnacceptedConnection(msgspec.Struct, frozen=True, array_like=True):
     """A TCP connection that the body had not yet accepted when it was stopped.
 
     `data`: what the client has sent so far.  `has_ended`: whether the client has finished sending.

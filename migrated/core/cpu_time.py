@@ -12,9 +12,9 @@ from typing import Annotated, Final
 
 import msgspec
 
-MOST_NS: Final = 1 << 61
+MAX_NS: Final = 1 << 61
 """73 years.  Sums saturate here, so that they fit a register whatever a process or its host reports."""
-Nanoseconds = Annotated[int, msgspec.Meta(ge=0, le=MOST_NS)]
+Nanoseconds = Annotated[int, msgspec.Meta(ge=0, le=MAX_NS)]
 
 
 class Times(msgspec.Struct, frozen=True, array_like=True):
@@ -27,7 +27,7 @@ class Times(msgspec.Struct, frozen=True, array_like=True):
     @classmethod
     def within_range(cls, values_ns: Iterable[int]) -> Times:
         """Build Times from three numbers, each clamped to the valid range."""
-        return cls(*(min(max(value, 0), MOST_NS) for value in values_ns))
+        return cls(*(min(max(value, 0), MAX_NS) for value in values_ns))
 
     @property
     def values_ns(self) -> tuple[int, int, int]:
@@ -44,7 +44,7 @@ class Times(msgspec.Struct, frozen=True, array_like=True):
 NO_TIME: Final = Times()
 
 
-class Used(msgspec.Struct, frozen=True):
+class CpuUsage(msgspec.Struct, frozen=True):
     """The CPU time of one process: its own, that of the children it has reaped, and that of each living thread."""
 
     own: Times = NO_TIME
@@ -52,7 +52,7 @@ class Used(msgspec.Struct, frozen=True):
     threads: dict[int, Times] = {}
 
 
-class Account(Used, frozen=True):
+class Account(CpuUsage, frozen=True):
     """The part of a process's CPU time that the local kernel has not counted.
 
     `owed`: by child, the time that the kernel will also be missing once that child has been reaped.
@@ -61,7 +61,7 @@ class Account(Used, frozen=True):
     owed: dict[int, Times] = {}
 
     @classmethod
-    def between(cls, used: Used, counted: Used, owed: dict[int, Times]) -> Account:
+    def between(cls, used: CpuUsage, counted: CpuUsage, owed: dict[int, Times]) -> Account:
         """The account of a process that has `used` this much in total, of which the kernel has `counted` this much."""
         threads = {tid: used.threads.get(tid, NO_TIME) - times for tid, times in counted.threads.items()}
         return cls(used.own - counted.own, used.children - counted.children, threads, owed)
@@ -71,10 +71,10 @@ class Account(Used, frozen=True):
         """The uncounted time to add to the parent's account when this process is reaped."""
         return sum(self.owed.values(), self.own + self.children)
 
-    def added_to(self, counted: Used) -> Used:
+    def added_to(self, counted: CpuUsage) -> CpuUsage:
         """The total CPU time: this account plus what the kernel has `counted`."""
         threads = {tid: times + self.threads.get(tid, NO_TIME) for tid, times in counted.threads.items()}
-        return Used(counted.own + self.own, counted.children + self.children, threads)
+        return CpuUsage(counted.own + self.own, counted.children + self.children, threads)
 
     def settled(self, children: Container[int]) -> Account:
         """A copy in which the time owed for reaped children is booked.  `children`: those not yet reaped."""

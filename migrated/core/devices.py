@@ -20,7 +20,7 @@ class KnownDevices(msgspec.Struct):
     instead: int = 0
 
 
-def told_apart(inode: int, device: int) -> int:
+def mix_in_device(inode: int, device: int) -> int:
     """The inode number that the file server reports for a directory on another device than the root's.
 
     Applying the function again gives back the real inode number.
@@ -29,7 +29,7 @@ def told_apart(inode: int, device: int) -> int:
 
 
 def without_device(inode: int) -> int:
-    """The bits of a directory's inode number that `told_apart` does not change."""
+    """The bits of a directory's inode number that `mix_in_device` does not change."""
     return inode & ~(0xFFFF << _DEVICE_SHIFT)
 
 

@@ -23,7 +23,7 @@ class FreezeFailed(MosixError):
         super().__init__("freeze-failed", f"Process {pid} could not be frozen ({why}); it runs on.", EXIT_TIMEOUT)
 
 
-class HollowFailed(MosixError):
+class DeputyCreationFailed(MosixError):
     """The process could not be turned into a deputy; it keeps running at home with all of its memory."""
 
     def __init__(self, pid: int, why: str) -> None:
@@ -32,7 +32,7 @@ class HollowFailed(MosixError):
         )
 
 
-class RefillFailed(MosixError):
+class InPlaceRestoreFailed(MosixError):
     """The process could not be restored in place, into its deputy."""
 
     def __init__(self, pid: int, why: str) -> None:

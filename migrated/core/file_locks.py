@@ -33,7 +33,7 @@ class FileLock(msgspec.Struct, frozen=True, array_like=True):
     end: int = TO_THE_END
 
 
-class Asked(enum.IntEnum):
+class LockOperation(enum.IntEnum):
     """The operation of a lock request.
 
     HELD: does the original hold this lock, which a copy is taking during its restore?  Every record lock is reported as
@@ -51,17 +51,17 @@ class Asked(enum.IntEnum):
     CLOSED = 4
 
 
-class Question(msgspec.Struct, frozen=True, array_like=True):
+class LockRequest(msgspec.Struct, frozen=True, array_like=True):
     """A lock request for the file with this device and inode.  `lock.fd` is the original's descriptor, or -1."""
 
     number: int
-    asked: Asked
+    asked: LockOperation
     device: int
     inode: int
     lock: FileLock
 
 
-class Answer(msgspec.Struct, frozen=True, array_like=True):
+class LockReply(msgspec.Struct, frozen=True, array_like=True):
     """The reply to the request with the same `number`.
 
     `error`: an errno, or 0 for success.  `lock`: the lock as the original holds it, or the conflicting one.  `left`:
@@ -75,8 +75,8 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
 
 pack = msgspec.msgpack.Encoder().encode
-unpack_question = msgspec.msgpack.Decoder(Question).decode
-unpack_answer = msgspec.msgpack.Decoder(Answer).decode
+unpack_lock_request = msgspec.msgpack.Decoder(LockRequest).decode
+unpack_lock_reply = msgspec.msgpack.Decoder(LockReply).decode
 
 
 def to_kernel(kind: int, start: int, end: int) -> bytes:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 TCP, UDP = 6, 17
 FIN, SYN, RST, ACK = 1, 2, 4, 16
 HEADER_BYTES = 10
-ENDED_PORTS = range(1, 1024)
+CLOSED_PEER_PORTS = range(1, 1024)
 """Ports of the dummy peers that restored, already closed connections get.  Such a peer only acknowledges a FIN."""
 _ICMP, _ICMP6 = 1, 58
 _PLAIN = bytes(HEADER_BYTES)
@@ -115,7 +115,7 @@ def on_ethernet(frame: bytes) -> bytes:
     return struct.pack("=BBHHHH", flags, segments, header, size, start, at) + _ETHERNET_6 + frame[HEADER_BYTES:]
 
 
-def complete(frame: bytes) -> bytes:
+def finish_checksum(frame: bytes) -> bytes:
     """Turn a frame from `datagram` into a plain IP packet with its checksum filled in."""
     start, at = struct.unpack_from("=HH", frame, 6)
     packet = frame[HEADER_BYTES:]
@@ -123,18 +123,18 @@ def complete(frame: bytes) -> bytes:
     return packet[: start + at] + struct.pack("!H", checksum) + packet[start + at + 2 :]
 
 
-def refusal(packet: Packet, frame: bytes) -> bytes:
+def reset_for(packet: Packet, frame: bytes) -> bytes:
     """Build the RST that refuses the SYN in `frame`."""
     (sequence,) = struct.unpack_from("!I", frame, packet.start + 4)
     return _bare_segment(packet, 0, sequence + 1, RST | ACK)
 
 
-def is_ended(packet: Packet) -> bool:
+def is_for_closed_peer(packet: Packet) -> bool:
     """Whether the packet may be addressed to a dummy peer on one of CLOSED_PEER_PORTS."""
-    return packet.protocol == TCP and packet.target_port in ENDED_PORTS and packet.target == packet.source
+    return packet.protocol == TCP and packet.target_port in CLOSED_PEER_PORTS and packet.target == packet.source
 
 
-def agreement(packet: Packet, frame: bytes) -> bytes:
+def fin_ack(packet: Packet, frame: bytes) -> bytes:
     """Build the reply to a FIN: it acknowledges the FIN and closes this direction too."""
     sequence, acknowledged, offset = struct.unpack_from("!IIB", frame, packet.start + 4)
     data_bytes = len(frame) - packet.start - (offset >> 4) * 4

@@ -17,7 +17,7 @@ RENEW_S = 2.0
 
 
 @dataclass(frozen=True)
-class Terms:
+class LeaseTerms:
     """Home's settings for both sides: the lease time, the grace time, and whether CPU time is carried along."""
 
     lease_s: float = LEASE_S
@@ -25,7 +25,7 @@ class Terms:
     carry_cpu_time: bool = True
 
 
-class Standing(StrEnum):
+class LeaseAction(StrEnum):
     """What the guest shim must do with its body now."""
 
     RUN = "run"
@@ -45,12 +45,12 @@ class GuestLease:
         """Record that home answered a request sent at `asked_at_s`.  An answer to an older request changes nothing."""
         self.valid_from_s = max(self.valid_from_s, asked_at_s)
 
-    def standing(self, now: float) -> Standing:
+    def standing(self, now: float) -> LeaseAction:
         """RUN while the lease holds, HOLD (frozen) during the grace time, KILL after it."""
         age_s = now - self.valid_from_s
         if age_s < self.lease_s:
-            return Standing.RUN
-        return Standing.HOLD if age_s < self.lease_s + self.grace_s else Standing.KILL
+            return LeaseAction.RUN
+        return LeaseAction.HOLD if age_s < self.lease_s + self.grace_s else LeaseAction.KILL
 
 
 @dataclass

@@ -5,7 +5,7 @@ from __future__ import annotations
 _SIGCONT, _SIGSTOP, _SIGTSTP = 18, 19, 20  # as on x86-64
 
 
-class Halt:
+class StopState:
     """The stop state of one deputy and its body.  Only a SIGCONT, reported through `continued`, ends a stop."""
 
     def __init__(self) -> None:
@@ -31,10 +31,10 @@ class Halt:
             self._is_known = True
             return _SIGSTOP
         if stopped and self.follows_body and not self.body_stopped:
-            self.goes_on()
+            self.continued()
             return _SIGCONT
         return _SIGTSTP if self.follows_body and self.body_stopped and not stopped else 0
 
-    def goes_on(self) -> None:
+    def continued(self) -> None:
         """Record that the deputy has received a SIGCONT."""
         self.body_stopped = self._is_known = self.follows_body = False

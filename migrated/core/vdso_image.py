@@ -65,7 +65,7 @@ def proxy_of(image: bytes, real: bytes, real_address: int) -> bytes:
     return bytes(proxy[: len(image)])
 
 
-def proxy_behind(head: bytes) -> tuple[int, int] | None:
+def proxied_addresses(head: bytes) -> tuple[int, int] | None:
     """The addresses of the old vvar and vdso that CRIU has turned into a proxy; None if it has made no proxy.
 
     `head`: the first MARK_BYTES of the real vdso's mapping, where CRIU leaves its mark.

@@ -23,7 +23,7 @@ _CLEANUP_TIMEOUT_S = scaled(2.0)
 
 
 @contextlib.contextmanager
-def heard_out(criu: int) -> Iterator[None]:
+def channels_kept_open(criu: int) -> Iterator[None]:
     """Keep the sockets and pipes of process `criu` open while this block lets it exit with an error.
 
     Leaving the block waits until the parasite has left the dumped processes, for two seconds at most.

@@ -21,7 +21,7 @@ _SETSID = re.compile(rb"\xb8\x70\0\0\0\x0f\x05\x48\x3d\x01\xf0\xff\xff\x73\x01\x
 _LIBRARY = re.compile(r"/libc[.-]")
 
 
-def take_with_session(worker: int, terminal_fd: int) -> None:
+def patch_setsid(worker: int, terminal_fd: int) -> None:
     """Patch the worker, which must be waiting in a notification and have `terminal_fd` open.  Raises OSError."""
     code = [line for line in maps_lines(worker, "/libc") if line.permissions == "r-xp" and _LIBRARY.search(line.name)]
     with open(f"/proc/{worker}/mem", "r+b", buffering=0) as memory:

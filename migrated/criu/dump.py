@@ -23,25 +23,25 @@ import msgspec
 from migrated.criu import libcriu
 from migrated.criu.error import CriuError, failure, log_tail
 from migrated.criu.kdat import ensure_kdat
-from migrated.criu.locate import CriuPlace, find_criu
-from migrated.criu.prefork import Standby
+from migrated.criu.locate import CriuInstallation, find_criu
+from migrated.criu.prefork import PreforkedHelper
 from migrated.criu.swrk import start_worker, worker_socketpair
-from migrated.criu.syscall_overrides import answered_questions, restricted_ids
+from migrated.criu.syscall_overrides import overridden_syscalls, restricted_ids
 from migrated.images.empty_packets import add_empty_packets, find_empty_packets
 from migrated.images.eventfd import mark_semaphores
 from migrated.images.external_unix import forget_peers
 from migrated.images.file_sizes import forget_sizes
-from migrated.images.ghost_files import name_ghost_directories, number_ghosts
-from migrated.images.hard_links import use_other_names
+from migrated.images.ghost_files import name_ghost_directories, randomize_ghost_ids
+from migrated.images.hard_links import use_hard_links
 from migrated.images.posix_timers import fire_lost_timers
 from migrated.images.seccomp import forget_filter
-from migrated.images.split_pipes import part_pipes
-from migrated.images.syscall_restart import begin_calls_again, interrupt_calls
-from migrated.images.tcp import correct_windows, open_connections
-from migrated.images.timerfd import keep_descriptors_ticking
+from migrated.images.split_pipes import renumber_write_ends
+from migrated.images.syscall_restart import interrupt_calls, restart_calls
+from migrated.images.tcp import correct_windows, mark_established
+from migrated.images.timerfd import rearm_timerfds
 from migrated.linux import syscalls
 from migrated.linux.process_title import set_title
-from migrated.linux.seccomp_notify import is_jails
+from migrated.linux.seccomp_notify import is_jail_filter
 from migrated.probe.status import ProcessVanished, descendants
 
 DEFAULT_GHOST_LIMIT_BYTES = 256 << 20
@@ -85,7 +85,7 @@ class DumpOutcome(msgspec.Struct, kw_only=True):
 class RunningDump:
     """A dump in progress: wait until `result_fd` is readable, then call `collect`."""
 
-    def __init__(self, request: DumpRequest, helper: Standby) -> None:
+    def __init__(self, request: DumpRequest, helper: PreforkedHelper) -> None:
         self.request = request
         self.pid = helper.pid
         self.result_fd = helper.fileno()
@@ -101,17 +101,17 @@ class RunningDump:
             if self.request.connections:
                 correct_windows(self.request.images_dir)
             else:
-                open_connections(self.request.images_dir)
-            part_pipes(self.request.images_dir, self.request.parted_pipes)
+                mark_established(self.request.images_dir)
+            renumber_write_ends(self.request.images_dir, self.request.parted_pipes)
             forget_peers(self.request.images_dir, _external_inodes(self.request.external))
             forget_sizes(self.request.images_dir)
-            use_other_names(self.request.images_dir)
-            number_ghosts(self.request.images_dir)
+            use_hard_links(self.request.images_dir)
+            randomize_ghost_ids(self.request.images_dir)
             name_ghost_directories(self.request.images_dir)
-            begin_calls_again(self.request.images_dir)
-            keep_descriptors_ticking(self.request.images_dir)
+            restart_calls(self.request.images_dir)
+            rearm_timerfds(self.request.images_dir)
             mark_semaphores(self.request.images_dir)
-            forget_filter(self.request.images_dir, is_jails)
+            forget_filter(self.request.images_dir, is_jail_filter)
             fired = fire_lost_timers(self.request.images_dir, self.request.pid)
             interrupt_calls(self.request.images_dir, fired)
             return DumpOutcome(images_dir=self.request.images_dir, duration_s=time.monotonic() - self._started_s)
@@ -122,7 +122,7 @@ class RunningDump:
         raise failure(what, str(result["function"]), int(result["ret"]), int(result["errno"]), tail)
 
 
-def dump_helper(place: CriuPlace, fork: Callable[[], int] = os.fork) -> Standby:
+def dump_helper(place: CriuInstallation, fork: Callable[[], int] = os.fork) -> PreforkedHelper:
     """Fork the helper for one dump; use it or dismiss it.  The kernel feature cache (kdat.py) must exist."""
     libcriu.load(place.library)
 
@@ -133,22 +133,22 @@ def dump_helper(place: CriuPlace, fork: Callable[[], int] = os.fork) -> Standby:
             request.page_server_fd = fds[0]
         return json.dumps(_dump_here(request, place)).encode()
 
-    return Standby(dump, fork)
+    return PreforkedHelper(dump, fork)
 
 
-def local_helper() -> Standby:
+def local_helper() -> PreforkedHelper:
     """Like `dump_helper`, with this node's CRIU.  Raises MosixError if there is none."""
     place = find_criu()
     ensure_kdat(place)
     return dump_helper(place)
 
 
-def run_dump(request: DumpRequest, helper: Standby | None = None) -> DumpOutcome:
+def run_dump(request: DumpRequest, helper: PreforkedHelper | None = None) -> DumpOutcome:
     """Dump and block until done.  Raises CriuError if that fails, MosixError if there is no CRIU."""
     return RunningDump(request, helper or local_helper()).collect()
 
 
-def start_dump(request: DumpRequest, place: CriuPlace, fork: Callable[[], int] = os.fork) -> RunningDump:
+def start_dump(request: DumpRequest, place: CriuInstallation, fork: Callable[[], int] = os.fork) -> RunningDump:
     """Start a dump and return at once.  The kernel feature cache (kdat.py) must exist."""
     return RunningDump(request, dump_helper(place, fork))
 
@@ -161,7 +161,7 @@ def _stream(request: DumpRequest) -> list[int]:
     return [] if request.page_server_fd is None else [request.page_server_fd]
 
 
-def _dump_here(request: DumpRequest, place: CriuPlace) -> dict[str, object]:
+def _dump_here(request: DumpRequest, place: CriuInstallation) -> dict[str, object]:
     try:
         images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
         empty = find_empty_packets(_process_tree(request.pid), _external_inodes(request.external))
@@ -182,7 +182,7 @@ def _process_tree(pid: int) -> list[int]:
     return []
 
 
-def _run_worker(request: DumpRequest, place: CriuPlace, images_fd: int) -> int:
+def _run_worker(request: DumpRequest, place: CriuInstallation, images_fd: int) -> int:
     if request.system_v:
         syscalls.unshare(syscalls.CLONE_NEWIPC)  # CRIU dumps a namespace only if it is not its own
     ours, theirs = worker_socketpair()
@@ -212,7 +212,7 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
     """
     ids = restricted_ids((request.pid, *descendants(request.pid)))
     if ids is None:
-        with answered_questions(request.system_v_shown):
+        with overridden_syscalls(request.system_v_shown):
             yield
         return
     if request.system_v_shown is None and syscalls.has_capability(syscalls.CAP_SYS_RESOURCE):

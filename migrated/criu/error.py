@@ -17,7 +17,7 @@ _LOG_TAIL_BYTES = 256 * 1024
 
 
 WANTS_TERMINAL = "a job was stopped because it wants its terminal in the background"
-PASSING_FAILURES = (
+TRANSIENT_FAILURES = (
     "Dangling connection",
     "in-flight socket",
     "task interruption",

@@ -10,14 +10,14 @@ from __future__ import annotations
 import os
 import signal
 
-from migrated.criu.locate import CriuPlace
+from migrated.criu.locate import CriuInstallation
 from migrated.linux import syscalls
 from omprotocol.errors import MosixError
 
 KDAT_PATH = "/run/criu.kdat"
 
 
-def ensure_kdat(place: CriuPlace) -> None:
+def ensure_kdat(place: CriuInstallation) -> None:
     """Ensure that KDAT_PATH holds a cache for this kernel and this CRIU.
 
     Needs real root.  Raises MosixError("no-criu") if CRIU cannot build one.
@@ -37,7 +37,7 @@ def _store(content: bytes) -> None:
         file.truncate()
 
 
-def _usable(place: CriuPlace) -> bool:
+def _usable(place: CriuInstallation) -> bool:
     try:
         status = os.stat(KDAT_PATH, follow_symlinks=False)
     except OSError:
@@ -54,7 +54,7 @@ def _boot_time() -> float:
         return next((float(line.split()[1]) for line in file if line.startswith("btime ")), 0.0)
 
 
-def _probe(place: CriuPlace) -> bytes:
+def _probe(place: CriuInstallation) -> bytes:
     reader, writer = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -72,7 +72,7 @@ def _probe(place: CriuPlace) -> bytes:
     return content
 
 
-def _probe_in_namespace(place: CriuPlace, writer: int) -> None:
+def _probe_in_namespace(place: CriuInstallation, writer: int) -> None:
     syscalls.unshare(syscalls.CLONE_NEWNS)
     syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_PRIVATE)
     syscalls.mount("tmpfs", "/run", "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "size=1m,mode=755")

@@ -33,7 +33,7 @@ _SYSTEM_LIBRARIES = (
 
 
 @dataclass(frozen=True)
-class CriuPlace:
+class CriuInstallation:
     """A usable CRIU.  `loader` precedes the binary on a command line (the jail's own ld.so)."""
 
     binary: str
@@ -59,7 +59,7 @@ class CriuPlace:
 
 
 @functools.lru_cache(maxsize=1)
-def find_criu() -> CriuPlace:
+def find_criu() -> CriuInstallation:
     """The CRIU of this node.  If none is usable, raises MosixError("no-criu") with the paths that were tried."""
     tried: list[str] = []
     for binary, library in _candidates():
@@ -70,7 +70,7 @@ def find_criu() -> CriuPlace:
         else:
             version = _version_of(binary)
             if version >= MINIMUM_VERSION:
-                return CriuPlace(str(binary), str(library), version)
+                return CriuInstallation(str(binary), str(library), version)
             tried.append(f"{binary}: version {'.'.join(map(str, version)) or 'unknown'}, 4.1 or newer is needed")
     setup = Path(sysconfig.get_path("scripts")) / "omsetup"
     raise MosixError(

@@ -11,7 +11,7 @@ import os
 import subprocess
 
 from migrated.criu.error import failure, log_tail
-from migrated.criu.locate import CriuPlace, find_criu
+from migrated.criu.locate import CriuInstallation, find_criu
 
 _LOG_FILE = "page-server.log"
 
@@ -46,7 +46,7 @@ class RunningPageServer:
             self._process.wait()
 
 
-def start_page_server(images_dir: str, stream_fd: int, place: CriuPlace | None = None) -> RunningPageServer:
+def start_page_server(images_dir: str, stream_fd: int, place: CriuInstallation | None = None) -> RunningPageServer:
     """Start one on `stream_fd`, a connected AF_UNIX stream socket, which the caller closes afterwards."""
     place = place or find_criu()
     argv = place.command("page-server", "--ps-socket", str(stream_fd), "-D", images_dir, "-o", _LOG_FILE, "-v2")

@@ -21,7 +21,7 @@ _PART_BYTES: Final = 1 << 16
 _MORE, _LAST = b"+", b"."
 
 
-class Standby:
+class PreforkedHelper:
     """The helper calls `job` with the request and its descriptors; the result is the answer.  Raises OSError."""
 
     def __init__(self, job: Callable[[bytes, list[int]], bytes], fork: Callable[[], int] = os.fork) -> None:

@@ -22,11 +22,11 @@ from collections.abc import Callable
 import msgspec
 
 from migrated.criu import libcriu
-from migrated.criu.controlling_tty import take_with_session
+from migrated.criu.controlling_tty import patch_setsid
 from migrated.criu.error import CriuError
-from migrated.criu.locate import CriuPlace
+from migrated.criu.locate import CriuInstallation
 from migrated.criu.swrk import start_worker, worker_socketpair
-from migrated.images.clocks import go_on
+from migrated.images.clocks import advance_clocks
 from migrated.linux import syscalls
 from migrated.linux.guest_cgroup import GuestCgroup
 
@@ -63,7 +63,7 @@ class RunningRestore(msgspec.Struct):
 
 def start_restore(
     request: RestoreRequest,
-    place: CriuPlace,
+    place: CriuInstallation,
     driver_end: socket.socket,
     choose_pid: Callable[[], None] = lambda: None,
     started_by: Callable[[Callable[[], int]], int] = lambda start: start(),
@@ -130,7 +130,7 @@ def _drive(
 
     def on_stage(stage: str, pid: int) -> int:
         if stage == "pre-restore" and request.session_tty_fd is not None:
-            take_with_session(worker_pid, request.session_tty_fd)
+            patch_setsid(worker_pid, request.session_tty_fd)
         if stage == "post-restore":
             report({"at": "gate", "pid": pid, "helpers": [worker_pid, os.getpid()]})
             return 0 if control.recv(16) == GO else -errno.ECANCELED
@@ -153,7 +153,7 @@ def _drive(
             for key, fd in zip(request.keys, request.fds, strict=True):
                 call.call("add_inherit_fd", fd, key)
             call.on_notify(on_stage)
-            go_on(request.images_dir, request.clocks_ahead_ns)
+            advance_clocks(request.images_dir, request.clocks_ahead_ns)
             pid = call.perform("restore")
         report({"at": "done", "pid": pid})
         os._exit(0)

@@ -13,7 +13,7 @@ import socket
 from collections.abc import Sequence
 from functools import partial
 
-from migrated.criu.locate import CriuPlace
+from migrated.criu.locate import CriuInstallation
 from migrated.linux import syscalls
 
 _STDIO = (0, 1, 2)
@@ -29,7 +29,7 @@ def worker_socketpair() -> tuple[socket.socket, socket.socket]:
 
 
 def start_worker(
-    place: CriuPlace,
+    place: CriuInstallation,
     worker_end: socket.socket,
     inherit: Sequence[int],
     options: Sequence[str],

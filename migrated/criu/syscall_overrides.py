@@ -27,7 +27,7 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from migrated.core.errors import ProcessGone
-from migrated.criu.aborted_dump import heard_out
+from migrated.criu.aborted_dump import channels_kept_open
 from migrated.linux.libc import libc
 from migrated.linux.poll import readable
 from migrated.linux.procfs import status_fields
@@ -54,7 +54,7 @@ _COUNTS_BYTES = 32  # the part that struct shm_info, seminfo and msginfo have in
 
 
 @contextlib.contextmanager
-def answered_questions(shown: Mapping[str, Collection[int]] | None) -> Iterator[None]:
+def overridden_syscalls(shown: Mapping[str, Collection[int]] | None) -> Iterator[None]:
     """Answer, in a thread, the calls of processes that the caller starts in this block.  They must exit before it ends.
 
     `shown`: the ids of the System V objects that CRIU sees, by kind ("shm", "sem", "msg"); None for all.
@@ -143,7 +143,7 @@ def _answer_all(listener: int, control_fd: int, shown: Mapping[str, Collection[i
             if call == _SYS_PTRACE:
                 answer = (0, -errno.ENOENT if arguments[0] == _GET_FILTER else 0, 0)
             elif call == _SYS_EXIT_GROUP:
-                after.enter_context(heard_out(caller))
+                after.enter_context(channels_kept_open(caller))
                 answer = _CONTINUE
             elif call == _SYS_PRLIMIT64:
                 answer = _answer_prlimit(caller, arguments, limits_of)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from migrated.probe.relatives import STAND_IN, in_vfork
+from migrated.probe.relatives import PROXY_CHILD_NAME, in_vfork
 from migrated.probe.status import ProcessFacts, read_facts
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 
@@ -14,11 +14,11 @@ def find_process(pid: object) -> ProcessFacts:
     return read_facts(pid)
 
 
-def find_family(pid: object) -> ProcessFacts:
+def find_process_or_deputy(pid: object) -> ProcessFacts:
     """Like `find_process`, but resolve the PID of a proxy child to its deputy."""
     facts = find_process(pid)
     # A proxy child shares its deputy's memory.  If it has outlived the deputy, its parent is an unrelated process.
-    return read_facts(facts.ppid) if facts.comm == STAND_IN and in_vfork(facts.ppid, facts.pid) else facts
+    return read_facts(facts.ppid) if facts.comm == PROXY_CHILD_NAME and in_vfork(facts.ppid, facts.pid) else facts
 
 
 def find_node(text: object) -> int:

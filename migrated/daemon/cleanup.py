@@ -23,7 +23,7 @@ from migrated.linux.records import UnreadableRecord
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-FATE_KEPT_S = 3600.0
+OUTCOME_KEPT_S = 3600.0
 """How long an outcome file is kept.  Home asks within a minute; the rest is for troubleshooting."""
 _CGROUP_TIMEOUT_S = scaled(10.0)
 
@@ -86,7 +86,7 @@ def sweep_away(run_dir: Path, known: set[int]) -> None:
 
 
 def _remove_old_outcomes(directory: Path) -> None:
-    oldest = time.time() - FATE_KEPT_S
+    oldest = time.time() - OUTCOME_KEPT_S
     for path in directory.glob("*.fate"):
         with contextlib.suppress(OSError):
             if path.stat().st_mtime < oldest:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from migrated.core.compatibility import Profile
-from migrated.core.lease import Terms
+from migrated.core.lease import LeaseTerms
 from migrated.home.state import HomeSpec
 from migrated.probe.status import ProcessFacts
 from omprotocol.certificates import Identity
@@ -50,7 +50,7 @@ class Node(Protocol):
         """Return the address of a live node.  Raises MosixError if it is unknown or down."""
 
 
-def home_spec(node: Node, terms: Terms, facts: ProcessFacts) -> HomeSpec:
+def home_spec(node: Node, terms: LeaseTerms, facts: ProcessFacts) -> HomeSpec:
     """Build the parameters for the home shim of a process of this node."""
     return HomeSpec(
         pid=facts.pid,

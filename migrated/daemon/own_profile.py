@@ -13,7 +13,7 @@ from migrated.linux.cpuid import this_processor
 from omprotocol.errors import MosixError
 
 
-def examine() -> tuple[Profile, list[str]]:
+def read_own_profile() -> tuple[Profile, list[str]]:
     """Return the profile and the full text of each problem, one line each.  Blocks while it runs `criu --version`."""
     if (machine := os.uname().machine) != "x86_64":
         problem = f"processes migrate on x86-64 only, and this machine is {machine}"

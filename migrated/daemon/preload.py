@@ -17,7 +17,7 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.criu import libcriu
 from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import find_criu
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.home.journal import Record
 from migrated.home.state import Destination, HomeSpec
 from migrated.jail.guest_records import GuestSpec
@@ -41,7 +41,7 @@ def warm_up() -> None:
         ensure_kdat(place)
         hooks.own_library()
         hooks.clock_offset()
-    for kind in (HomeSpec, GuestSpec, Destination, Record, JailSpec, Hollow):
+    for kind in (HomeSpec, GuestSpec, Destination, Record, JailSpec, Deputy):
         msgspec.json.Decoder(kind)
     for _ in range(_ROUNDS):
         survey(os.getpid())

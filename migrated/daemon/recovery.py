@@ -16,12 +16,12 @@ from pathlib import Path
 
 from migrated.core.commit_states import Recovery, recovery
 from migrated.deputy.channel import DeputyChannel
-from migrated.deputy.create import Hollow
-from migrated.deputy.process_lock import Claim
+from migrated.deputy.create import Deputy
+from migrated.deputy.process_lock import ProcessLock
 from migrated.home.journal import Ending, Journal, Record
 from migrated.probe.status import ProcessVanished, boot_id, read_facts
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.short_transfers import go_on
+from migrated.ptrace.short_transfers import thaw_and_resume
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -39,7 +39,7 @@ def recover(record: Record, journal: Journal, work_dir: Path) -> str:
     In state COMMITTED the caller must know that the body no longer runs.  Blocks.  Raises MosixError("busy") if a shim
     still holds the process lock.
     """
-    lock = Claim.take(work_dir, record.pid, _LOCK_TIMEOUT_S)
+    lock = ProcessLock.take(work_dir, record.pid, _LOCK_TIMEOUT_S)
     try:
         done = _recover_locked(record, lock.had_effect)
         journal.remove(record.pid)
@@ -114,7 +114,7 @@ def _thaw(record: Record) -> str:
     while time.monotonic() < deadline and _is_traced(record.pid):
         time.sleep(_POLL_S)
     if record.freezer is not None and (freezer := Freezer.from_json(record.freezer)).frozen:
-        go_on(freezer.family, freezer, record.waits)
+        thaw_and_resume(freezer.family, freezer, record.waits)
     _release(record)
     return "it runs at home"
 
@@ -136,7 +136,7 @@ def _terminate(record: Record, pidfd: int, ending: Ending) -> str:
     try:
         if record.hollow is None or ending == KILLED:
             raise ProcessVanished(record.pid)
-        channel = DeputyChannel.open(record.pid, Hollow.from_json(record.hollow))
+        channel = DeputyChannel.open(record.pid, Deputy.from_json(record.hollow))
         try:
             if ending.exited:
                 channel.exit(ending.status & 0xFF)

@@ -22,19 +22,19 @@ import msgspec
 from migrated.core.commit_states import Recovery, State, recovery
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import Incompatible
-from migrated.core.lease import Terms, certain_after_s
+from migrated.core.lease import LeaseTerms, certain_after_s
 from migrated.daemon.admission import admit
 from migrated.daemon.cleanup import forget_guest, guest_names, sweep_away, sweep_guests
 from migrated.daemon.daemon_interface import Node, home_spec
 from migrated.daemon.recovery import recover
-from migrated.daemon.shim_client import Progress, Sequel, ShimOver, ShimStatus, ask_shim
+from migrated.daemon.shim_client import Progress, Sequel, ShimExited, ShimStatus, ask_shim
 from migrated.deputy.process_lock import is_free
 from migrated.guest.main import NEVER_RAN, RAN
 from migrated.home.journal import Journal, Record
 from migrated.home.outcome_query import Fate, ask_node
 from migrated.home.reservation import booked_ahead
 from migrated.home.state import Destination, HomeSpec
-from migrated.jail.guest_records import Away, Guest, GuestSpec, known_guests, members_told, read_guests
+from migrated.jail.guest_records import Away, Guest, GuestSpec, known_guests, read_guests, reported_descendants
 from migrated.linux.spawn import Shims
 from migrated.probe.status import ProcessFacts, ProcessVanished, boot_id, children, descendants, read_facts
 from migrated.resources.tty.restore_modes import TerminalCare
@@ -73,7 +73,7 @@ class MigrationService:
         self,
         node: Node,
         veto: Callable[[dict[str, Any]], str | None],
-        terms: Terms | None = None,
+        terms: LeaseTerms | None = None,
         ports: tuple[int, int] = GUEST_PORTS,
     ) -> None:
         self._node = node
@@ -87,7 +87,7 @@ class MigrationService:
         self._unreadable_shims: set[int] = set()  # already logged; kept only while the shim is being polled
         self._outcomes: dict[int, str] = {}
         self._recovering: set[int] = set()
-        self._terms = terms or Terms()
+        self._terms = terms or LeaseTerms()
         self._ports = ports
         self._background: asyncio.TaskGroup | None = None
         self._terminals = TerminalCare()
@@ -141,7 +141,7 @@ class MigrationService:
         """
         try:
             return await self._move(pid, to, progress, hints)
-        except ShimOver:  # the shim was just exiting, with the process at home: try again
+        except ShimExited:  # the shim was just exiting, with the process at home: try again
             return await self._move(pid, to, progress, hints)
         except MosixError as error:
             if await has_ended_for(error, pid):
@@ -233,7 +233,7 @@ class MigrationService:
         ports: dict[str, Any] = json.loads(line)
         return ports | {"protocol": spec.protocol}
 
-    def fate(self, migration_id: str) -> str:
+    def outcome(self, migration_id: str) -> str:
         """Return the outcome of a migration to this node.  "running" and "pending" are not final."""
         if not migration_id.isalnum():
             return RAN
@@ -292,7 +292,7 @@ class MigrationService:
                 node=to,
                 uid=facts.uid,
                 moves=self._moves[key],
-                members=members_told(report),
+                members=reported_descendants(report),
             )
         return report
 
@@ -309,7 +309,7 @@ class MigrationService:
         await self._wait_for_recovery(pid)
         if pid not in self._outcomes and self._journal.read(pid) is None:
             await self._wait_for_unlock(pid)
-            raise ShimOver(pid)
+            raise ShimExited(pid)
         outcome = self._outcomes.pop(pid, "it is where it was")
         raise MosixError("shim-lost", f"The move of process {pid} was cut off, its shim was killed: {outcome}.", 255)
 

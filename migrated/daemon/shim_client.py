@@ -52,7 +52,7 @@ class ShimStatus(msgspec.Struct):
     protocol: int = FIRST_PROTOCOL
 
 
-class ShimOver(MosixError):
+class ShimExited(MosixError):
     """The shim exited normally before it received the request.  The caller should retry."""
 
     def __init__(self, pid: int) -> None:

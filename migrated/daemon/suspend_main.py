@@ -17,10 +17,10 @@ import msgspec
 from migrated.linux.process_title import set_title
 from migrated.probe.status import read_facts
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.short_transfers import go_on
+from migrated.ptrace.short_transfers import thaw_and_resume
 
 
-class HoldSpec(msgspec.Struct, frozen=True):
+class SuspendSpec(msgspec.Struct, frozen=True):
     """The process to suspend, the maximum duration, and the path of the record file."""
 
     pid: int
@@ -31,7 +31,7 @@ class HoldSpec(msgspec.Struct, frozen=True):
 
 def main() -> int:
     """Freeze the process, print this shim's PID, wait, and resume the process."""
-    spec = msgspec.json.decode(sys.stdin.buffer.read(), type=HoldSpec)
+    spec = msgspec.json.decode(sys.stdin.buffer.read(), type=SuspendSpec)
     set_title("hold", f"for PID {spec.pid}")
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     if read_facts(spec.pid).start_ticks != spec.start_ticks:
@@ -46,17 +46,17 @@ def main() -> int:
         sys.stdout.flush()
         signal.sigtimedwait({signal.SIGTERM}, spec.seconds)
     finally:
-        let_go(record)
+        resume_from_record(record)
     return 0
 
 
-def let_go(record: Path) -> None:
+def resume_from_record(record: Path) -> None:
     """Resume the process named in `record` and delete the record.  Idempotent; may block."""
     try:
         freezer = Freezer.from_json(json.loads(record.read_text()))
     except FileNotFoundError:
         return
     if freezer.frozen:
-        go_on(freezer.pids, freezer)
+        thaw_and_resume(freezer.pids, freezer)
     freezer.release()
     record.unlink(missing_ok=True)

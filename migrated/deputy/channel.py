@@ -16,10 +16,10 @@ import time
 import msgspec
 
 from migrated.core.errors import ProcessGone
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.linux.poll import readable
 from migrated.probe.status import state_of
-from migrated.ptrace.tracee import own_call
+from migrated.ptrace.tracee import raw_syscall
 from omprotocol.timeouts import scaled
 
 _SYS_PIDFD_GETFD = 438
@@ -79,14 +79,14 @@ class DeputyChannel:
         """Whether the deputy has exited. The descriptor then stays readable, but no more messages arrive."""
 
     @classmethod
-    def open(cls, pid: int, hollow: Hollow) -> DeputyChannel:
+    def open(cls, pid: int, hollow: Deputy) -> DeputyChannel:
         """Copy the shim's end of the channel out of the deputy. Raises ProcessGone, OSError (EBADF: not a deputy)."""
         try:
             pidfd = os.pidfd_open(pid)
         except ProcessLookupError as error:
             raise ProcessGone(pid) from error
         try:
-            fd = own_call(_SYS_PIDFD_GETFD, pidfd, hollow.shim_fd, 0)
+            fd = raw_syscall(_SYS_PIDFD_GETFD, pidfd, hollow.shim_fd, 0)
         except ProcessLookupError as error:
             raise ProcessGone(pid) from error
         finally:
@@ -98,7 +98,7 @@ class DeputyChannel:
         return cls(sock, pid)
 
     @classmethod
-    def open_first(cls, pid: int, hollow: Hollow) -> DeputyChannel:
+    def open_first(cls, pid: int, hollow: Deputy) -> DeputyChannel:
         """Open the channel of a new deputy and fetch its pending signals, before the body can have an effect.
 
         The kernel queues only one instance of a standard signal, so a stale one would absorb the next, which may be a
@@ -197,7 +197,7 @@ class DeputyChannel:
         self._socket.send(struct.pack("=ii", operation, argument) + more, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 
-def late_signals(pid: int, hollow: Hollow) -> list[bytes]:
+def unread_signals(pid: int, hollow: Deputy) -> list[bytes]:
     """Return the siginfo of each signal that the deputy has forwarded and the shim has not read.
 
     A SIGCONT that the shim itself sent, to continue the deputy along with its body, is left out. Raises as

@@ -14,10 +14,10 @@ import struct
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
-from migrated.deputy.create import Hollow
-from migrated.deputy.remote_calls import order, reap_child
-from migrated.images.codec import signal_number
-from migrated.probe.relatives import STAND_IN
+from migrated.deputy.create import Deputy
+from migrated.deputy.remote_calls import reap_child, run_in_deputy
+from migrated.images.processes import signal_number
+from migrated.probe.relatives import PROXY_CHILD_NAME
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
 _CLONE_VM, _PR_SET_NAME = 0x100, 15
@@ -25,20 +25,20 @@ _SCRATCH = 256
 """Offset of scratch memory in the deputy's stack page, below anything that the stack uses."""
 
 
-class StandIn:
+class ProxyChild:
     """The proxy child of one deputy. It dies with the shim. Every method blocks for about a millisecond."""
 
-    def __init__(self, hollow: Hollow) -> None:
+    def __init__(self, hollow: Deputy) -> None:
         """Fork the child from the deputy. Raises OSError (process limit reached), ProcessGone, TimeoutError."""
         self._deputy = hollow
         self._scratch = hollow.stack + _SCRATCH
-        tracee = order(hollow.pid, hollow, lambda deputy: deputy.clone(_CLONE_VM))
+        tracee = run_in_deputy(hollow.pid, hollow, lambda deputy: deputy.clone(_CLONE_VM))
         self._tracee: Tracee | None = tracee
         try:
             tracee.die_with_us()
             tracee.prepare(hollow.site)
             tracee.call(Call.CLOSE_RANGE, 0, 0xFFFF_FFFF, 0)
-            tracee.write(self._scratch, STAND_IN.encode() + b"\0")
+            tracee.write(self._scratch, PROXY_CHILD_NAME.encode() + b"\0")
             tracee.call(Call.PRCTL, _PR_SET_NAME, self._scratch)
         except BaseException:
             self.close()

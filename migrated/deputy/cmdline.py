@@ -14,8 +14,8 @@ import msgspec
 
 from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.deputy.blob import CODE
-from migrated.deputy.create import Hollow
-from migrated.deputy.remote_calls import order
+from migrated.deputy.create import Deputy
+from migrated.deputy.remote_calls import run_in_deputy
 from migrated.probe.maps import argument_range, read_stat, read_text
 from migrated.ptrace.tracee import Tracee
 
@@ -47,7 +47,7 @@ def read_names(pid: int) -> Names:
     return Names(name.removesuffix(b"\n"), line).cut()
 
 
-def show_names(hollow: Hollow, names: Names) -> None:
+def show_names(hollow: Deputy, names: Names) -> None:
     """Make the deputy show `names`, unless it already does. Blocks and raises as `run_in_deputy` does."""
     present, wanted = read_names(hollow.pid), names.cut()
 
@@ -61,16 +61,16 @@ def show_names(hollow: Hollow, names: Names) -> None:
         deputy.call(Call.PRCTL, _PR_SET_NAME, hollow.code + _SCRATCH_AT)
 
     if present != wanted:
-        order(hollow.pid, hollow, show)
+        run_in_deputy(hollow.pid, hollow, show)
 
 
-def show_own_arguments(deputy: Tracee, hollow: Hollow) -> None:
+def show_own_arguments(deputy: Tracee, hollow: Deputy) -> None:
     """Point the kernel back at the original command line of a prepared deputy. Raises OSError, ProcessGone."""
     if argument_range(hollow.pid)[0] == hollow.code + _LINE_AT:
         _point_at(deputy, hollow, *hollow.arguments)
 
 
-def _point_at(tracee: Tracee, deputy: Hollow, start: int, end: int) -> None:
+def _point_at(tracee: Tracee, deputy: Deputy, start: int, end: int) -> None:
     """Set the address range of the command line. PR_SET_MM_MAP sets the whole layout, so pass the rest unchanged."""
     stat = read_stat(deputy.pid)
     layout = [int(stat[field]) for field in _BEFORE_BREAK]

@@ -16,14 +16,14 @@ from typing import Any
 
 import msgspec
 
-from migrated.core.errors import HollowFailed, ProcessGone
+from migrated.core.errors import DeputyCreationFailed, ProcessGone
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
 from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
-from migrated.images.codec import signal_number
+from migrated.images.processes import signal_number
 from migrated.probe.fds import descriptor_limit
 from migrated.probe.maps import argument_range, read_mappings, read_stat, read_status, read_timers, without
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.seize import release_all, seize_family
+from migrated.ptrace.seize import release_all, seize_tree
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 from omprotocol.errors import MosixError
 
@@ -48,7 +48,7 @@ _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 _CODE_HINT = 0x7FFE_0000_0000
 
 
-class Hollow(msgspec.Struct, frozen=True):
+class Deputy(msgspec.Struct, frozen=True):
     """The record of one deputy. It is stored as JSON and outlives the shim.
 
     Descriptor numbers and addresses are those in the deputy. `threads`: IDs of the parked threads. `pending`,
@@ -93,7 +93,7 @@ class Hollow(msgspec.Struct, frozen=True):
         return record
 
     @classmethod
-    def from_json(cls, record: dict[str, Any]) -> Hollow:
+    def from_json(cls, record: dict[str, Any]) -> Deputy:
         """Rebuild the record from the result of `to_json`. Raises msgspec.ValidationError."""
         return msgspec.convert(record, cls)
 
@@ -105,26 +105,26 @@ def _no_fault(step: str) -> None:
     pass
 
 
-def hollow(pid: int, freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault) -> Hollow:
+def make_deputy(pid: int, freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault) -> Deputy:
     """Turn the frozen process `pid` into a deputy and release the freezer. Blocks for about 10 ms.
 
     Raises DeputyCreationFailed with the process unharmed. It is then still frozen, because its body may be running
     elsewhere; with `thaw_on_failure` it is running and out of the freezer. Raises ProcessGone with the freezer
     released. `fault` is called with the name of each step before that step, so that a test can make it fail.
     """
-    return hollow_family([pid], freezer, thaw_on_failure=thaw_on_failure, fault=fault)[pid]
+    return make_deputies([pid], freezer, thaw_on_failure=thaw_on_failure, fault=fault)[pid]
 
 
-def hollow_family(
+def make_deputies(
     pids: Sequence[int], freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault
-) -> dict[int, Hollow]:
+) -> dict[int, Deputy]:
     """Like `make_deputy` for a process tree in one freezer, root first: all become deputies, or none does.
 
     Descendants that have been killed meanwhile are left out; ProcessGone is raised only for the root.
     """
     try:
         return _convert_tree(pids, freezer, fault)
-    except HollowFailed:
+    except DeputyCreationFailed:
         if thaw_on_failure:
             _release_quietly(freezer)
         raise
@@ -133,20 +133,20 @@ def hollow_family(
         raise
 
 
-def _convert_tree(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Hollow]:
+def _convert_tree(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Deputy]:
     root = pids[0]
     try:
         for pid in pids:
             _refuse_unsuitable(pid, root)
-        tree = seize_family(pids, freezer)
+        tree = seize_tree(pids, freezer)
     except ProcessGone:
         raise
     except (OSError, MosixError) as error:
-        raise HollowFailed(root, str(error)) from error
+        raise DeputyCreationFailed(root, str(error)) from error
     all_threads = [tracee for tracees in tree.values() for tracee in tracees]
     try:
         with contextlib.ExitStack() as undo:
-            records: dict[int, Hollow] = {}
+            records: dict[int, Deputy] = {}
             for pid, tracees in tree.items():
                 with _ignore_dead_descendant(pid, root):
                     records[pid] = _prepare(pid, tracees, undo, fault)
@@ -157,7 +157,7 @@ def _convert_tree(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[i
         release_all(all_threads)
         if isinstance(error, ProcessGone) or not isinstance(error, Exception):
             raise
-        raise HollowFailed(root, str(error)) from error
+        raise DeputyCreationFailed(root, str(error)) from error
     # Leaving a cgroup takes about 10 ms, as long as dropping the memory does, so do both at once.
     leaving = threading.Thread(target=_release_quietly, args=(freezer,), name="leave the freezer")
     with contextlib.suppress(RuntimeError):  # cannot start a thread; raising would let the original run
@@ -203,12 +203,12 @@ def _refuse_unsuitable(pid: int, root: int) -> None:
     with _ignore_dead_descendant(pid, root):
         status = read_status(pid)
         if status.get("Seccomp", "0") != "0":
-            raise HollowFailed(pid, "its system calls are restricted by seccomp")
+            raise DeputyCreationFailed(pid, "its system calls are restricted by seccomp")
         if status.get("State", "").startswith(("Z", "X")):
             raise ProcessGone(pid)
 
 
-def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault: Fault) -> Hollow:
+def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault: Fault) -> Deputy:
     """Do all steps that can fail, and register on `undo` how to revert each."""
     main = tracees[0]
     fault("prepare")
@@ -232,7 +232,7 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
     (death_signal,) = struct.unpack("i", main.read(stack, 4))
     fault("ready")
     stat = read_stat(pid)
-    return Hollow(
+    return Deputy(
         start_ticks=int(stat[START_TICKS]),
         arguments=(int(stat[_ARGUMENTS_START]), int(stat[_ARGUMENTS_END])),
         was_stopped=bool(main.stop_signal or main.swallowed),
@@ -305,7 +305,7 @@ def _quietly(action: Callable[..., Any], *arguments: Any) -> None:
         action(*arguments)
 
 
-def become_deputy(pid: int, tracees: list[Tracee], record: Hollow) -> None:
+def become_deputy(pid: int, tracees: list[Tracee], record: Deputy) -> None:
     """Disarm the timers, drop the memory and start the deputy's code. Irreversible; raises only ProcessGone."""
     main = tracees[0]
     zeros = record.stack + PAGE_BYTES // 2
@@ -337,7 +337,7 @@ def _discard_thread_signals(thread: Tracee, scratch: int) -> None:
         thread.call(Call.RT_SIGTIMEDWAIT, scratch, 0, scratch + 8, 8)
 
 
-def run_as_deputy(tracees: list[Tracee], record: Hollow) -> None:
+def run_as_deputy(tracees: list[Tracee], record: Deputy) -> None:
     """Point the prepared threads at the deputy's code and detach from them. Raises ProcessGone."""
     main = tracees[0]
     for tracee in tracees[1:]:

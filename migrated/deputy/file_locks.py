@@ -22,8 +22,8 @@ from migrated.core.file_locks import (
     to_kernel,
 )
 from migrated.core.x86 import Call
-from migrated.deputy.create import Hollow
-from migrated.deputy.remote_calls import order
+from migrated.deputy.create import Deputy
+from migrated.deputy.remote_calls import run_in_deputy
 from migrated.probe.fdinfo import descriptor_locks
 from migrated.ptrace.tracee import Tracee
 
@@ -40,13 +40,13 @@ def read_file_locks(pid: int) -> Iterator[FileLock]:
                 yield from descriptor_locks(pid, int(number))
 
 
-def change_lock(hollow: Hollow, wanted: FileLock) -> None:
+def change_lock(hollow: Deputy, wanted: FileLock) -> None:
     """Make the deputy take, convert or release a lock. Blocks for about a millisecond.
 
     Never waits for the lock: raises OSError with EAGAIN instead. Raises ProcessGone.
     """
 
-    order(hollow.pid, hollow, lambda tracee: set_lock(tracee, hollow.stack, wanted))
+    run_in_deputy(hollow.pid, hollow, lambda tracee: set_lock(tracee, hollow.stack, wanted))
 
 
 def set_lock(tracee: Tracee, scratch: int, wanted: FileLock) -> None:
@@ -58,7 +58,7 @@ def set_lock(tracee: Tracee, scratch: int, wanted: FileLock) -> None:
     tracee.call(Call.FCNTL, wanted.fd, _COMMANDS[wanted.kind][1], scratch)
 
 
-def lock_in_the_way(hollow: Hollow, wanted: FileLock) -> FileLock:
+def conflicting_lock(hollow: Deputy, wanted: FileLock) -> FileLock:
     """Return the lock that conflicts with the record lock `wanted` (type NONE if there is none).
 
     The test is made in the deputy. Raises OSError, ProcessGone.
@@ -70,4 +70,4 @@ def lock_in_the_way(hollow: Hollow, wanted: FileLock) -> FileLock:
         kind, start, end, pid = from_kernel(tracee.read(hollow.stack, _STRUCT_BYTES))
         return FileLock(pid, -1, wanted.kind, kind, start, end)
 
-    return order(hollow.pid, hollow, test)
+    return run_in_deputy(hollow.pid, hollow, test)

@@ -9,13 +9,13 @@ from collections.abc import Mapping
 
 from migrated.core.x86 import Call
 from migrated.deputy.channel import DeputyChannel
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.ptrace.tracee import Tracee
 
 _CONTROL_BYTES = 24
 
 
-def take_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int) -> int:
+def inject_descriptor(main: Tracee, pid: int, hollow: Deputy, fd: int) -> int:
     """Copy `fd` into the deputy `pid` and return its number there.
 
     `main`: the deputy's prepared main thread. Raises OSError, ProcessGone.
@@ -32,9 +32,9 @@ def take_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int) -> int:
     return int(struct.unpack("16xi", main.read(control, 20))[0])
 
 
-def put_descriptor(main: Tracee, pid: int, hollow: Hollow, fd: int, numbers: Mapping[int, int]) -> None:
+def inject_descriptor_at(main: Tracee, pid: int, hollow: Deputy, fd: int, numbers: Mapping[int, int]) -> None:
     """Copy `fd` into the deputy at each of `numbers`, which maps a descriptor number to O_CLOEXEC or 0."""
-    arrived = take_descriptor(main, pid, hollow, fd)
+    arrived = inject_descriptor(main, pid, hollow, fd)
     # The received descriptor may occupy one of the wanted numbers, so move it above them first.
     spare = main.call(Call.FCNTL, arrived, fcntl.F_DUPFD, max(numbers) + 1)
     main.call(Call.CLOSE, arrived)

@@ -21,7 +21,7 @@ _NAME = "claim"
 _POLL_S = 0.02
 
 
-class Claimed(MosixError):
+class ProcessLocked(MosixError):
     """Another shim, or a surviving child of one, holds the lock of the process."""
 
     def __init__(self, pid: int) -> None:
@@ -29,7 +29,7 @@ class Claimed(MosixError):
         self.pid = pid
 
 
-class Claim:
+class ProcessLock:
     """A per-process lock that is held."""
 
     def __init__(self, path: Path, fd: int) -> None:
@@ -38,7 +38,7 @@ class Claim:
         self.fd = fd
 
     @classmethod
-    def take(cls, directory: Path, pid: int, timeout_s: float = 0.0) -> Claim:
+    def take(cls, directory: Path, pid: int, timeout_s: float = 0.0) -> ProcessLock:
         """Take the lock in `directory` (created if missing), waiting up to `timeout_s`.
 
         Raises ProcessLocked, OSError.
@@ -61,7 +61,7 @@ class Claim:
             except BlockingIOError:
                 if time.monotonic() > deadline:
                     os.close(fd)
-                    raise Claimed(pid) from None
+                    raise ProcessLocked(pid) from None
             os.close(fd)
             time.sleep(_POLL_S)
 

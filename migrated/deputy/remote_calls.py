@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
-from migrated.deputy.create import START_TICKS, Hollow
+from migrated.deputy.create import START_TICKS, Deputy
 from migrated.probe.maps import read_stat
 from migrated.ptrace.tracee import WAIT_ALL, Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
@@ -18,7 +18,7 @@ from omprotocol.errors import MosixError
 _Result = TypeVar("_Result")
 
 
-def close_descriptors(pid: int, hollow: Hollow, numbers: Iterable[int]) -> None:
+def close_descriptors(pid: int, hollow: Deputy, numbers: Iterable[int]) -> None:
     """Make the deputy close the descriptors `numbers`, skipping closed ones. Blocks for about a millisecond.
 
     Never raises: a deputy that has exited has closed everything, and one with another tracer keeps them open.
@@ -33,12 +33,12 @@ def close_descriptors(pid: int, hollow: Hollow, numbers: Iterable[int]) -> None:
     _try_in_deputy(pid, hollow, close)
 
 
-def reap_child(pid: int, hollow: Hollow, child: int) -> None:
+def reap_child(pid: int, hollow: Deputy, child: int) -> None:
     """Make the deputy `pid` reap its exited child `child`. Blocks for about a millisecond; never raises."""
     _try_in_deputy(pid, hollow, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG | WAIT_ALL, 0))
 
 
-def give_foreground(pid: int, hollow: Hollow, number: int, group: int) -> None:
+def give_foreground(pid: int, hollow: Deputy, number: int, group: int) -> None:
     """Make `group` the foreground process group of the terminal at the deputy's descriptor `number`.
 
     Blocks for about a millisecond; never raises.
@@ -46,7 +46,7 @@ def give_foreground(pid: int, hollow: Hollow, number: int, group: int) -> None:
     _try_in_deputy(pid, hollow, lambda tracee: set_foreground(tracee, number, group))
 
 
-def order(pid: int, hollow: Hollow, action: Callable[[Tracee], _Result]) -> _Result:
+def run_in_deputy(pid: int, hollow: Deputy, action: Callable[[Tracee], _Result]) -> _Result:
     """Stop and prepare the deputy, call `action` to inject system calls, and let the deputy continue.
 
     Blocks for about a millisecond. Raises ProcessGone, TimeoutError, OSError (it has another tracer), and whatever
@@ -66,6 +66,6 @@ def order(pid: int, hollow: Hollow, action: Callable[[Tracee], _Result]) -> _Res
         tracee.detach(stop=bool(tracee.swallowed))
 
 
-def _try_in_deputy(pid: int, deputy: Hollow, action: Callable[[Tracee], object]) -> None:
+def _try_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], object]) -> None:
     with contextlib.suppress(OSError, MosixError, TimeoutError):
-        order(pid, deputy, action)
+        run_in_deputy(pid, deputy, action)

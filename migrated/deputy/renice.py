@@ -17,7 +17,7 @@ from migrated.core.errors import ProcessGone
 from migrated.linux.fork_child import fork_child
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.sched_attributes import Settings
-from migrated.probe.timed_waits import own_number
+from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.fd_state import read_limits
 from omprotocol.timeouts import scaled
 
@@ -73,7 +73,7 @@ def _steer(body: int, settings: Settings) -> None:
         os.setpriority(os.PRIO_PROCESS, body, settings.nice)
     here = set(range(os.cpu_count() or 1))
     for tid in read_threads(body) if settings.processors else ():
-        if (wanted := settings.processors.get(own_number(f"/proc/{tid}"))) is not None:
+        if (wanted := settings.processors.get(innermost_tid(f"/proc/{tid}"))) is not None:
             os.sched_setaffinity(tid, here.intersection(wanted) or here)
     if settings.limits:
         status = read_status(body)

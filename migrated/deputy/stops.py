@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 from migrated.core.x86 import Call
 from migrated.deputy.pending_signals import STOPS
-from migrated.images.codec import signal_number
+from migrated.images.processes import signal_number
 from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
 
 _SENDER = struct.Struct("=16xi")  # si_pid
 
 
-class Stop(NamedTuple):
+class BodyStop(NamedTuple):
     """The job-control state of a body.
 
     `signo`: the signal that stopped it, or 0 if it is running. `is_told`: its parent has collected the stop with
@@ -34,7 +34,7 @@ class Stop(NamedTuple):
     is_followed: bool
 
 
-def stop_copy(threads: Sequence[Tracee], pid: int, parent: Tracee, *, is_told: bool) -> None:
+def stop_restored(threads: Sequence[Tracee], pid: int, parent: Tracee, *, is_told: bool) -> None:
     """Deliver the pending stop signal that CRIU queued for a restored process.
 
     `pid`: the PID as its parent sees it. Raises OSError, ProcessGone, TimeoutError.
@@ -46,7 +46,7 @@ def stop_copy(threads: Sequence[Tracee], pid: int, parent: Tracee, *, is_told: b
             _discard_wait_status(parent, pid, os.WSTOPPED)
 
 
-def follow_stop(threads: Sequence[Tracee], parent: Tracee | None, body: Stop) -> None:
+def match_stop_state(threads: Sequence[Tracee], parent: Tracee | None, body: BodyStop) -> None:
     """Stop or continue a process restored in place to match its body, unless it has just been sent SIGCONT.
 
     `parent`: None if the parent stayed at home; it is then notified as of any other stop. Raises OSError, ProcessGone,
@@ -71,9 +71,9 @@ def follow_stop(threads: Sequence[Tracee], parent: Tracee | None, body: Stop) ->
 
 
 def _stop(threads: Sequence[Tracee], signo: int) -> None:
-    threads[0].obey(signo)
+    threads[0].deliver_stop(signo)
     if not threads[0].stop_signal:  # only SIGSTOP stops a process in an orphaned group
-        threads[0].obey(signal.SIGSTOP)
+        threads[0].deliver_stop(signal.SIGSTOP)
     for thread in threads[1:]:
         thread.call(Call.GETPID)  # the parent is notified once every thread has entered the group-stop
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from migrated.core.file_locks import FLOCK, NONE, OFD_SETLK, POSIX, READ, TO_THE_END, FileLock, to_kernel
 from migrated.deputy.file_locks import read_file_locks, set_lock
-from migrated.images.open_files import Opened
+from migrated.images.open_files import DumpedFile
 from migrated.linux.syscalls import pidfd_getfd
 from migrated.ptrace.tracee import Tracee
 
@@ -43,7 +43,7 @@ class TakenLock(NamedTuple):
 
 
 def copy_taken_locks(
-    server: int, holders: Mapping[int, int], opened: Mapping[int, Sequence[Opened]]
+    server: int, holders: Mapping[int, int], opened: Mapping[int, Sequence[DumpedFile]]
 ) -> list[TakenLock] | None:
     """The locks held by the descriptors `holders` (number -> PID in the family) of the file server `server`.
 
@@ -79,7 +79,7 @@ def close_taken_locks(taken: Iterable[TakenLock]) -> None:
 
 
 def _descriptor_of(
-    held: FileLock, pid: int, opened: Mapping[int, Sequence[Opened]], path: str, inode: int
+    held: FileLock, pid: int, opened: Mapping[int, Sequence[DumpedFile]], path: str, inode: int
 ) -> tuple[int, int] | None:
     """PID and number of a descriptor by which the body has this lock."""
     families = [pid, *opened] if held.kind == FLOCK else [pid]

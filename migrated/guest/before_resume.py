@@ -6,13 +6,13 @@ import os
 from collections.abc import Mapping
 
 from migrated.core.x86 import Call
-from migrated.deputy.stops import stop_copy
+from migrated.deputy.stops import stop_restored
 from migrated.guest.state import GuestState
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
-from migrated.probe.sched_attributes import differ_from
+from migrated.probe.sched_attributes import needs_other_personality
 from migrated.probe.status import parent_of
-from migrated.probe.timed_waits import own_number
-from migrated.ptrace.seize import release_all, seize_family
+from migrated.probe.timed_waits import innermost_tid
+from migrated.ptrace.seize import release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface import Arrival
 from migrated.wire.messages import Prepare
@@ -21,13 +21,13 @@ from migrated.wire.messages import Prepare
 def needs_adjusting(prepare: Prepare) -> bool:
     """Whether the tree has stops or personalities that CRIU does not restore."""
     has_stopped = any(one.is_stopped for one in prepare.attributes.values())
-    return has_stopped or differ_from(prepare.jail.get("personality", 0), prepare.attributes)
+    return has_stopped or needs_other_personality(prepare.jail.get("personality", 0), prepare.attributes)
 
 
 def adjust(guest: GuestState, arrival: Arrival) -> None:
     """Adjust the frozen tree, and let it run.  Raises MosixError, OSError, TimeoutError."""
     jail, attributes = guest.jail, arrival.prepare.attributes
-    held = seize_family(guest.pids(), jail)
+    held = seize_tree(guest.pids(), jail)
     everyone = [tracee for tracees in held.values() for tracee in tracees]
     try:
         # Its own seccomp filters may kill a process for the calls that are injected here.
@@ -37,10 +37,10 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
         for pid, one in attributes.items():
             if one.is_stopped and not is_confined and arrival.host_pids.get(pid) in held:
                 _stop_again(held, arrival.host_pids[pid], pid, is_told=one.is_stop_told)
-        if differ_from(jail.spec.personality, attributes):
+        if needs_other_personality(jail.spec.personality, attributes):
             for tracee in everyone:
                 tracee.prepare()
-                wanted = attributes.get(own_number(f"/proc/{tracee.tid}"))
+                wanted = attributes.get(innermost_tid(f"/proc/{tracee.tid}"))
                 tracee.call(Call.PERSONALITY, wanted.personality if wanted is not None else 0)
                 tracee.put_back()
     finally:
@@ -53,6 +53,6 @@ def _stop_again(held: Mapping[int, list[Tracee]], host_pid: int, pid: int, *, is
     both = [held[parent][0], *held[host_pid]]
     for tracee in both:
         tracee.prepare()
-    stop_copy(held[host_pid], pid, both[0], is_told=is_told)
+    stop_restored(held[host_pid], pid, both[0], is_told=is_told)
     for tracee in both:
         tracee.put_back()

@@ -78,7 +78,7 @@ class GuestDescendants:
         return meant
 
     def _born_away(self) -> set[int]:
-        return set(self._jail.family() if self._jail is not None else ()) - {self._body, *self.host_pids.values()}
+        return set(self._jail.pids() if self._jail is not None else ()) - {self._body, *self.host_pids.values()}
 
     def goes_on(self, message: Signal) -> bool:
         """Whether the signal, which is about to be passed on, lets a whole job go on."""

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from migrated.core.lease import GuestLease, Standing, renew_after_s
+from migrated.core.lease import GuestLease, LeaseAction, renew_after_s
 from migrated.linux.clock import now
 from migrated.wire.link import Link
 from migrated.wire.messages import LeaseAsked
@@ -65,15 +65,15 @@ class LeaseKeeper:
 
     def _settle(self, *, awake: bool = True) -> bool:
         standing = self._lease.standing(now())
-        if standing is Standing.KILL and awake:
+        if standing is LeaseAction.KILL and awake:
             _log.error("guest.lease_ended", extra={"pid": self._pid})
             return False
         # Not awake: it is us who slept (a busy or suspended machine), and home may never have been asked.
-        if standing is not Standing.RUN and not self.held:
+        if standing is not LeaseAction.RUN and not self.held:
             _log.warning("guest.held", extra={"pid": self._pid})
             self.held = True
             self._hold()
-        elif standing is Standing.RUN and self.held:
+        elif standing is LeaseAction.RUN and self.held:
             self.held = False
             self._let_go()
         return True

@@ -33,10 +33,10 @@ from migrated.linux.resumable_stream import ResumableStream, Stream
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.linux.syslog import log_to_syslog
-from migrated.memory.receive import ImagedMemory, Memory, StreamedMemory
-from migrated.memory.stream import keys_of
-from migrated.mfs.client.connection import PumpReason
-from migrated.mfs.client.proxy import pump
+from migrated.memory.receive import Memory, MemoryFromImages, StreamedMemory
+from migrated.memory.stream import stream_keys
+from migrated.mfs.client.connection import ProxyEndReason
+from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.link import Connection, Link, introduced, peers_count
 from migrated.wire.messages import Hello
@@ -69,9 +69,9 @@ def main() -> int:
     fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
     memory: Memory
     if spec.streamed:
-        memory = StreamedMemory(listeners["pages"], keys_of(spec.token, spec.migration_id))
+        memory = StreamedMemory(listeners["pages"], stream_keys(spec.token, spec.migration_id))
     else:
-        memory = ImagedMemory(
+        memory = MemoryFromImages(
             fork_child(
                 "pages",
                 {listeners["pages"].fileno()},
@@ -177,8 +177,11 @@ def _carry_files(
     if not os.read(mounted, 1):
         return 0
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: the end of the pipe stops it, and it frees who waits
-    end = pump(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order)
-    is_usual = end.reason not in (PumpReason.STALLED, PumpReason.BROKEN)  # home goes when the process has left, too
+    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order)
+    is_usual = end.reason not in (
+        ProxyEndReason.STALLED,
+        ProxyEndReason.BROKEN,
+    )  # home goes when the process has left, too
     _log.log(
         logging.DEBUG if is_usual else logging.WARNING,
         "guest.files_end",

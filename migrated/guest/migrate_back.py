@@ -14,7 +14,7 @@ from migrated.guest.migrate_on import freeze_settled, offsets_of
 from migrated.guest.signal_delivery import until_passed
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
-from migrated.inplace.sessions import read_kin
+from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
@@ -22,13 +22,13 @@ from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.reserved_memory import PAGEMAP_LIMIT_BYTES, reserved_reason
 from migrated.probe.sched_attributes import read_attributes
-from migrated.probe.status import EXIT_CODE, companions, is_32_bit
+from migrated.probe.status import EXIT_CODE, children_or_empty, is_32_bit
 from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.process_state import encode_state
 from migrated.ptrace.restart_registers import with_time_left
-from migrated.ptrace.short_transfers import go_on
+from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface import Departure, Stays
 from migrated.survey.retry import until_settled
 from migrated.wire.link import Link
@@ -55,28 +55,26 @@ class GuestCapture:
             await kind.before_capture()
         await calls.settle()
         body = jail.host_pids_with_guest()[guest.spec.pid]
-        if not kernel_features.has(Feature.PAGEMAP_SCAN) and (
-            why := reserved_reason(jail.family(), PAGEMAP_LIMIT_BYTES)
-        ):
+        if not kernel_features.has(Feature.PAGEMAP_SCAN) and (why := reserved_reason(jail.pids(), PAGEMAP_LIMIT_BYTES)):
             raise Stays(why)
         await until_passed(jail)  # or a signal would end with the body, also one that lets it go on
         waits = await freeze_settled(jail, body, calls)
         for _ in range(_CALL_TRIES):
-            if not guest.is_unsettled(jail.family()):
+            if not guest.is_unsettled(jail.pids()):
                 break
-            go_on(jail.family(), jail, waits)
-            await until_settled(guest.is_unsettled, jail.family())
+            thaw_and_resume(jail.pids(), jail, waits)
+            await until_settled(guest.is_unsettled, jail.pids())
             waits = await freeze_settled(jail, body, calls)
-        everyone = [body, *(pid for pid in jail.family() if pid != body)]
+        everyone = [body, *(pid for pid in jail.pids() if pid != body)]
         living = [pid for pid in everyone if read_stat(pid)[0] not in "ZX"]
         if any(map(is_32_bit, living)):  # reading its state takes 64-bit system calls, which would kill it
-            go_on(jail.family(), jail, waits)
+            thaw_and_resume(jail.pids(), jail, waits)
             raise Stays(RUNS_32_BIT)
         zombies = _zombies(living)
         until_asleep(living)
-        kin = read_kin({*living, *(child for pid in living for child in companions(pid))})
+        kin = read_relations({*living, *(child for pid in living for child in children_or_empty(pid))})
         forked = read_forked_memory(living)
-        snapshots = BodySnapshot.of_family(living, jail)
+        snapshots = BodySnapshot.of_tree(living, jail)
         snapshots[body].state.forked = forked
         snapshots[body].state.kin = kin
         _go_on_waiting(snapshots, waits)
@@ -136,7 +134,7 @@ def _go_on_waiting(snapshots: dict[int, BodySnapshot], waits: list[Wait]) -> Non
 def _zombies(living: list[int]) -> dict[int, int]:
     """PID in the jail -> wait status of the children of `living` that nobody has waited for."""
     found = {}
-    for child in (child for pid in living for child in companions(pid)):
+    for child in (child for pid in living for child in children_or_empty(pid)):
         with contextlib.suppress(ProcessGone):
             fields = read_stat(child)
             if fields[0] == "Z":

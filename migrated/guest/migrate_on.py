@@ -25,10 +25,10 @@ from migrated.probe.fds import external_name
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.same_files import list_files
 from migrated.probe.sched_attributes import read_attributes
-from migrated.probe.status import companions, descendants, personality_of, read_comm
+from migrated.probe.status import children_or_empty, descendants, personality_of, read_comm
 from migrated.probe.thread_activity import until_asleep
-from migrated.probe.timed_waits import Wait, put_down, read_waits
-from migrated.ptrace.short_transfers import finish_transfers, go_on, make_ready
+from migrated.probe.timed_waits import Wait, read_waits, write_time_left
+from migrated.ptrace.short_transfers import finish_transfers, prepare_resume, thaw_and_resume
 from migrated.registry.refresh_images import refresh_images
 from migrated.resources.interface import Departure, Stays
 from migrated.survey.retry import SETTLING_S, until_settled
@@ -71,7 +71,7 @@ class OnwardMove:
     async def send(self, order: SendOn, identity: Identity) -> Dumped:
         """Freeze, dump and send; returns the final answer.  Raises MosixError, OSError, TimeoutError."""
         guest, jail, body = self._guest, self._jail, self._guest.body
-        if why := acquired_reason(jail.family(), None if order.node == self._spec.home else os.getsid(body)):
+        if why := acquired_reason(jail.pids(), None if order.node == self._spec.home else os.getsid(body)):
             raise Stays(why)
         waits = self._waits = await self._freeze(body)
         for kind in guest.kinds:
@@ -85,11 +85,11 @@ class OnwardMove:
         with contextlib.ExitStack() as held:
             for kind in guest.kinds:
                 held.enter_context(kind.dumping(departure))
-            until_asleep(jail.family())
-            answer.attributes = read_attributes(jail.family())  # just after the dump a stop is not visible
+            until_asleep(jail.pids())
+            answer.attributes = read_attributes(jail.pids())  # just after the dump a stop is not visible
             await self._dump(order, identity, answer.keys)
-        refresh_images(self._images, jail.family(), waits)
-        pids = set(jail.family())
+        refresh_images(self._images, jail.pids(), waits)
+        pids = set(jail.pids())
         served_jail = jail.init_pid if self._spec.root == "mfs" else None
         files = list_files({inner: pid for inner, pid in departure.host_pids.items() if pid in pids}, served_jail)
         await send_images(guest.link, read_images(self._images) | files)
@@ -138,16 +138,16 @@ class OnwardMove:
         soon_s = loop.time() + SETTLING_S
         for _ in range(_TRIES):
             waits = await freeze_settled(self._jail, body, self._calls)
-            family = self._jail.family()
+            family = self._jail.pids()
             obstacles = [why for kind in self._guest.kinds if (why := await kind.obstacle(family))]
-            everybody = [*family, *(child for pid in family for child in companions(pid))]
+            everybody = [*family, *(child for pid in family for child in children_or_empty(pid))]
             passing = passing_reason(everybody)
             if not passing and restricted_ids(family):
                 passing = unasked_status_reason(everybody)
             obstacles = [passing] if passing else obstacles
             if not (obstacles or (loop.time() < soon_s and self._guest.is_unsettled(family))):
                 return waits
-            go_on(family, self._jail, waits)
+            thaw_and_resume(family, self._jail, waits)
             await until_settled(self._guest.is_unsettled, family)
         raise Stays(obstacles[0] if obstacles else "its connections do not settle")
 
@@ -155,7 +155,7 @@ class OnwardMove:
         """The body goes on here, as soon as it is thawed."""
         self._guest.reattach()
         if self._waits is not None:
-            make_ready(self._jail.family(), self._jail, self._waits)
+            prepare_resume(self._jail.pids(), self._jail, self._waits)
         shutil.rmtree(self._images, ignore_errors=True)
 
 
@@ -168,16 +168,16 @@ async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]
     """
     for look in range(_TRIES):
         # It may be so for long: nobody is stopped to find that out.
-        if not (why := _why_not_now(jail.family(), body)):
-            waits = read_waits(jail.family())
+        if not (why := _why_not_now(jail.pids(), body)):
+            waits = read_waits(jail.pids())
             await _stand_still(jail, calls)
-            waits = put_down(waits)
-            why = _why_not_now(jail.family(), body)
-            if not why and not (look < COMPARING_LOOKS and may_compare_files(jail.family())):
-                if finish_transfers([body, *(pid for pid in jail.family() if pid != body)], jail):
+            waits = write_time_left(waits)
+            why = _why_not_now(jail.pids(), body)
+            if not why and not (look < COMPARING_LOOKS and may_compare_files(jail.pids())):
+                if finish_transfers([body, *(pid for pid in jail.pids() if pid != body)], jail):
                     await _stand_still(jail, calls)
                 return waits
-            go_on(jail.family(), jail, waits)
+            thaw_and_resume(jail.pids(), jail, waits)
         await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_LOOK_S))
     raise Stays(why)
 

@@ -14,8 +14,8 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux import seccomp_notify as calls
-from migrated.linux.cached_stat import quiet_stat
-from migrated.linux.seccomp_notify import HeardCall
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.fds import open_flags
 from migrated.probe.file_users import shared_for_writing
 from migrated.probe.maps import own_id, read_status
@@ -38,7 +38,7 @@ _INSTALLED: Final = "/usr/"
 """Read-only mappings below it, such as glibc's gconv cache, are too common to ask home, and nobody writes to them."""
 
 
-def cause_of(call: HeardCall) -> RecallWanted | None:
+def cause_of(call: InterceptedCall) -> RecallWanted | None:
     """What to ask home; None if the call may run here.  Raises OSError, ValueError, OverflowError, ProcessGone."""
     if call.number in _ALWAYS:
         return _wanted(call.tid, _ALWAYS[call.number])
@@ -70,21 +70,21 @@ def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
 
 
 def _mapping(tid: int, cause: Cause, link: str, *, is_writable: bool) -> RecallWanted | None:
-    status, name = quiet_stat(link), os.readlink(link)
-    is_homes = stat.S_ISREG(status.st_mode) and status.st_dev == quiet_stat(f"/proc/{tid}/root").st_dev
+    status, name = stat_cached(link), os.readlink(link)
+    is_homes = stat.S_ISREG(status.st_mode) and status.st_dev == stat_cached(f"/proc/{tid}/root").st_dev
     if not is_homes or (not is_writable and name.startswith(_INSTALLED)):
         return None
     return _wanted(tid, cause, name, status.st_ino, is_writable=is_writable)
 
 
-def _program(call: HeardCall) -> RecallWanted | None:
+def _program(call: InterceptedCall) -> RecallWanted | None:
     is_at = call.number == calls.EXECVEAT
     directory = call.integer(0) if is_at else AT_FDCWD
     path = os.fsdecode(read_path(call, call.words[1 if is_at else 0]))
     fd = open_as_seen_by(call.tid, directory, path) if path else os.open(f"/proc/{call.tid}/fd/{directory}", os.O_PATH)
     try:
         link = f"/proc/self/fd/{fd}"
-        if not stat.S_ISREG(quiet_stat(link).st_mode):
+        if not stat.S_ISREG(stat_cached(link).st_mode):
             return None
         with open(link, "rb", buffering=0) as file:
             if file.read(len(_ELF_32_BIT)) != _ELF_32_BIT:

@@ -19,7 +19,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.recall_causes import cause_of, hpc_entry, mapped_files
-from migrated.linux.seccomp_notify import GETSID, HeardCall, answer
+from migrated.linux.seccomp_notify import GETSID, InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.relay.pending_syscalls import OpenAnswers
 from migrated.wire.messages import Message
@@ -56,7 +56,7 @@ class GuestRecalls(OpenAnswers):
         self._listener = -1
         self._held.clear()
 
-    def take(self, listener: int, call: HeardCall) -> None:
+    def take(self, listener: int, call: InterceptedCall) -> None:
         """Let one of RECALLING run, or hold it and ask home."""
         if self._listener >= 0 and (self._has_remote_files or call.number == GETSID):
             self._begin(listener, lambda own: self._examine(own, call), f"call {call.number}")
@@ -99,7 +99,7 @@ class GuestRecalls(OpenAnswers):
             elif for_a_move:
                 self._held.pop(wanted)(errno.EINTR)
 
-    async def _examine(self, listener: int, call: HeardCall) -> None:
+    async def _examine(self, listener: int, call: InterceptedCall) -> None:
         wanted = None
         try:
             wanted = await asyncio.to_thread(_cause_if_any, call)
@@ -112,7 +112,7 @@ class GuestRecalls(OpenAnswers):
     def _may_read(self, wanted: RecallWanted) -> bool:
         return not wanted.is_writable and self._readable.get(wanted.inode, 0.0) > time.monotonic()
 
-    def _end_call(self, call: HeardCall, error: int) -> None:
+    def _end_call(self, call: InterceptedCall, error: int) -> None:
         answer(self._listener, call, error or None)
 
     def _hold(self, wanted: RecallWanted, end: Callable[[int], None]) -> None:
@@ -125,7 +125,7 @@ class GuestRecalls(OpenAnswers):
             self._post(wanted)
 
 
-def _cause_if_any(call: HeardCall) -> RecallWanted | None:
+def _cause_if_any(call: InterceptedCall) -> RecallWanted | None:
     try:
         return cause_of(call)
     except (OSError, ValueError, OverflowError, ProcessGone):

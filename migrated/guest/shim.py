@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
-from migrated.core.lease import GuestLease, Standing
+from migrated.core.lease import GuestLease, LeaseAction
 from migrated.deputy.renice import steer
 from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.descendants import GuestDescendants
@@ -41,7 +41,7 @@ from migrated.jail.jail import Jail
 from migrated.linux.clock import now
 from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
-from migrated.ptrace.short_transfers import go_on
+from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.ptrace.vdso import complete_proxy
 from migrated.resources.interface import Arrival, Stays
 from migrated.wire.fault_points import fault_point
@@ -135,7 +135,7 @@ class GuestShim:
                 await next_order(self._link, Images, self._images)
                 adapt_droppable(arrival.images_dir)
                 word = await while_linked(self._link, self._restore(arrival, built))
-            for pid in self._guest.jail.family():
+            for pid in self._guest.jail.pids():
                 complete_proxy(pid)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {error}"
@@ -154,7 +154,7 @@ class GuestShim:
             return False
         await self._at("guest-go")
         self._lease = GuestLease(said_s, go.lease_s, go.grace_s)
-        if self._lease.standing(now()) is not Standing.RUN:
+        if self._lease.standing(now()) is not LeaseAction.RUN:
             return False  # the order is too old: home may have given this copy up
         self._link.survive_outages(lambda: until_given_up(self._spec))
         write_guest(self._directory, self._spec, os.getpid(), self._guest.body)
@@ -217,7 +217,7 @@ class GuestShim:
         for relay in guest.relays:
             relay.begin()
         # Home says when it takes too long.
-        await asyncio.gather(self._expect("gate"), self._memory.at_gate(guest.body), arrival.configured)
+        await asyncio.gather(self._expect("gate"), self._memory.at_barrier(guest.body), arrival.configured)
         await self._at("guest-made")
         check_files(self._images, arrival.host_pids, jail.init_pid if self._spec.root == "mfs" else None)
         for kind in guest.kinds:
@@ -237,7 +237,7 @@ class GuestShim:
             asyncio.create_task(self._family.watch(self._link.post), name="family"),
             asyncio.create_task(dispatcher.run(), name="from home"),
             asyncio.create_task(
-                self._guest.relays.shared_input.run(self._guest.jail.family, self._link.post), name="shared input"
+                self._guest.relays.shared_input.run(self._guest.jail.pids, self._link.post), name="shared input"
             ),
             *(asyncio.create_task(kind.run(), name=type(kind).__name__) for kind in self._guest.kinds),
         }
@@ -263,9 +263,9 @@ class GuestShim:
     def _tick(self) -> bool:
         """Between two leases: tell what the body uses; false when it cannot go on."""
         assert self._keeper is not None
-        if self._was_killed and self._keeper.held and not self._guest.jail.family():
+        if self._was_killed and self._keeper.held and not self._guest.jail.pids():
             return False  # home reports SIGKILL for a guest that is gone, so nothing is left to tell it
-        if self._orphaned and self._leaving is None and not self._guest.jail.family():
+        if self._orphaned and self._leaving is None and not self._guest.jail.pids():
             self._leaving = asyncio.create_task(self._leave(), name="last orphan has ended")
         if self._root.lost(self._guest.body):
             _log.error("guest.files_lost", extra={"pid": self._spec.pid, "home": self._spec.home})
@@ -287,7 +287,7 @@ class GuestShim:
 
     def _let_go(self) -> None:
         if self._departing is None:
-            go_on(self._guest.jail.family() if self._guest.jail.is_frozen else (), self._guest.jail)
+            thaw_and_resume(self._guest.jail.pids() if self._guest.jail.is_frozen else (), self._guest.jail)
 
     def _go_on(self) -> None:
         """Let the family run, unless the lease forbids it."""
@@ -309,7 +309,7 @@ class GuestShim:
         """Do what home says; False when the guest is to end."""
         match message:
             case Signal():
-                if self._family.goes_on(message) and self._guest.jail.family():
+                if self._family.goes_on(message) and self._guest.jail.pids():
                     self._hold()  # nobody before all of the job may: a reader in the background stops all of it again
                 for one in self._family.addressed(message):
                     pass_signal(self._guest.jail, one, self._guest.body, self._guest.relays.master)

@@ -54,7 +54,7 @@ async def until_passed(jail: Jail) -> None:
 
 def _group_of_job(jail: Jail, body: int) -> int:
     """That of the body, or of another if that has ended or left the session; 0 for none."""
-    for pid in sorted(jail.family(), key=lambda pid: pid != body):
+    for pid in sorted(jail.pids(), key=lambda pid: pid != body):
         with contextlib.suppress(ProcessGone, ProcessLookupError):
             status = read_status(pid)
             session, group = (int(status[name].split()[-1]) for name in ("NSsid", "NSpgid"))

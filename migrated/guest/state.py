@@ -32,7 +32,7 @@ class GuestState:
 
     def pids(self) -> list[int]:
         """The tree by PIDs on this machine, the root first."""
-        return [self.body, *(pid for pid in self.jail.family() if pid != self.body)]
+        return [self.body, *(pid for pid in self.jail.pids() if pid != self.body)]
 
     def post_output(self, message: Message) -> None:
         if isinstance(message, Data):

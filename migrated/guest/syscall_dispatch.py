@@ -18,12 +18,7 @@ from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.recalls import GuestRecalls
 from migrated.guest.state import GuestState
 from migrated.jail.jail import Jail
-from migrated.linux.seccomp_notify import (
-    RECALLING,
-    HeardCall,
-    answer,
-    next_call,
-)
+from migrated.linux.seccomp_notify import RECALLING, InterceptedCall, answer, next_call
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -56,7 +51,7 @@ class GuestCalls:
     def begin_recalls(self) -> None:
         """The guest is about to run, and its home shim understands recalls."""
         if self._listener >= 0:
-            self.recalls.begin(self._listener, self._guest.jail.family, has_remote_files=self._guest.spec.root == "mfs")
+            self.recalls.begin(self._listener, self._guest.jail.pids, has_remote_files=self._guest.spec.root == "mfs")
 
     def go_on(self) -> None:
         """Take up what waits.  Idempotent."""
@@ -96,7 +91,7 @@ class GuestCalls:
         elif any(event & select.POLLHUP for _, event in _poll(self._listener)):
             self.close()
 
-    def _deal_with(self, call: HeardCall) -> None:
+    def _deal_with(self, call: InterceptedCall) -> None:
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
             if call.number in RECALLING:

@@ -17,13 +17,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from migrated.core.stop_state import Halt
+from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal, take_from_all
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.deputy.pending_signals import PendingFilter
-from migrated.deputy.process_lock import Claim
+from migrated.deputy.process_lock import ProcessLock
 from migrated.deputy.remote_calls import reap_child
-from migrated.images.codec import pending_signals, signal_number
+from migrated.images.processes import pending_signals, signal_number
 from migrated.probe.status import ProcessVanished, read_facts, state_of
 from migrated.probe.tree import Survey
 from migrated.wire.messages import Message, Signal
@@ -38,12 +38,12 @@ class Descendant:
 
     found: Survey
     pidfd: int
-    claim: Claim
+    claim: ProcessLock
     signals_in_image: list[int] = field(default_factory=list)
-    hollow: Hollow | None = None
+    hollow: Deputy | None = None
     channel: DeputyChannel | None = None
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
-    halt: Halt = field(default_factory=Halt)
+    halt: StopState = field(default_factory=StopState)
     halted_s: float = -math.inf
 
     @property
@@ -80,11 +80,11 @@ class Descendants:
         """Claim the members of a frozen family.  Raises Claimed when one is away itself, ProcessLookupError."""
         taken = cls()
         taken._root = found.facts.pid
-        taken._groups = {one.facts.pid: one.facts.pgid for one in found.everyone}
+        taken._groups = {one.facts.pid: one.facts.pgid for one in found.all_processes}
         try:
             for one in found.members:
                 pid = one.facts.pid
-                claim = Claim.take(away_dir / str(pid), pid)
+                claim = ProcessLock.take(away_dir / str(pid), pid)
                 taken.members[pid] = Descendant(one, -1, claim)
                 taken.members[pid].pidfd = os.pidfd_open(pid)
             taken.zombies = {pid: read_facts(pid).ppid for pid in found.zombies}
@@ -119,7 +119,7 @@ class Descendants:
         for pid, one in self.members.items():
             one.signals_in_image = [signal_number(info) for info in pending_signals(str(images_dir), pid)]
 
-    def hollowed(self, records: Mapping[int, Hollow]) -> None:
+    def hollowed(self, records: Mapping[int, Deputy]) -> None:
         """They are deputies now; one that is not in `records` was killed meanwhile."""
         for pid, one in self.members.items():
             if pid in records:
@@ -198,7 +198,7 @@ class Descendants:
             _send(one, signal.SIGCONT)
         take_from_all([one.channel for one in just_halted if one.channel is not None], signal.SIGCONT)
         for one in members:
-            one.halt.goes_on()
+            one.halt.continued()
         return bool(channels or just_halted)
 
     def _is_headless(self) -> bool:
@@ -207,7 +207,7 @@ class Descendants:
     def _are_one_group(self, pid: int, other: int) -> bool:
         return self._groups.get(pid) == self._groups.get(other)
 
-    def body_gone(self, pid: int, hollows: Mapping[int, Hollow]) -> None:
+    def body_gone(self, pid: int, hollows: Mapping[int, Deputy]) -> None:
         """The body of `pid` has ended and was waited for: so it is here.  `hollows`: the deputies, by PID."""
         parent = self.zombies.pop(pid, 0)
         if parent in hollows:
@@ -249,7 +249,7 @@ class Descendants:
             turn, with_root = 0, False
             if forwarded.signo == signal.SIGCONT:
                 for_group = self.goes_on_with_group(one.pid)
-                one.halt.goes_on()
+                one.halt.continued()
                 with_root = for_group and self._are_one_group(one.pid, self._root)
                 turn = self._before_going_on(with_root)
             pid = 0 if with_root and not self._is_headless() else one.pid  # the body of this one may be gone

@@ -8,14 +8,14 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from migrated.criu.dump import DumpRequest
-from migrated.criu.prefork import Standby
+from migrated.criu.prefork import PreforkedHelper
 from migrated.home.remote_session import clear_directory
 from migrated.home.send_memory import dump_leaving_memory, dump_with_memory
 from migrated.home.state import HomeState, HostSession
 from migrated.home.stopped_tasks import after_dump, stopped_of
-from migrated.images.codec import is_stopped, pending_signals, signal_number
 from migrated.images.image import read_images
 from migrated.images.pagemap import Run
+from migrated.images.processes import is_stopped, pending_signals, signal_number
 from migrated.probe.same_files import list_files
 from migrated.ptrace.freezer import Freezer
 from migrated.registry.refresh_images import refresh_images
@@ -27,7 +27,9 @@ Dump = asyncio.Task[tuple[dict[str, bytes], list[Run]]]
 
 
 @contextlib.asynccontextmanager
-async def dumping(shim: HomeState, session: HostSession, freezer: Freezer, helper: Standby) -> AsyncIterator[Dump]:
+async def dumping(
+    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper
+) -> AsyncIterator[Dump]:
     """Have it done meanwhile.  The end waits for it, whatever has happened: nobody may thaw under CRIU's hands."""
     dump = asyncio.create_task(_dump(shim, session, freezer, helper), name="dump")
     try:
@@ -37,7 +39,7 @@ async def dumping(shim: HomeState, session: HostSession, freezer: Freezer, helpe
 
 
 async def _dump(
-    shim: HomeState, session: HostSession, freezer: Freezer, helper: Standby
+    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper
 ) -> tuple[dict[str, bytes], list[Run]]:
     images = shim.work_dir / "images"
     clear_directory(images)
@@ -59,11 +61,11 @@ async def _dump(
                 memory = await dump_leaving_memory(shim, session, request, helper)
             else:
                 await dump_with_memory(shim, session, request, helper)
-        refresh_images(images, [one.facts.pid for one in shim.tree.everyone], shim.record.waits)
+        refresh_images(images, [one.facts.pid for one in shim.tree.all_processes], shim.record.waits)
         shim.family.read_images(images)
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
         shim.stopped_in_image = {pid for pid in (shim.pid, *shim.family.members) if is_stopped(str(images), pid)}
-        files = list_files({one.facts.pid: one.facts.pid for one in shim.tree.everyone})
+        files = list_files({one.facts.pid: one.facts.pid for one in shim.tree.all_processes})
         return read_images(images) | files, memory
     finally:
         after_dump(stopped_of(shim))

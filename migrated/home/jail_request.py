@@ -23,7 +23,7 @@ def preparation(shim: HomeState, move: Move) -> Prepare:
     prepare, dumped = Prepare(_jail_facts(shim), [], shim.family.pids), move.dumped
     if dumped is None:
         prepare.relays = shim.relays.specs()
-        prepare.attributes = read_attributes(one.facts.pid for one in shim.tree.everyone)
+        prepare.attributes = read_attributes(one.facts.pid for one in shim.tree.all_processes)
     else:
         prepare.relays = shim.relays.specs(dumped.keys, dumped.unread)
         prepare.attributes = dumped.attributes
@@ -36,7 +36,7 @@ def preparation(shim: HomeState, move: Move) -> Prepare:
 def _jail_facts(shim: HomeState) -> dict[str, Any]:
     """The part of a JailSpec that only home knows."""
     facts = shim.tree.facts
-    groups = {one.facts.pgid for one in shim.tree.everyone}
+    groups = {one.facts.pgid for one in shim.tree.all_processes}
     return {
         "pid": facts.pid,
         "ppid": facts.ppid,

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.commit_states import State
-from migrated.deputy.process_lock import Claim
+from migrated.deputy.process_lock import ProcessLock
 from migrated.home.journal import Journal, Record
 from migrated.home.shim import HomeShim
 from migrated.home.state import HomeSpec, HomeState
@@ -38,7 +38,7 @@ def main() -> int:
     os.umask(0o077)
     log_to_syslog("omdiscd-home")
     paths = Paths(run_dir=Path(spec.run_dir), state_dir=Path(spec.state_dir))
-    claim = Claim.take(paths.run_dir / "away" / str(spec.pid), spec.pid, _CLAIM_TIMEOUT_S)
+    claim = ProcessLock.take(paths.run_dir / "away" / str(spec.pid), spec.pid, _CLAIM_TIMEOUT_S)
     try:
         pidfd = os.pidfd_open(spec.pid)
         facts = read_facts(spec.pid)

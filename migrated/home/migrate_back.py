@@ -17,13 +17,13 @@ from typing import Any
 import msgspec
 
 from migrated.core.commit_states import State
-from migrated.core.errors import RefillFailed
+from migrated.core.errors import InPlaceRestoreFailed
 from migrated.home.dispatch import Dispatcher
 from migrated.home.return_plan import born_away, plan_restore
 from migrated.home.state import HomeState, HostSession, MoveReport
-from migrated.inplace.new_children import Newborns
-from migrated.inplace.restore_tree import FamilyRefill
-from migrated.probe.sched_attributes import follow_attributes
+from migrated.inplace.new_children import NewChildren
+from migrated.inplace.restore_tree import TreeRestore
+from migrated.probe.sched_attributes import sync_attributes
 from migrated.ptrace.process_state import BodyState, decode_state
 from migrated.resources.interface import NotInPlace, Return, ReturnSide
 from migrated.wire.link import LinkLost
@@ -54,9 +54,9 @@ async def migrate_back(
     received = session.link.bytes_received
     shim.step(State.RETURNING)
     shim.pause()
-    restore: FamilyRefill | None = None
+    restore: TreeRestore | None = None
     sides: list[ReturnSide] = []
-    newborns = Newborns()
+    newborns = NewChildren()
     try:
         await progress({"phase": "freeze"})
         back = await _capture(shim, session, dispatcher)
@@ -73,7 +73,7 @@ async def migrate_back(
         await shim.at("home-captured")
         newborns.send(shim.born_away.last_signals(), os.getpgid(shim.pid))
         await _fill(shim, session, dispatcher, restore)
-        groups = {one.facts.pgid for one in shim.tree.everyone} | set(newborns.groups.values())
+        groups = {one.facts.pgid for one in shim.tree.all_processes} | set(newborns.groups.values())
         for side in sides:
             side.fill(restore, groups)
         await _commit(shim, back, sides, restore, newborns)
@@ -83,7 +83,7 @@ async def migrate_back(
             raise MosixError(
                 "timeout", f"The guest's node took too long; process {shim.pid} goes on there.", 5
             ) from None
-        if isinstance(failure, RefillFailed):  # there is another way home
+        if isinstance(failure, InPlaceRestoreFailed):  # there is another way home
             raise NotInPlace(shim.pid, [failure.why]) from failure
         raise
     finally:
@@ -105,7 +105,7 @@ async def _capture(shim: HomeState, session: HostSession, dispatcher: Dispatcher
     return Return(session, captured, [_decoded(shim.pid, raw) for raw in (captured.state, *captured.members)])
 
 
-async def _fill(shim: HomeState, session: HostSession, dispatcher: Dispatcher, restore: FamilyRefill) -> None:
+async def _fill(shim: HomeState, session: HostSession, dispatcher: Dispatcher, restore: TreeRestore) -> None:
     """Write the body's memory into the deputies."""
     restore.begin()
     await shim.at("home-refilling")
@@ -116,7 +116,7 @@ async def _fill(shim: HomeState, session: HostSession, dispatcher: Dispatcher, r
 
 
 async def _commit(
-    shim: HomeState, back: Return, sides: list[ReturnSide], restore: FamilyRefill, newborns: Newborns
+    shim: HomeState, back: Return, sides: list[ReturnSide], restore: TreeRestore, newborns: NewChildren
 ) -> None:
     await shim.at("home-refilled")
     shim.step(State.HOME)
@@ -131,11 +131,11 @@ async def _commit(
         back.source.file_server.kill()  # it has open, and perhaps locked, what the process itself has now
     for side in sides:
         side.finish()
-    follow_attributes([*shim.pids, *newborns.hollows], back.captured.attributes, back.captured.processors)
+    sync_attributes([*shim.pids, *newborns.deputies], back.captured.attributes, back.captured.processors)
     await shim.at("home-finished")
 
 
-def _give_all_deputies(shim: HomeState, back: Return, sides: list[ReturnSide], newborns: Newborns | None) -> None:
+def _give_all_deputies(shim: HomeState, back: Return, sides: list[ReturnSide], newborns: NewChildren | None) -> None:
     """Fork deputies for the children born on the host, unless `newborns` is None or the return fails anyway."""
     born = born_away(shim, back)
     reasons = [reason for side in sides for reason in side.reasons()]
@@ -146,7 +146,7 @@ def _give_all_deputies(shim: HomeState, back: Return, sides: list[ReturnSide], n
     if reasons:
         raise NotInPlace(shim.pid, reasons)
     if newborns is not None:
-        newborns.bear(born, back.states[0].kin, shim.hollows)
+        newborns.create_deputies(born, back.states[0].kin, shim.deputies)
 
 
 def _decoded(pid: int, raw: bytes) -> BodyState:
@@ -156,7 +156,9 @@ def _decoded(pid: int, raw: bytes) -> BodyState:
         raise NotInPlace(pid, [f"its state is unreadable ({error})"]) from None
 
 
-async def _stay_away(shim: HomeState, refill: FamilyRefill | None, newborns: Newborns, dispatcher: Dispatcher) -> None:
+async def _stay_away(
+    shim: HomeState, refill: TreeRestore | None, newborns: NewChildren, dispatcher: Dispatcher
+) -> None:
     """The homecoming failed: hollow again, and let the body run on."""
     if refill is not None:
         refill.abort()

@@ -20,11 +20,11 @@ from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
 from migrated.criu.dump import local_helper
-from migrated.criu.prefork import Standby
+from migrated.criu.prefork import PreforkedHelper
 from migrated.deputy.channel import DeputyChannel
-from migrated.deputy.create import hollow_family
+from migrated.deputy.create import make_deputies
 from migrated.deputy.pending_signals import PendingFilter
-from migrated.deputy.process_lock import Claimed
+from migrated.deputy.process_lock import ProcessLocked
 from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatcher
 from migrated.home.dump import Dump, dumping
@@ -38,16 +38,16 @@ from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.home.stopped_tasks import after_hollowing, stop_reasons, stopped_of
 from migrated.images.pagemap import Run
 from migrated.linux.clock import now
-from migrated.probe.pending_connects import is_unsettled
+from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.pipe_peers import flags_elsewhere
 from migrated.probe.relatives import IN_VFORK
 from migrated.probe.status import descendants
 from migrated.probe.thread_activity import until_asleep
-from migrated.probe.timed_waits import Wait, put_down, read_waits
+from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.short_transfers import finish_transfers, go_on
+from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface import CannotMove, Move
 from migrated.survey.check import survey
 from migrated.survey.retry import SETTLING_S, survey_patiently, until_settled
@@ -154,7 +154,7 @@ async def _move_frozen(
     shim: HomeState,
     session: HostSession,
     freezer: Freezer,
-    helper: Standby,
+    helper: PreforkedHelper,
     dispatch: Dispatch,
     progress: Progress,
 ) -> MoveReport:
@@ -183,7 +183,7 @@ async def _move_frozen(
             dispatcher.blame()
             raise
     shim.session = session
-    report.bytes = session.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.tree.everyone)
+    report.bytes = session.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.tree.all_processes)
     return report
 
 
@@ -199,7 +199,7 @@ async def _take_frozen(shim: HomeState, freezer: Freezer, *, streamed: bool) -> 
         raise _NotNow
     shim.survey = _movable(shim.pid, found)
     if has_amx():
-        _refuse_amx(shim.pid, [one.facts.pid for one in found.everyone], freezer)
+        _refuse_amx(shim.pid, [one.facts.pid for one in found.all_processes], freezer)
     shim.family = _take_family(shim, shim.survey)
     shim.record.members = shim.family.born
     shim.relays.take(shim.survey)
@@ -257,17 +257,17 @@ async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
     soon_s = time.monotonic() + SETTLING_S
     for look in range(_LOOKS):
         waits = read_waits([pid, *descendants(pid)])
-        freezer.freeze_family(lambda: descendants(pid), FREEZE_TIMEOUT_S)
-        waits = put_down(waits)
+        freezer.freeze_tree(lambda: descendants(pid), FREEZE_TIMEOUT_S)
+        waits = write_time_left(waits)
         family = [pid, *descendants(pid)]
         if finish_transfers(family, freezer):
             freezer.freeze(FREEZE_TIMEOUT_S)
         passing = passing_reason(family)
         compares = look < COMPARING_LOOKS and may_compare_files(family)
-        if not (passing or compares) and (time.monotonic() > soon_s or not is_unsettled(family)):
+        if not (passing or compares) and (time.monotonic() > soon_s or not has_transient_socket(family)):
             return waits
-        go_on(family, freezer, waits)
-        await until_settled(is_unsettled, family)
+        thaw_and_resume(family, freezer, waits)
+        await until_settled(has_transient_socket, family)
     raise CannotMove(pid, [passing])
 
 
@@ -286,7 +286,7 @@ def _hollow_original(shim: HomeState, move: Move, freezer: Freezer) -> None:
     def fault(step: str) -> None:
         fault_point_blocking(shim.spec.run_dir, f"home-hollow-{step}")
 
-    hollows = hollow_family([shim.pid, *shim.family.members], freezer, fault=fault)
+    hollows = make_deputies([shim.pid, *shim.family.members], freezer, fault=fault)
     shim.hollow = hollows[shim.pid]
     shim.family.hollowed(hollows)
     for kind in shim.kinds:
@@ -319,7 +319,7 @@ def _refuse_amx(pid: int, family: list[int], freezer: Freezer) -> None:
 def _take_family(shim: HomeState, found: Survey) -> Descendants:
     try:
         return Descendants.take(found, shim.work_dir.parent)
-    except Claimed as error:
+    except ProcessLocked as error:
         raise CannotMove(shim.pid, [f"its child {error.pid} is away itself or on its way"]) from None
 
 
@@ -353,7 +353,7 @@ def _undo(shim: HomeState, session: HostSession | None, freezer: Freezer) -> Non
     if session is not None:
         close_session(shim, session)
     if freezer.frozen:
-        go_on(freezer.family, freezer, shim.record.waits)
+        thaw_and_resume(freezer.family, freezer, shim.record.waits)
     freezer.release()
     shim.close_resources()
     shim.family.close()

@@ -114,7 +114,7 @@ class HomeRecalls:
 
     def _own(self) -> set[int]:
         """This shim with its file servers, and the deputies."""
-        own = {os.getpid(), *self._shim.hollows}
+        own = {os.getpid(), *self._shim.deputies}
         for pid in list(own):
             with contextlib.suppress(ProcessVanished):
                 own.update(descendants(pid))

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping
 
 from migrated.core.errors import ProcessGone
 from migrated.deputy.channel import KEYS
-from migrated.deputy.child_proxy import StandIn
-from migrated.deputy.create import Hollow
+from migrated.deputy.child_proxy import ProxyChild
+from migrated.deputy.create import Deputy
 from migrated.wire.messages import BORN_AWAY, Signal
 from omprotocol.errors import MosixError
 
@@ -24,9 +24,9 @@ _OF_A_HANGUP = (signal.SIGHUP, signal.SIGCONT)
 class RemoteChildren:
     """Those of one process; `hollows`: the deputies by PID, its own first; `are_there`: the guest has told of one."""
 
-    def __init__(self, hollows: Callable[[], Mapping[int, Hollow]]) -> None:
+    def __init__(self, hollows: Callable[[], Mapping[int, Deputy]]) -> None:
         self._hollows = hollows
-        self._stand_in: StandIn | None = None
+        self._stand_in: ProxyChild | None = None
         self._gets_keys = self.are_there = False
 
     def are_orphans(self) -> None:
@@ -39,7 +39,7 @@ class RemoteChildren:
         if self.are_there and self._stand_in is None:
             hollow = next(iter(self._hollows().values()))
             try:
-                self._stand_in = StandIn(hollow)
+                self._stand_in = ProxyChild(hollow)
             except (OSError, MosixError) as error:
                 _log.warning("children.out_of_reach", extra={"pid": hollow.pid, "why": str(error)})
 

@@ -21,9 +21,9 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.dfsa.identical import fingerprints
-from migrated.mfs.protocol.invalidation_order import NewsOrder
-from migrated.mfs.server.export import View
-from migrated.mfs.server.lookup_prefetch import NAMES_OF_A_JAIL
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.server.export import Export
+from migrated.mfs.server.lookup_prefetch import JAIL_PATHS
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
@@ -40,7 +40,7 @@ _Answer = TypeVar("_Answer")
 async def open_session(shim: HomeState, booking: Booking) -> HostSession:
     """Connect to the guest shim.  Raises PeerUnreachable, PeerRefused; nothing stays open then."""
     destination, hello, ports = booking.destination, booking.hello, booking.ports
-    news = NewsOrder(ServerOptions().attr_timeout_s)
+    news = InvalidationOrder(ServerOptions().attr_timeout_s)
     try:
         link = await connect(destination.address, ports.control, shim.identity, destination.node, hello, news)
     except BaseException:
@@ -121,9 +121,9 @@ def _serve_files(shim: HomeState, session: HostSession, hello: Hello) -> int:
     grants = Grants.collect(in_use, whose.uid, whose.gid, whose.groups, file_server_of(shim))
     local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))  # most likely there as well
     paths = [use.path for use in in_use if not (use.path.startswith(local) or use.path.endswith(DELETED))]
-    foretold = (*NAMES_OF_A_JAIL, *dict.fromkeys(paths))
+    foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
     arguments = {name: value for kind in shim.kinds for name, value in kind.file_server_arguments(session).items()}
     # The whole tree is exported, also for a process with another root: its copy gets that from its images.
-    serve(stream, View(credentials=whose), options, shim.claim.effect, grants, news=session.news, **arguments)
+    serve(stream, Export(credentials=whose), options, shim.claim.effect, grants, news=session.news, **arguments)
     return 0

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 
-from migrated.deputy.stops import Stop
+from migrated.deputy.stops import BodyStop
 from migrated.home.remote_session import file_server_of
 from migrated.home.state import HomeState
-from migrated.inplace.new_children import Newborns
-from migrated.inplace.restore_process import Refill
-from migrated.inplace.restore_tree import FamilyRefill
-from migrated.inplace.shared_descriptions import first_holders, mark_parted
+from migrated.inplace.new_children import NewChildren
+from migrated.inplace.restore_process import InPlaceRestore
+from migrated.inplace.restore_tree import TreeRestore
+from migrated.inplace.shared_descriptions import first_holders, mark_unshared
 from migrated.inplace.status_flags import rightful_flags
 from migrated.probe.fds import read_descriptors
 from migrated.probe.tree import Survey
@@ -23,17 +23,17 @@ def born_away(shim: HomeState, back: Return) -> list[int]:
     for pid in shim.family.pids:
         if pid not in zombies and pid not in living:
             shim.member_gone(pid)  # the message about it may still be queued
-    return [pid for pid in living if pid not in shim.hollows] + [pid for pid in zombies if pid not in shim.family.pids]
+    return [pid for pid in living if pid not in shim.deputies] + [pid for pid in zombies if pid not in shim.family.pids]
 
 
-def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborns: Newborns) -> FamilyRefill:
+def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborns: NewChildren) -> TreeRestore:
     """The restore of a tree in which every process has a deputy.  Raises OSError, ProcessVanished."""
-    hollows, kin = shim.hollows | newborns.hollows, back.states[0].kin
-    states = sorted(back.states, key=lambda state: state.pid in newborns.hollows)
-    inherited = first_holders(states, newborns.hollows)
-    surveys = {one.facts.pid: one for one in shim.tree.everyone}
+    hollows, kin = shim.deputies | newborns.deputies, back.states[0].kin
+    states = sorted(back.states, key=lambda state: state.pid in newborns.deputies)
+    inherited = first_holders(states, newborns.deputies)
+    surveys = {one.facts.pid: one for one in shim.tree.all_processes}
     present = {state.pid: read_descriptors(state.pid) for state in states}
-    mark_parted(states, present)
+    mark_unshared(states, present)
     for side in sides:
         side.prepare(present)
     restores = {}
@@ -43,7 +43,7 @@ def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborn
         files = [file for file in state.files if file.fd not in shared]
         process = ProcessReturn(state, original, present[pid], files, inherited, _relayed(shim, back, original))
         _match(process, sides)
-        restores[pid] = Refill(
+        restores[pid] = InPlaceRestore(
             pid,
             hollows[pid],
             state,
@@ -56,8 +56,8 @@ def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborn
         )
     ended = {pid: (hollows[pid], status) for pid, status in back.captured.zombies.items() if pid in hollows}
     followed = {pid for pid, halt in shim.halts.items() if halt.follows_body}
-    stops = {one.pid: Stop(one.stop_signal, kin[one.pid].is_stop_told, one.pid in followed) for one in states}
-    return FamilyRefill(restores, ended, kin, newborns.ancestors, stops)
+    stops = {one.pid: BodyStop(one.stop_signal, kin[one.pid].is_stop_told, one.pid in followed) for one in states}
+    return TreeRestore(restores, ended, kin, newborns.ancestors, stops)
 
 
 def _relayed(shim: HomeState, back: Return, original: Survey) -> dict[str, int]:

@@ -15,12 +15,12 @@ from concurrent.futures import Future
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.deleted_suffix import DELETED
 from migrated.criu.dump import DumpRequest, run_dump
-from migrated.criu.prefork import Standby
+from migrated.criu.prefork import PreforkedHelper
 from migrated.home.state import HomeState, HostSession
 from migrated.images.image import images_of
-from migrated.images.pagemap import Run, take_memory_left, without
+from migrated.images.pagemap import Run, take_lazy_pages, without
 from migrated.linux.fork_child import Child, fork_child
-from migrated.memory.stream import STREAMS, MemoryCut, keys_of, send_memory
+from migrated.memory.stream import STREAMS, StreamBroken, send_memory, stream_keys
 from migrated.probe.maps import read_mappings
 from migrated.probe.pagemap import own_pages
 from migrated.probe.status import ProcessFacts
@@ -36,7 +36,7 @@ _LARGE_BYTES = 4 << 20
 
 
 async def dump_leaving_memory(
-    shim: HomeState, session: HostSession, request: DumpRequest, helper: Standby
+    shim: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper
 ) -> list[Run]:
     """Dump the process, send the few pages that are in the images, and return where the others are.
 
@@ -55,7 +55,7 @@ async def dump_leaving_memory(
         # What only looks like a file, huge pages for one, has pages of its own kind.
         if one.is_file and not one.is_shared and one.flags[1] == "w" and not one.name.endswith(DELETED)
     ]
-    memory = take_memory_left(request.images_dir, request.pid, changed)
+    memory = take_lazy_pages(request.images_dir, request.pid, changed)
     for path in images_of(request.images_dir, "pages-"):
         with path.open("rb") as image:
             while data := image.read(_PART_BYTES):
@@ -74,7 +74,7 @@ async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIter
         yield told.set_result
         return
     place = (session.destination.address, session.pages_port)
-    keys = keys_of(session.token, session.migration_id)
+    keys = stream_keys(session.token, session.migration_id)
     streams: list[socket.socket] = []
     over = threading.Event()
 
@@ -98,7 +98,7 @@ async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIter
     finally:  # the copy is complete, or of no use: what went wrong here, the guest's node has noticed and said
         over.set()
         if not told.done():
-            told.set_exception(MemoryCut("there is no dump"))
+            told.set_exception(StreamBroken("there is no dump"))
         for stream in streams:
             with contextlib.suppress(OSError):
                 stream.shutdown(socket.SHUT_RDWR)
@@ -120,7 +120,9 @@ def certain(facts: ProcessFacts) -> list[Run]:
         return [(start, end - start) for one in plain for start, end in own_pages(pagemap.fileno(), one)]
 
 
-async def dump_with_memory(shim: HomeState, session: HostSession, request: DumpRequest, helper: Standby) -> None:
+async def dump_with_memory(
+    shim: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper
+) -> None:
     """Dump the process with all of its memory going to the guest's node.  Raises MosixError, TimeoutError."""
     ours, theirs = socket.socketpair()
     pages = _stream_pages(shim, session, theirs)

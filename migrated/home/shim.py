@@ -22,7 +22,7 @@ import msgspec
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.recall import RUNS_32_BIT
-from migrated.criu.error import PASSING_FAILURES
+from migrated.criu.error import TRANSIENT_FAILURES
 from migrated.home.dispatch import Dispatcher, GuestFailed
 from migrated.home.migrate_back import migrate_back
 from migrated.home.migrate_on import migrate_on
@@ -187,7 +187,7 @@ class HomeShim:
         """Move; when CRIU cannot do that at this moment, in the middle of a call to itself say, at others."""
 
         async def has_passed(error: MosixError) -> bool:
-            return any(part in error.message for part in PASSING_FAILURES) and await asyncio.sleep(DUMP_PAUSE_S, True)
+            return any(part in error.message for part in TRANSIENT_FAILURES) and await asyncio.sleep(DUMP_PAUSE_S, True)
 
         return await _again(move, DUMP_TRIES, has_passed)
 

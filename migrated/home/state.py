@@ -18,11 +18,11 @@ import msgspec
 from migrated.core.commit_states import State, advance, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
-from migrated.core.stop_state import Halt
+from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.deputy.pending_signals import PendingFilter
-from migrated.deputy.process_lock import Claim
+from migrated.deputy.process_lock import ProcessLock
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.home.descendants import Descendants
 from migrated.home.journal import Journal, Record
@@ -30,8 +30,8 @@ from migrated.home.remote_children import RemoteChildren
 from migrated.jail.guest_records import read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
-from migrated.linux.fork_with_pid import unused_here
-from migrated.mfs.protocol.invalidation_order import NewsOrder
+from migrated.linux.fork_with_pid import unused_pid_range
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.probe.status import ProcessVanished, descendants, parent_of, read_facts
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
@@ -100,7 +100,7 @@ class HostSession(Session):
     destination: Destination
     migration_id: str
     token: str
-    news: NewsOrder
+    news: InvalidationOrder
     control_port: int
     pages_port: int
     files_port: int
@@ -120,10 +120,10 @@ class HomeState:
     identity: Identity
     journal: Journal
     record: Record
-    claim: Claim
+    claim: ProcessLock
     pidfd: int
     survey: Survey | None = None
-    hollow: Hollow | None = None
+    hollow: Deputy | None = None
     channel: DeputyChannel | None = None
     relays: HomeRelays = field(default_factory=HomeRelays)
     kinds: list[HomeSide] = field(init=False)
@@ -132,13 +132,13 @@ class HomeState:
     sessions: list[HostSession] = field(default_factory=list)
     """That one, and the one that a move under way has opened."""
     lease: HomeLease = field(init=False)
-    halt: Halt = field(default_factory=Halt)
+    halt: StopState = field(default_factory=StopState)
     stopped_in_image: set[int] = field(default_factory=set)
     signals_in_image: list[int] = field(default_factory=list)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
     usage: Usage = field(default_factory=lambda: Usage(0.0, 0))
     born_away: RemoteChildren = field(init=False)
-    remote_pids: range = field(default_factory=unused_here)
+    remote_pids: range = field(default_factory=unused_pid_range)
     events: asyncio.Queue[Event] = field(default_factory=asyncio.Queue)
     """For the supervisor, which takes none during a move."""
     called_home: asyncio.Event = field(default_factory=asyncio.Event)
@@ -152,7 +152,7 @@ class HomeState:
 
     def __post_init__(self) -> None:
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
-        self.born_away = RemoteChildren(lambda: self.hollows)
+        self.born_away = RemoteChildren(lambda: self.deputies)
         self.kinds = [resource.home(self) for resource in RESOURCES]
 
     @property
@@ -199,12 +199,12 @@ class HomeState:
         return self.run_dir / "away" / str(self.pid)
 
     @property
-    def halts(self) -> dict[int, Halt]:
+    def halts(self) -> dict[int, StopState]:
         """Of the process itself and of each member of its family, by PID."""
         return {self.pid: self.halt} | {pid: one.halt for pid, one in self.family.members.items()}
 
     @property
-    def hollows(self) -> dict[int, Hollow]:
+    def deputies(self) -> dict[int, Deputy]:
         """The deputies of the family by PID, that of the process itself first."""
         own = {} if self.hollow is None else {self.pid: self.hollow}
         return own | {pid: one.hollow for pid, one in self.family.members.items() if one.hollow is not None}
@@ -228,7 +228,7 @@ class HomeState:
         self.events.put_nowait(job)
 
     def close_in_deputies(self, numbers: Mapping[int, list[int]]) -> None:
-        hollows = self.hollows
+        hollows = self.deputies
         for pid in numbers.keys() & hollows.keys():
             close_descriptors(pid, hollows[pid], numbers[pid])
 
@@ -261,7 +261,7 @@ class HomeState:
 
     def member_gone(self, pid: int) -> None:
         """The body of a descendant has ended and was waited for."""
-        self.family.body_gone(pid, self.hollows)
+        self.family.body_gone(pid, self.deputies)
         left = [one for one in self.tree.members if one.facts.pid != pid]
         self.survey = msgspec.structs.replace(self.tree, members=left)
 

@@ -23,7 +23,7 @@ _SI_QUEUE = -1
 
 def stopped_of(shim: HomeState) -> list[int]:
     """Those who were stopped when the family was last surveyed."""
-    return [one.facts.pid for one in shim.tree.everyone if one.facts.state == "T"]
+    return [one.facts.pid for one in shim.tree.all_processes if one.facts.state == "T"]
 
 
 def stop_reasons(stopped: Iterable[int]) -> list[str]:
@@ -47,7 +47,7 @@ def after_dump(stopped: Iterable[int]) -> None:
 
 def after_hollowing(shim: HomeState) -> None:
     """The deputies of stopped bodies know that, and pass on a SIGCONT that was too late for the images."""
-    halts, hollows = shim.halts, shim.hollows
+    halts, hollows = shim.halts, shim.deputies
     for pid in shim.stopped_in_image & hollows.keys():
         halts[pid].body(stopped=True)
         (shim.pending if pid == shim.pid else shim.family.members[pid].pending).forget_stops()

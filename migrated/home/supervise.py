@@ -162,7 +162,7 @@ class Supervisor:
         """A SIGCONT is about to be passed on to the process `itself`, or a member of its family; returns its turn."""
         if itself:
             self._turn += 1
-            self._shim.halt.goes_on()
+            self._shim.halt.continued()
             self._stopped_by_group = self._is_job_stopped = False
         self._before_continue()
         return self._turn

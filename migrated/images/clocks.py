@@ -16,7 +16,7 @@ _LONGEST_MOVE_NS = 3600 * _SECOND_NS
 """A clock that lags by more was never that of the home node, but that of a time namespace."""
 
 
-def go_on(images_dir: str, ahead_ns: tuple[int, int]) -> None:
+def advance_clocks(images_dir: str, ahead_ns: tuple[int, int]) -> None:
     """Advance both clocks in the images to the present; never set them back.  Call this just before the restore.
 
     `ahead_ns`: how far the home node's clocks are ahead of this node's.  Raises ValueError, OSError.

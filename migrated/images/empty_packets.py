@@ -18,7 +18,7 @@ from migrated.images.external_unix import ids_by_inode
 from migrated.images.image import empty_image, frame, records
 from migrated.images.messages import SkPacketEntry
 from migrated.probe.fds import socket_links
-from migrated.probe.socket_peek import look_into
+from migrated.probe.socket_peek import peek_queue
 from migrated.probe.socket_state import copy_socket
 
 EmptyPackets = dict[int, list[bytes]]
@@ -34,7 +34,7 @@ def find_empty_packets(family: Iterable[int], outer: Container[int]) -> EmptyPac
         with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:  # it listens, or is not connected
             inode = os.fstat(sock.fileno()).st_ino
             if sock.family == socket.AF_UNIX and sock.type != socket.SOCK_STREAM and inode not in outer:
-                found[inode] = look_into(sock).parts
+                found[inode] = peek_queue(sock).parts
     return {inode: queue for inode, queue in found.items() if b"" in queue}
 
 

@@ -12,9 +12,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from migrated.images.codec import tasks
 from migrated.images.image import FILES, edit, edit_files, files_of_type, images_of, read, read_first
 from migrated.images.messages import Entry, FdType, FileEntry
+from migrated.images.processes import tasks
 from migrated.linux import kernel_features
 from migrated.linux.procfs import fdinfo_field
 from migrated.linux.syscalls import copy_descriptor

@@ -20,7 +20,7 @@ from migrated.images.messages import Entry, Shutdown, SkOptsEntry
 _ESTABLISHED, _CLOSED = 1, 7
 
 
-class OuterSocket(msgspec.Struct, frozen=True):
+class SocketSettings(msgspec.Struct, frozen=True):
     """The settings of a dumped socket, which its substitute must have."""
 
     is_blocking: bool
@@ -60,10 +60,10 @@ def forget_peers(images_dir: str, inodes: set[int]) -> None:
                 sock.ClearField("deleted")
 
 
-def outer_sockets(images_dir: str) -> dict[str, OuterSocket]:
+def socket_settings(images_dir: str) -> dict[str, SocketSettings]:
     """The settings of each unix socket in the images, by its `--inherit-fd` key.  Raises ValueError, OSError."""
     return {
-        f"socket:[{sock.ino}]": OuterSocket(
+        f"socket:[{sock.ino}]": SocketSettings(
             is_blocking=not sock.flags & os.O_NONBLOCK,
             writes=not sock.shutdown & Shutdown.WRITE,
             backlog=sock.backlog,

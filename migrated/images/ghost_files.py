@@ -12,10 +12,10 @@ import secrets
 import stat
 from pathlib import Path
 
-from migrated.images.codec import tasks
 from migrated.images.image import decode, decode_first, edit, edit_files, encode, read, read_first
 from migrated.images.messages import RemapType
 from migrated.images.open_files import regular_files
+from migrated.images.processes import tasks
 
 REMAPS = "remap-fpath.img"
 """The image that lists the open files whose name is gone."""
@@ -23,7 +23,7 @@ _ID_BITS = 30
 _GHOST_DIRECTORY = re.compile(r"removed\.cr\.[0-9a-f]+\.ghost")
 
 
-def number_ghosts(images_dir: str) -> None:
+def randomize_ghost_ids(images_dir: str) -> None:
     """Give the ghost files random ids.  Raises ValueError, OSError."""
     new: dict[int, int] = {}  # a file that was opened several times has one image
     with edit(Path(images_dir, REMAPS)) as remaps:
@@ -67,7 +67,7 @@ def ghost_directories(images: dict[str, bytes]) -> list[str]:
     return [path for path in paths if _GHOST_DIRECTORY.fullmatch(os.path.basename(path))]
 
 
-def shelter_ghosts(images_dir: str, uid: int) -> None:
+def relocate_ghosts(images_dir: str, uid: int) -> None:
     """Move ghost files into the images directory if the restore cannot or should not create them where they were.
 
     That applies to programs, libraries and files that `uid` does not own; most are libraries replaced by an upgrade.

@@ -21,7 +21,7 @@ from migrated.images.open_files import opened_files, regular_files
 _TABLES = (FILES, "ids-", "fdinfo-")
 
 
-def use_other_names(images_dir: str) -> None:
+def use_hard_links(images_dir: str) -> None:
     """Give such files their other name.  For those with none in the same directory see resources/files/home.py.
 
     The dumped processes must still exist, frozen, under the PIDs in the images.  Raises ValueError, OSError.

@@ -10,7 +10,7 @@ from migrated.images.image import FILES, decode, decode_first, encode, files_of_
 from migrated.images.messages import FdType
 
 
-class Opened(NamedTuple):
+class DumpedFile(NamedTuple):
     """One descriptor.  `description`: CRIU's id of its open file description; `inode`: 0 if unknown."""
 
     fd: int
@@ -21,16 +21,16 @@ class Opened(NamedTuple):
     position: int = 0
 
 
-def regular_files(images: Mapping[str, bytes]) -> dict[int, Opened]:
+def regular_files(images: Mapping[str, bytes]) -> dict[int, DumpedFile]:
     """All open or mapped regular files, by description; `fd` is -1.  Raises ValueError."""
     files = files_of_type(decode(FILES, images.get(FILES, b"")), "reg")
-    return {file.id: Opened(-1, os.fsdecode(file.name), file.id, file.flags, position=file.pos) for file in files}
+    return {file.id: DumpedFile(-1, os.fsdecode(file.name), file.id, file.flags, position=file.pos) for file in files}
 
 
-def opened_files(images: Mapping[str, bytes]) -> dict[int, list[Opened]]:
+def opened_files(images: Mapping[str, bytes]) -> dict[int, list[DumpedFile]]:
     """The descriptors of regular files, by PID.  Raises ValueError."""
     files = regular_files(images)
-    found: dict[int, list[Opened]] = {}
+    found: dict[int, list[DumpedFile]] = {}
     for name, raw in images.items():
         if name.startswith("ids-"):
             table = f"fdinfo-{decode_first(name, raw).files_id}.img"
@@ -54,7 +54,7 @@ def with_path(images: dict[str, bytes], descriptions: set[int], path: str) -> di
     return images | {FILES: encode(FILES, images[FILES], entries)}
 
 
-def as_one(images: dict[str, bytes], description: int, others: set[int]) -> dict[str, bytes]:
+def merge_descriptions(images: dict[str, bytes], description: int, others: set[int]) -> dict[str, bytes]:
     """The images with the open files `others` merged into `description`.  Raises ValueError.
 
     CRIU takes one open file for several if its offset changes while CRIU examines its descriptors.

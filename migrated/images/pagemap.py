@@ -21,7 +21,7 @@ Run = tuple[int, int]
 _LAZY, _PRESENT = 2, 4  # PE_LAZY, PE_PRESENT in CRIU's criu/include/pagemap.h
 
 
-def take_memory_left(images_dir: str, pid: int, also: Sequence[Run] = ()) -> list[Run]:
+def take_lazy_pages(images_dir: str, pid: int, also: Sequence[Run] = ()) -> list[Run]:
     """Remove the lazy pages from the pagemap of process `pid`, and return them as runs in ascending order.
 
     `also`: ranges, in ascending order, whose pages are removed from the images and returned as well.

@@ -9,13 +9,13 @@ from __future__ import annotations
 import signal
 import struct
 
-from migrated.images.codec import tasks
 from migrated.images.image import edit_core, images_of
+from migrated.images.processes import tasks
 
 _SIGCONT = struct.pack("=i", signal.SIGCONT)  # si_signo, with which a siginfo begins
 
 
-def take_continues(images_dir: str) -> dict[int, bytes]:
+def take_pending_sigcont(images_dir: str) -> dict[int, bytes]:
     """Remove them, and return their siginfo by PID.  Raises ValueError, OSError."""
     taken: dict[int, bytes] = {}
     processes = {tid: task.pid for task in tasks(images_dir) for tid in task.threads}

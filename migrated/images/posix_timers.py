@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import signal
 
-from migrated.images.codec import core_path, queued_signals, signal_number, tasks
 from migrated.images.image import edit_core
 from migrated.images.messages import Entry
+from migrated.images.processes import core_path, queued_signals, signal_number, tasks
 from migrated.linux.procfs import status_fields
 from migrated.probe.status import descendants
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from migrated.images.image import edit_files
 
 
-def part_pipes(images_dir: str, renamed: Mapping[int, int]) -> None:
+def renumber_write_ends(images_dir: str, renamed: Mapping[int, int]) -> None:
     """Renumber write ends: `renamed` maps the inode of a pipe to the new id.  Raises ValueError, OSError."""
     if not renamed:
         return

@@ -11,21 +11,21 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterable, Mapping
 
-from migrated.images.codec import core_path, queued_signals, signal_number, tasks
 from migrated.images.image import edit_core, images_of
 from migrated.images.messages import Entry
+from migrated.images.processes import core_path, queued_signals, signal_number, tasks
 from migrated.linux.seccomp_notify import RECALLING
 from migrated.probe.finished_connects import CONNECT
 from migrated.probe.timed_waits import RESTARTED, Wait
 
-BEGUN_AGAIN = frozenset({7, 35, 202, 230})
+WITH_RESTART_BLOCK = frozenset({7, 35, 202, 230})
 """poll, nanosleep, futex, clock_nanosleep: the calls with a restart block."""
 _TIMED_ON_SOCKETS = frozenset({0, 1, 19, 20, 42, 43, 44, 45, 46, 47, 288, 299, 307})
 """read, write, readv, writev, connect, accept, sendto, recvfrom, sendmsg, recvmsg, accept4, recvmmsg, sendmmsg."""
 WITH_A_PATH = frozenset({2, 4, 6, 21, 76, 80, 89, 137, 191, 192, 257, 262, 267, 269, 332, 437, 439})
 """open, stat, lstat, access, truncate, chdir, readlink, statfs, getxattr, lgetxattr, openat, newfstatat, readlinkat,
 faccessat, statx, openat2, faccessat2: in the hpc tree, freezing makes them fail with EINTR (guest/recalls.py)."""
-ENDED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIMED_ON_SOCKETS | WITH_A_PATH
+INTERRUPTED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIMED_ON_SOCKETS | WITH_A_PATH
 """semop, rt_sigtimedwait, io_getevents, semtimedop, epoll_wait, epoll_pwait, fallocate (on a tmpfs), io_pgetevents,
 epoll_pwait2: even stopping or freezing makes them fail with EINTR.  The same holds for calls on sockets with
 SO_RCVTIMEO or SO_SNDTIMEO (signal(7))."""
@@ -41,7 +41,7 @@ _SYSCALL_BYTES = 2
 _REGISTER_FIELDS = {"r10": "r10", "rdx": "dx", "rdi": "di"}
 
 
-def begin_calls_again(images_dir: str) -> int:
+def restart_calls(images_dir: str) -> int:
     """Rewind every thread whose call would fail with such an EINTR, and return their number.
 
     Raises ValueError, OSError.
@@ -50,13 +50,17 @@ def begin_calls_again(images_dir: str) -> int:
     for path in images_of(images_dir, "core-"):
         with edit_core(path) as core:
             regs = core.thread_info.gpregs
-            if regs.ax == _EINTR and regs.orig_ax in BEGUN_AGAIN | ENDED_BY_STOPS and not _deliverable(core):
+            if (
+                regs.ax == _EINTR
+                and regs.orig_ax in WITH_RESTART_BLOCK | INTERRUPTED_BY_STOPS
+                and not _deliverable(core)
+            ):
                 _restart(regs, regs.orig_ax)
                 count += 1
     return count
 
 
-def go_on_waiting(images_dir: str, waits: Iterable[Wait]) -> None:
+def set_remaining_timeouts(images_dir: str, waits: Iterable[Wait]) -> None:
     """Set the timeout of each restarted call to the time that it has left.  Raises ValueError, OSError."""
     for wait in waits:
         if not (path := core_path(images_dir, wait.own_tid)).exists():
@@ -71,7 +75,7 @@ def go_on_waiting(images_dir: str, waits: Iterable[Wait]) -> None:
                 setattr(regs, _REGISTER_FIELDS[wait.register], wait.value)
 
 
-def end_connects(images_dir: str, threads: Iterable[int]) -> None:
+def complete_connects(images_dir: str, threads: Iterable[int]) -> None:
     """Make these threads return 0 from a connect(2) that has completed meanwhile.  Raises ValueError, OSError."""
     for tid in threads:
         if (path := core_path(images_dir, tid)).exists():

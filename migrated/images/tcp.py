@@ -11,7 +11,7 @@ import socket
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from migrated.core.ip_packets import ENDED_PORTS
+from migrated.core.ip_packets import CLOSED_PEER_PORTS
 from migrated.images.image import FILES, edit, edit_files, empty_image, encode, frame, images_of, read, records
 from migrated.images.messages import Entry, Shutdown, TcpStreamEntry
 from migrated.probe.inet_diag import inet_sockets, open_diag
@@ -36,7 +36,7 @@ def uses_network(images_dir: str) -> bool:
     return any(file.HasField(kind) for file in read(Path(images_dir, FILES)) for kind in ("isk", "psk", "nlsk"))
 
 
-def open_connections(images_dir: str) -> None:
+def mark_established(images_dir: str) -> None:
     """Mark the connections in the images as established.  The dumped process must still exist.
 
     Raises ValueError, OSError.
@@ -60,13 +60,13 @@ def open_connections(images_dir: str) -> None:
                 _reopen_for_reading(sock)
 
 
-def end_connections(images_dir: str, words: Mapping[int, bytes]) -> None:
+def replay_closed_connections(images_dir: str, words: Mapping[int, bytes]) -> None:
     """Have connections that both sides had closed be closed again after the restore.
 
-    `words`: the unread data of each, by inode.  Each connection gets a peer on a port from ENDED_PORTS, which answers
+    `words`: the unread data of each, by inode.  Each connection gets a peer on a port from CLOSED_PEER_PORTS, which answers
     the FIN that the restored socket sends.  Raises ValueError, OSError.
     """
-    ports = dict(zip(words, ENDED_PORTS, strict=False))
+    ports = dict(zip(words, CLOSED_PEER_PORTS, strict=False))
     if not ports:
         return
     for inode in ports:

@@ -14,7 +14,7 @@ SAME_CLOCKS = {7: 1, 8: 0, 9: 1}
 """CLOCK_BOOTTIME and the alarm clocks -> the equivalent clock on a machine that is never suspended."""
 
 
-def keep_descriptors_ticking(images_dir: str) -> None:
+def rearm_timerfds(images_dir: str) -> None:
     """Arm every timerfd in the images for its next expiry.  Raises ValueError, OSError."""
     with edit_files(images_dir, "tfd") as timers:
         for timer in timers:

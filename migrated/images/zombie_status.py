@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import signal
 
-from migrated.images.codec import core_path, tasks
 from migrated.images.image import edit_core, read_first
+from migrated.images.processes import core_path, tasks
 
 _RESTORED_STATUS_MAX = 127
 _SIGNAL_BITS = 0x7F
 
 
-def call_instead(images_dir: str) -> set[int]:
+def mark_high_statuses(images_dir: str) -> set[int]:
     """Mark zombies with such a status as killed by SIGKILL, and return their PIDs.  Raises ValueError, OSError."""
     marked = set()
     for task in tasks(images_dir):
@@ -28,7 +28,7 @@ def call_instead(images_dir: str) -> set[int]:
     return marked
 
 
-def status_of_caller(images_dir: str, pid: int) -> int | None:
+def marked_status(images_dir: str, pid: int) -> int | None:
     """The exit status of `pid` if `mark_high_statuses` has marked it, else None.  Raises ValueError."""
     path = core_path(images_dir, pid)
     code = read_first(path).tc.exit_code if path.exists() else 0

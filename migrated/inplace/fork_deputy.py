@@ -13,21 +13,21 @@ import time
 
 import msgspec
 
-from migrated.core.errors import RefillFailed
+from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.x86 import Call
-from migrated.deputy.create import START_TICKS, Hollow, open_channel, run_as_deputy
-from migrated.deputy.remote_calls import order, reap_child
-from migrated.inplace.reserve_pids import hurried
+from migrated.deputy.create import START_TICKS, Deputy, open_channel, run_as_deputy
+from migrated.deputy.remote_calls import reap_child, run_in_deputy
+from migrated.inplace.reserve_pids import realtime_priority
 from migrated.inplace.restore_threads import next_id
-from migrated.inplace.sessions import place_reasons, take_place
+from migrated.inplace.sessions import join_group_or_session, session_reasons
 from migrated.linux.poll import readable
 from migrated.probe.maps import read_stat
 from migrated.ptrace.fd_state import read_open_files
-from migrated.ptrace.process_state import Kin
+from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
 from omprotocol.timeouts import scaled
 
-WITH_STATE = frozenset({"file", "directory", "anonymous"})
+UNINHERITED_KINDS = frozenset({"file", "directory", "anonymous"})
 """Kinds of descriptor that a new deputy closes: only the bodies show which of them it shares with its parent."""
 _CLONE_PTRACE, _PR_SET_PDEATHSIG = 0x2000, 1
 _PID_TIMEOUT_S, _PAUSE_S = 0.3, 0.005
@@ -35,7 +35,7 @@ _PID_TIMEOUT_S, _PAUSE_S = 0.3, 0.005
 _END_TIMEOUT_S = scaled(10.0)
 
 
-def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:
+def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deputy:
     """Fork a deputy with PID `pid` from the deputy `parent`, start it and return its record.
 
     `body`: the group, session and exit signal of the child on the host. Blocks for a few milliseconds. Raises
@@ -47,13 +47,13 @@ def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:
         child.prepare(parent.site)
         child.call(Call.PRCTL, _PR_SET_PDEATHSIG, signal.SIGKILL)
         for entry in read_open_files(pid):
-            if entry.kind in WITH_STATE or entry.fd in parent.own_fds:
+            if entry.kind in UNINHERITED_KINDS or entry.fd in parent.own_fds:
                 child.call(Call.CLOSE, entry.fd)
         deputy_fd, shim_fd, signal_fd = open_channel(child, parent.stack, contextlib.ExitStack())
-        if reasons := place_reasons(pid, body):
-            raise RefillFailed(pid, reasons[0])
+        if reasons := session_reasons(pid, body):
+            raise InPlaceRestoreFailed(pid, reasons[0])
         if body.group == pid or _has_group(body.group):  # else the group's leader has yet to create it
-            take_place(child, body)
+            join_group_or_session(child, body)
         record = msgspec.structs.replace(
             parent,
             pid=pid,
@@ -72,7 +72,7 @@ def bear(parent: Hollow, pid: int, body: Kin) -> Hollow:
     return record
 
 
-def end(parent: Hollow, child: Hollow, pidfd: int) -> None:
+def kill_child_deputy(parent: Deputy, child: Deputy, pidfd: int) -> None:
     """Kill a new deputy that is no longer needed, and make its parent deputy reap it. Blocks briefly."""
     with contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(pidfd, signal.SIGKILL)
@@ -80,10 +80,10 @@ def end(parent: Hollow, child: Hollow, pidfd: int) -> None:
     reap_child(parent.pid, parent, child.pid)
 
 
-def _fork(parent: Hollow, pid: int, exit_signal: int) -> Tracee:
+def _fork(parent: Deputy, pid: int, exit_signal: int) -> Tracee:
     def fork(deputy: Tracee) -> Tracee:
         deputy.die_with_us()  # inherited by the child, which has no code to run yet
-        with hurried(deputy.tid), next_id(pid):
+        with realtime_priority(deputy.tid), next_id(pid):
             return deputy.clone(_CLONE_PTRACE | exit_signal & 0xFF)
 
     deadline = time.monotonic() + _PID_TIMEOUT_S
@@ -91,14 +91,14 @@ def _fork(parent: Hollow, pid: int, exit_signal: int) -> Tracee:
         if os.path.exists(f"/proc/{pid}"):
             time.sleep(_PAUSE_S)
             continue
-        child = order(parent.pid, parent, fork)
+        child = run_in_deputy(parent.pid, parent, fork)
         if child.tid == pid:
             return child
         _kill_traced(parent, child)
-    raise RefillFailed(pid, f"process id {pid} is taken at home")
+    raise InPlaceRestoreFailed(pid, f"process id {pid} is taken at home")
 
 
-def _kill_traced(parent: Hollow, child: Tracee) -> None:
+def _kill_traced(parent: Deputy, child: Tracee) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.kill(child.tid, signal.SIGKILL)
     child.detach()

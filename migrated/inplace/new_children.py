@@ -11,44 +11,46 @@ import os
 import signal
 from collections.abc import Iterable, Mapping, Sequence
 
-from migrated.core.errors import RefillFailed
-from migrated.deputy.create import Hollow
-from migrated.inplace.fork_deputy import bear, end
-from migrated.inplace.reserve_pids import HeldPids
-from migrated.ptrace.process_state import Kin
+from migrated.core.errors import InPlaceRestoreFailed
+from migrated.deputy.create import Deputy
+from migrated.inplace.fork_deputy import fork_child_deputy, kill_child_deputy
+from migrated.inplace.reserve_pids import ReservedPids
+from migrated.ptrace.process_state import ProcessRelations
 
 
-class Newborns:
+class NewChildren:
     """The deputies created for one restore in place. The caller must finish with `give_up` or `close`."""
 
     def __init__(self) -> None:
-        self.hollows: dict[int, Hollow] = {}
+        self.deputies: dict[int, Deputy] = {}
         """The new deputies by PID, parents first."""
         self.ancestors: dict[int, int] = {}
         """PID of a new deputy -> PID of the original process whose pipes, sockets and terminals it has inherited."""
         self.groups: dict[int, int] = {}
-        self._parents: dict[int, Hollow] = {}
+        self._parents: dict[int, Deputy] = {}
         self._pidfds: dict[int, int] = {}
 
-    def bear(self, pids: Iterable[int], kin: Mapping[int, Kin], originals: Mapping[int, Hollow]) -> None:
+    def create_deputies(
+        self, pids: Iterable[int], kin: Mapping[int, ProcessRelations], originals: Mapping[int, Deputy]
+    ) -> None:
         """Create the deputies of `pids`, in a few milliseconds each. Raises InPlaceRestoreFailed, ProcessGone."""
         waiting = sorted(pids)
-        with contextlib.closing(HeldPids(waiting)) as held:
+        with contextlib.closing(ReservedPids(waiting)) as held:
             while waiting:
-                deputies = {**originals, **self.hollows}
+                deputies = {**originals, **self.deputies}
                 pid = next((pid for pid in waiting if pid in kin and kin[pid].parent in deputies), None)
                 if pid is None:
-                    raise RefillFailed(waiting[0], f"the parent of process {waiting[0]} has ended")
+                    raise InPlaceRestoreFailed(waiting[0], f"the parent of process {waiting[0]} has ended")
                 waiting.remove(pid)
                 held.release(pid)
                 try:
                     self._create_one(pid, kin, deputies[kin[pid].parent])
                 except (OSError, TimeoutError) as error:
-                    raise RefillFailed(pid, str(error)) from error
+                    raise InPlaceRestoreFailed(pid, str(error)) from error
 
     def send(self, signals: Sequence[int], group: int) -> None:
         """Pass on `signals`, sent to the process group `group` before the new deputies existed, to those in it."""
-        for pid in (pid for pid in self.hollows if self.groups[pid] == group):
+        for pid in (pid for pid in self.deputies if self.groups[pid] == group):
             for signo in signals:
                 with contextlib.suppress(ProcessLookupError):
                     signal.pidfd_send_signal(self._pidfds[pid], signo)
@@ -56,7 +58,7 @@ class Newborns:
     def give_up(self) -> None:
         """Kill and reap the new deputies. Their parents must be running as deputies. Blocks briefly."""
         for pid in reversed(self._pidfds):
-            end(self._parents[pid], self.hollows[pid], self._pidfds[pid])
+            kill_child_deputy(self._parents[pid], self.deputies[pid], self._pidfds[pid])
         self.close()
 
     def close(self) -> None:
@@ -64,11 +66,11 @@ class Newborns:
         while self._pidfds:
             os.close(self._pidfds.popitem()[1])
 
-    def _create_one(self, pid: int, kin: Mapping[int, Kin], parent: Hollow) -> None:
+    def _create_one(self, pid: int, kin: Mapping[int, ProcessRelations], parent: Deputy) -> None:
         body = kin[pid]
-        self.hollows[pid] = bear(parent, pid, body)
+        self.deputies[pid] = fork_child_deputy(parent, pid, body)
         self._parents[pid], self._pidfds[pid] = parent, os.pidfd_open(pid)
         self.ancestors[pid] = self.ancestors.get(parent.pid, parent.pid)
         self.groups[pid] = body.group
         if body.group not in kin and body.group != os.getpgid(pid):
-            raise RefillFailed(pid, f"its child process {pid} is in a group whose founder has ended")
+            raise InPlaceRestoreFailed(pid, f"its child process {pid} is in a group whose founder has ended")

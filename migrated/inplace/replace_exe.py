@@ -15,8 +15,8 @@ import struct
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.x86 import WORD, Call
-from migrated.deputy.create import Hollow
-from migrated.linux.cached_stat import quiet_stat
+from migrated.deputy.create import Deputy
+from migrated.linux.cached_stat import stat_cached
 from migrated.probe.maps import Mapping, read_stat
 from migrated.probe.status import read_auxv
 from migrated.ptrace.process_state import BodyState, Program
@@ -46,7 +46,7 @@ def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
     return Program(path, _bounds(pid), read_auxv(pid), versions)
 
 
-def is_other_program(hollow: Hollow, program: Program) -> bool:
+def is_other_program(hollow: Deputy, program: Program) -> bool:
     """Whether the deputy's layout or auxiliary vector differs from `program`. Raises OSError, ProcessGone."""
     bounds = _bounds(hollow.pid)
     bounds[_ARGUMENTS] = hollow.arguments  # the deputy may be showing its body's command line
@@ -66,7 +66,7 @@ def program_reasons(pid: int, program: Program) -> list[str]:
     return []
 
 
-def emptied(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping]:
+def kept_mappings(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping]:
     """Return the mappings that `become_program` keeps: the kernel's own, moved to their address in `wanted`."""
     distance = _distance(present, wanted)
     return [
@@ -76,7 +76,7 @@ def emptied(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping]:
     ]
 
 
-def become_program(main: Tracee, hollow: Hollow, present: list[Mapping], state: BodyState) -> None:
+def become_program(main: Tracee, hollow: Deputy, present: list[Mapping], state: BodyState) -> None:
     """Make the prepared deputy the program of `state`, with an empty stack.
 
     Of `present`, its mappings without the deputy's own pages, only the kernel's remain. Raises OSError, ProcessGone,
@@ -144,5 +144,5 @@ def _bounds(pid: int) -> list[int]:
 
 
 def _version(path: str) -> tuple[int, int]:
-    status = quiet_stat(path)
+    status = stat_cached(path)
     return status.st_size, status.st_mtime_ns

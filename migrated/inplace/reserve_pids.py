@@ -19,7 +19,7 @@ _SYS_CLONE3 = 435
 _SET_TID, _FIELDS = 8, 10  # index of set_tid, and size of struct clone_args, in 64-bit words
 
 
-class HeldPids:
+class ReservedPids:
     """Reserves each free PID in `pids` with a zombie child of this process. The caller must call `close`."""
 
     def __init__(self, pids: Iterable[int]) -> None:
@@ -38,7 +38,7 @@ class HeldPids:
 
 
 @contextlib.contextmanager
-def hurried(tid: int) -> Iterator[None]:
+def realtime_priority(tid: int) -> Iterator[None]:
     """Give the thread real-time priority within the block, if permitted, so that it runs at once. Raises OSError."""
     policy, parameters = os.sched_getscheduler(tid), os.sched_getparam(tid)
     with contextlib.suppress(PermissionError):  # the race window is then longer

@@ -22,7 +22,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import COUNTER, SET, SIGNALS
 from migrated.probe.maps import as_process_gone
 from migrated.ptrace.process_state import OpenFile
-from migrated.ptrace.tracee import Tracee, own_call
+from migrated.ptrace.tracee import Tracee, raw_syscall
 
 _ADD, _REMOVE, _CHANGE = 1, 2, 3
 _EVENT = struct.Struct("=IQ")
@@ -43,7 +43,7 @@ def made(file: OpenFile) -> int:
         return counter
     if file.link == SIGNALS:
         return _signals(-1, file, flags)
-    return own_call(_SYS_TIMERFD_CREATE, int(file.details[0].split()[1]), flags)
+    return raw_syscall(_SYS_TIMERFD_CREATE, int(file.details[0].split()[1]), flags)
 
 
 def set_like(pid: int, file: OpenFile) -> None:
@@ -99,4 +99,4 @@ def _count(counter: int, value: int, *, is_semaphore: bool) -> None:
 
 def _signals(fd: int, file: OpenFile, flags: int) -> int:
     mask = ctypes.c_uint64(value_of(file))
-    return own_call(_SYS_SIGNALFD4, fd, ctypes.addressof(mask), _MASK_BYTES, flags)
+    return raw_syscall(_SYS_SIGNALFD4, fd, ctypes.addressof(mask), _MASK_BYTES, flags)

@@ -19,21 +19,27 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.core.errors import RefillFailed
+from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.file_locks import FLOCK
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.deputy.blob import CODE
-from migrated.deputy.channel import late_signals
+from migrated.deputy.channel import unread_signals
 from migrated.deputy.cmdline import show_own_arguments
-from migrated.deputy.create import Hollow, become_deputy
+from migrated.deputy.create import Deputy, become_deputy
 from migrated.deputy.file_locks import read_file_locks
-from migrated.deputy.inject_fd import put_descriptor, take_descriptor
+from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
-from migrated.inplace.replace_exe import become_program, emptied, is_other_program, program_reasons
+from migrated.inplace.replace_exe import become_program, is_other_program, kept_mappings, program_reasons
 from migrated.inplace.restore_event_fds import join_sets, leave_sets, made, set_like
-from migrated.inplace.restore_state import mark, revive_process, revive_rights, revive_thread, start_timers
+from migrated.inplace.restore_state import (
+    restore_credentials,
+    restore_process_state,
+    restore_thread_state,
+    set_cloexec,
+    start_timers,
+)
 from migrated.inplace.restore_threads import match_threads
 from migrated.inplace.snapshot import vdso_digest_of
 from migrated.inplace.status_flags import set_status_flags
@@ -45,14 +51,14 @@ from migrated.probe.fds import SET
 from migrated.probe.maps import Mapping, read_mappings, read_status, read_threads, without
 from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_open_files
 from migrated.ptrace.guard_regions import set_guards
-from migrated.ptrace.madvise import lock_again
+from migrated.ptrace.madvise import restore_mlocks
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.restart_registers import resumable
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
 from migrated.ptrace.vdso import read_vdso
-from migrated.ptrace.write_memory import put_pages
+from migrated.ptrace.write_memory import write_memory
 from omprotocol.errors import MosixError
 
 _MAP_FIXED, _MAP_ANONYMOUS, _MAP_SHARED, _MAP_PRIVATE = 0x10, 0x20, 1, 2
@@ -61,13 +67,13 @@ _O_CLOEXEC = 0o2000000
 _SIG_IGN = 1
 
 
-class Refill:
+class InPlaceRestore:
     """One restore in place of the body's `state` into the deputy `pid`."""
 
     def __init__(
         self,
         pid: int,
-        hollow: Hollow,
+        hollow: Deputy,
         state: BodyState,
         relays: Table[str, int] | None = None,
         gifts: Table[int, int] | None = None,
@@ -153,7 +159,7 @@ class Refill:
             return [str(error.strerror)]
         return []
 
-    def makes(self) -> list[tuple[int, str]]:
+    def new_event_fds(self) -> list[tuple[int, str]]:
         """Return (number, /proc link) of each event descriptor that must be newly created."""
         opens = self._descriptors.opens if self._descriptors is not None else []
         return [(entry.fd, entry.link) for entry in opens if entry.kind == "anonymous"]
@@ -161,7 +167,7 @@ class Refill:
     def layouts(self) -> tuple[list[Mapping], list[Mapping]]:
         """The mappings that the deputy keeps, without its own pages, and those of the body."""
         present, wanted = self._present_mappings(), self._layout.mappings
-        return emptied(present, wanted) if self.is_other_program else present, wanted
+        return kept_mappings(present, wanted) if self.is_other_program else present, wanted
 
     def begin(self) -> None:
         """Seize the deputy and give it the body's threads and memory layout.
@@ -169,7 +175,7 @@ class Refill:
         Raises InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
         """
         if self._descriptors is None:
-            raise RefillFailed(self.pid, "it was not planned")
+            raise InPlaceRestoreFailed(self.pid, "it was not planned")
         with self._as_restore_failure():
             self._tracees = seize_all(self.pid)
             for tracee in self._tracees:
@@ -182,7 +188,7 @@ class Refill:
                 state = replace(self._state, mappings=self._layout.mappings)
                 become_program(main, self._deputy, self._present_mappings(), state)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
-                raise RefillFailed(self.pid, "its heap does not fit")
+                raise InPlaceRestoreFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present_mappings(), self._layout.mappings):
                 self._apply_step(main, step)
             main.write(self._layout.proxy_address, self._layout.proxy)
@@ -202,9 +208,9 @@ class Refill:
         """Write pages of the body. Raises InPlaceRestoreFailed if the addresses are not the process's."""
         end = address + len(data)
         if any(address < high and low < end for low, high in self._deputy.own_ranges):
-            raise RefillFailed(self.pid, f"pages at {address:#x} are not its own")
+            raise InPlaceRestoreFailed(self.pid, f"pages at {address:#x} are not its own")
         with self._as_restore_failure():
-            put_pages(self._tracees[0], address, data)
+            write_memory(self._tracees[0], address, data)
 
     def put(self, fd: int, numbers: list[int]) -> None:
         """Inject the shim's descriptor `fd` at each of `numbers` in the process. Raises InPlaceRestoreFailed."""
@@ -215,7 +221,7 @@ class Refill:
     def _put(self, fd: int, numbers: Table[int, int]) -> None:
         """Inject `fd` at each of `numbers`, which maps a descriptor number to O_CLOEXEC or 0."""
         with self._as_restore_failure():
-            put_descriptor(self._tracees[0], self.pid, self._deputy, fd, numbers)
+            inject_descriptor_at(self._tracees[0], self.pid, self._deputy, fd, numbers)
 
     def take_foreground(self, number: int, group: int) -> None:
         """Make `group` the foreground group of the terminal at descriptor `number`; the process leads the session."""
@@ -232,7 +238,7 @@ class Refill:
         self.complete()
         self.take_locks()
         self.end_deputy()
-        self.let_go()
+        self.detach()
 
     def restore(self) -> None:
         """Step 1 of `finish`: restore everything except signals, timers, record locks and general registers."""
@@ -241,18 +247,18 @@ class Refill:
         with self._as_restore_failure():
             leave_sets(self._tracees[0], self._epoll_sets, {*self._descriptors.replaced, *self._injected})
             for tracee in self._tracees:
-                revive_thread(tracee, threads[tracee.tid], self._deputy.stack)
-            revive_process(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
+                restore_thread_state(tracee, threads[tracee.tid], self._deputy.stack)
+            restore_process_state(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
             self._inject_descriptors()
             set_status_flags(self._tracees[0], self._state.files)
-            lock_again(self._tracees[0], self._state.locked)
-            revive_rights(self._tracees, self._state, self._deputy.stack)
+            restore_mlocks(self._tracees[0], self._state.locked)
+            restore_credentials(self._tracees, self._state, self._deputy.stack)
 
     def complete(self) -> None:
         """Step 2 of `finish`: restore event descriptors, timers and pending signals."""
         main = self._tracees[0]
         with self._as_restore_failure():
-            late = late_signals(self.pid, self._deputy)
+            late = unread_signals(self.pid, self._deputy)
             assert self._descriptors is not None
             for entry in self._descriptors.events:
                 set_like(self.pid, entry)
@@ -264,7 +270,7 @@ class Refill:
         files = {entry.fd: entry for entry in self._state.files}
         for number, holder in self._inherited.items():
             if is_same_open_file(holder, (self.pid, number)):
-                mark(self._tracees[0], number, files[number].flags)
+                set_cloexec(self._tracees[0], number, files[number].flags)
             else:
                 self._to_close.append(number)
                 self._hand_over(copy_descriptor(*holder), files[number])
@@ -303,7 +309,7 @@ class Refill:
                 tracee.set_registers(resumable(threads[tracee.tid]))
                 tracee.set_mask(threads[tracee.tid].mask)
 
-    def let_go(self) -> None:
+    def detach(self) -> None:
         """Step 5 of `finish`: detach, so that the process runs. Never raises."""
         tracees, self._tracees = self._tracees, []
         release_all(tracees)
@@ -336,7 +342,7 @@ class Refill:
         try:
             yield
         except (OSError, TimeoutError) as error:
-            raise RefillFailed(self.pid, str(error)) from error
+            raise InPlaceRestoreFailed(self.pid, str(error)) from error
 
     def _inode_at(self, path: str) -> int | None:
         with contextlib.suppress(OSError):
@@ -366,7 +372,7 @@ class Refill:
             case Map():
                 writes = step.is_shared and (step.protection & _PROT_WRITE or self._state.wishes.may_write(step.start))
                 if step.path in self._mapped:
-                    fd = take_descriptor(main, self.pid, self._deputy, self._mapped[step.path])
+                    fd = inject_descriptor(main, self.pid, self._deputy, self._mapped[step.path])
                 else:
                     main.write(self._deputy.stack, os.fsencode(step.path) + b"\0")
                     fd = main.call(Call.OPEN, self._deputy.stack, os.O_RDWR if writes else os.O_RDONLY, 0)

@@ -17,9 +17,9 @@ from migrated.core.x86 import Call
 from migrated.inplace.fd_diff import SEEKABLE_KINDS, DescriptorPlan
 from migrated.probe.maps import read_status
 from migrated.probe.status import read_comm
-from migrated.ptrace.capabilities import assume_rights
+from migrated.ptrace.capabilities import set_thread_credentials
 from migrated.ptrace.fd_state import CREATION_FLAGS, read_limits
-from migrated.ptrace.madvise import ask_again
+from migrated.ptrace.madvise import restore_memory_settings
 from migrated.ptrace.posix_timers import restore_timers
 from migrated.ptrace.process_state import BodyState, OpenFile, ThreadState
 from migrated.ptrace.timerfd_state import set_timer_descriptor
@@ -33,7 +33,7 @@ _UNCATCHABLE = frozenset({9, 19})
 _REFUSED = frozenset({errno.EACCES, errno.EPERM})
 
 
-def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
+def restore_thread_state(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
     """Restore a thread's alternate stack, robust list, TID address, name, nice value, rseq area and FPU state."""
     start, flags, padding, size = struct.unpack("QiiQ", thread.alternate_stack)
     tracee.write(scratch, struct.pack("QiiQ", start, flags & ~_SS_ONSTACK, padding, size))
@@ -51,7 +51,7 @@ def revive_thread(tracee: Tracee, thread: ThreadState, scratch: int) -> None:
     tracee.set_xstate(thread.xstate)
 
 
-def revive_process(
+def restore_process_state(
     main: Tracee, state: BodyState, plan: DescriptorPlan, scratch: int, reopen: Callable[[OpenFile], bool]
 ) -> None:
     """Restore descriptors, working directory, umask, signal actions, subreaper flag and memory settings.
@@ -62,7 +62,7 @@ def revive_process(
     flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in state.files}
     _copy(main, plan, flags)
     for fd in plan.marks:
-        mark(main, fd, flags[fd])
+        set_cloexec(main, fd, flags[fd])
     for fd in plan.closes:
         main.call(Call.CLOSE, fd)
     for entry in plan.opens:
@@ -85,15 +85,15 @@ def revive_process(
     main.call(Call.UMASK, state.umask)
     _actions(main, state, scratch)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
-    ask_again(main, state.wishes)
+    restore_memory_settings(main, state.wishes)
 
 
-def mark(main: Tracee, fd: int, flags: int) -> None:
+def set_cloexec(main: Tracee, fd: int, flags: int) -> None:
     """Set or clear close-on-exec of a descriptor, according to O_CLOEXEC in `flags`."""
     main.call(Call.FCNTL, fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC if flags & _O_CLOEXEC else 0)
 
 
-def revive_rights(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> None:
+def restore_credentials(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> None:
     """Restore the resource limits and each thread's credentials. `tracees` starts with the main thread.
 
     Call this after every step that needs the old credentials. The parent-death signal and the dumpable flag are set
@@ -103,7 +103,7 @@ def revive_rights(tracees: Sequence[Tracee], state: BodyState, scratch: int) -> 
     threads = {thread.tid: thread for thread in state.threads}
     for tracee in tracees:
         thread = threads[tracee.tid]
-        assume_rights(tracee, thread.rights, scratch)
+        set_thread_credentials(tracee, thread.rights, scratch)
         tracee.call(Call.PRCTL, _PR_SET_PDEATHSIG, thread.death_signal)
         tracee.call(Call.PERSONALITY, thread.personality)
     with contextlib.suppress(InjectedCallFailed):

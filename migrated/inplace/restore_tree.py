@@ -14,17 +14,17 @@ from collections import Counter
 from collections.abc import Mapping
 from functools import partial
 
-from migrated.core.errors import ProcessGone, RefillFailed
+from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
 from migrated.deputy.channel import DeputyChannel
-from migrated.deputy.create import Hollow
-from migrated.deputy.remote_calls import order
-from migrated.deputy.stops import Stop, follow_stop
+from migrated.deputy.create import Deputy
+from migrated.deputy.remote_calls import run_in_deputy
+from migrated.deputy.stops import BodyStop, match_stop_state
 from migrated.inplace.address_space_diff import sharing_reasons
-from migrated.inplace.restore_process import Refill
-from migrated.inplace.sessions import changed_places, parent_reasons, place_reasons, take_place
+from migrated.inplace.restore_process import InPlaceRestore
+from migrated.inplace.sessions import changed_groups, join_group_or_session, parent_reasons, session_reasons
 from migrated.probe.maps import read_stat
 from migrated.probe.status import state_of
-from migrated.ptrace.process_state import Kin
+from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
 from omprotocol.timeouts import scaled
 
@@ -32,16 +32,16 @@ _EXIT_TIMEOUT_S = scaled(10.0)
 _POLL_S = 0.001
 
 
-class FamilyRefill:
+class TreeRestore:
     """One restore in place of a process tree, made of one InPlaceRestore per PID, the root first."""
 
     def __init__(
         self,
-        refills: dict[int, Refill],
-        ended: Mapping[int, tuple[Hollow, int]],
-        kin: Mapping[int, Kin],
+        refills: dict[int, InPlaceRestore],
+        ended: Mapping[int, tuple[Deputy, int]],
+        kin: Mapping[int, ProcessRelations],
         ancestors: Mapping[int, int],
-        stops: Mapping[int, Stop],
+        stops: Mapping[int, BodyStop],
     ) -> None:
         """Collect the inputs, all keyed by PID.
 
@@ -66,10 +66,10 @@ class FamilyRefill:
         for pid, process in self._restores.items():
             prefix = "" if pid == self._root else f"child process {pid}: "
             reasons += [prefix + reason for reason in process.plan()]
-        self._regrouped = changed_places(self._kin, [*self._restores, *self._ending()])
+        self._regrouped = changed_groups(self._kin, [*self._restores, *self._ending()])
         reasons += parent_reasons(self._kin, self._restores, self._ended)
-        reasons += [reason for pid in self._regrouped for reason in place_reasons(pid, self._kin[pid])]
-        makes = Counter(entry for process in self._restores.values() for entry in process.makes())
+        reasons += [reason for pid in self._regrouped for reason in session_reasons(pid, self._kin[pid])]
+        makes = Counter(entry for process in self._restores.values() for entry in process.new_event_fds())
         if any(count > 1 for count in makes.values()):
             reasons.append("some of them may share a descriptor for events that was made while away")
         return reasons + sharing_reasons([process.layouts() for process in self._restores.values()])
@@ -96,7 +96,7 @@ class FamilyRefill:
     def write_pages(self, pid: int, address: int, data: bytes) -> None:
         """Write pages of the body into the process `pid`. Raises InPlaceRestoreFailed."""
         if pid not in self._restores:
-            raise RefillFailed(self._root, f"process {pid} is none of its family")
+            raise InPlaceRestoreFailed(self._root, f"process {pid} is none of its family")
         self._restores[pid].write_pages(address, data)
 
     def put(self, fd: int, holders: Mapping[int, list[int]]) -> None:
@@ -125,9 +125,9 @@ class FamilyRefill:
         held = self.held
         try:
             for pid, process in self._restores.items():
-                follow_stop(process.threads, held.get(self._kin[pid].parent), self._stops[pid])
+                match_stop_state(process.threads, held.get(self._kin[pid].parent), self._stops[pid])
         except OSError as error:
-            raise RefillFailed(self._root, str(error)) from error
+            raise InPlaceRestoreFailed(self._root, str(error)) from error
         for process in self._restores.values():
             process.take_locks()
         # No process may run while a step can still fail, because the bodies resume after a failure.
@@ -135,7 +135,7 @@ class FamilyRefill:
             with contextlib.suppress(ProcessGone):  # it was killed; too late to abort the others
                 process.end_deputy()
         for process in self._restores.values():
-            process.let_go()
+            process.detach()
 
     def _join_groups(self) -> None:
         """Move each process into its body's process group and session.
@@ -145,11 +145,11 @@ class FamilyRefill:
         for pid in self._regrouped:
             try:
                 if pid in self._restores:
-                    take_place(self._restores[pid].held, self._kin[pid])
+                    join_group_or_session(self._restores[pid].held, self._kin[pid])
                 else:
-                    order(pid, self._ended[pid][0], partial(take_place, body=self._kin[pid]))
+                    run_in_deputy(pid, self._ended[pid][0], partial(join_group_or_session, body=self._kin[pid]))
             except OSError as error:
-                raise RefillFailed(pid, str(error)) from error
+                raise InPlaceRestoreFailed(pid, str(error)) from error
 
     def abort(self) -> None:
         """Turn every process back into a deputy."""
@@ -157,7 +157,7 @@ class FamilyRefill:
             process.abort()
 
 
-def _end(pid: int, deputy: Hollow, status: int) -> None:
+def _end(pid: int, deputy: Deputy, status: int) -> None:
     """Make a deputy exit with the wait status of its body, and wait until it is a zombie or gone."""
     with contextlib.suppress(ProcessGone, ProcessLookupError):
         if read_stat(pid)[0] in "ZX":
@@ -174,5 +174,5 @@ def _end(pid: int, deputy: Hollow, status: int) -> None:
         deadline = time.monotonic() + _EXIT_TIMEOUT_S
         while read_stat(pid)[0] not in "ZX":
             if time.monotonic() > deadline:
-                raise RefillFailed(pid, "it does not end")
+                raise InPlaceRestoreFailed(pid, "it does not end")
             time.sleep(_POLL_S)

@@ -14,19 +14,19 @@ from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.status import EXIT_SIGNAL, is_stop_told
-from migrated.ptrace.process_state import Kin
+from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
 
 _PARENT, _TERMINAL = 1, 4
 
 
-def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
+def read_relations(pids: Iterable[int]) -> dict[int, ProcessRelations]:
     """Read parent, group and session of local frozen or zombie processes, keyed by the PID that each sees."""
     found = {}
     for pid in pids:
         with contextlib.suppress(ProcessGone):  # it was killed, which the snapshot will notice
             stat, status = read_stat(pid), read_status(pid)
-            found[own_id(status, "NSpid")] = Kin(
+            found[own_id(status, "NSpid")] = ProcessRelations(
                 parent=own_id(read_status(int(stat[_PARENT])), "NSpid"),
                 group=own_id(status, "NSpgid"),
                 session=own_id(status, "NSsid"),
@@ -37,7 +37,7 @@ def read_kin(pids: Iterable[int]) -> dict[int, Kin]:
     return found
 
 
-def changed_places(kin: Mapping[int, Kin], pids: Iterable[int]) -> list[int]:
+def changed_groups(kin: Mapping[int, ProcessRelations], pids: Iterable[int]) -> list[int]:
     """Return the deputies in `pids` whose bodies are in another group or session, group leaders first.
 
     The root counts only if the tree itself created its group or session, since its parent at home may have moved it.
@@ -52,7 +52,7 @@ def changed_places(kin: Mapping[int, Kin], pids: Iterable[int]) -> list[int]:
     return sorted(changed, key=lambda pid: kin[pid].group != pid)
 
 
-def place_reasons(pid: int, body: Kin) -> list[str]:
+def session_reasons(pid: int, body: ProcessRelations) -> list[str]:
     """Return the reasons why the deputy `pid` cannot join its body's session; empty if it can.
 
     Raises ProcessLookupError.
@@ -62,7 +62,7 @@ def place_reasons(pid: int, body: Kin) -> list[str]:
     return [f"process {pid} is in a session that was begun while away"]
 
 
-def parent_reasons(kin: Mapping[int, Kin], pids: Iterable[int], ending: Container[int]) -> list[str]:
+def parent_reasons(kin: Mapping[int, ProcessRelations], pids: Iterable[int], ending: Container[int]) -> list[str]:
     """Return a reason for each deputy in `pids` whose parent differs from its body's.
 
     A deputy whose parent is in `ending` is exempt: it is reparented when that parent exits. Raises ProcessGone.
@@ -75,7 +75,7 @@ def parent_reasons(kin: Mapping[int, Kin], pids: Iterable[int], ending: Containe
     ]
 
 
-def take_place(deputy: Tracee, body: Kin) -> None:
+def join_group_or_session(deputy: Tracee, body: ProcessRelations) -> None:
     """Move a prepared deputy into the session or process group of its body. Raises OSError, ProcessGone."""
     if body.session != os.getsid(deputy.tid):
         deputy.call(Call.SETSID)

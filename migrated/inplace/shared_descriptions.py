@@ -15,9 +15,9 @@ from migrated.core.file_locks import FLOCK
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
-from migrated.inplace.fork_deputy import WITH_STATE
+from migrated.inplace.fork_deputy import UNINHERITED_KINDS
 from migrated.probe.fds import Descriptor
-from migrated.ptrace.fd_state import first_of
+from migrated.ptrace.fd_state import first_with_same_file
 from migrated.ptrace.process_state import BodyState
 
 Holder = tuple[int, int]
@@ -34,7 +34,7 @@ def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict
     for state in states:
         own = {}
         for file in state.files:
-            if file.kind in WITH_STATE and file.shared is not None:
+            if file.kind in UNINHERITED_KINDS and file.shared is not None:
                 first = firsts.setdefault(file.shared, (state.pid, file.fd))
                 if first[0] != state.pid and (state.pid in newborns or file.kind in SEEKABLE_KINDS):
                     own[state.pid, file.fd] = first
@@ -43,7 +43,7 @@ def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict
     return found
 
 
-def mark_parted(states: Sequence[BodyState], present: Mapping[int, Sequence[Descriptor]]) -> None:
+def mark_unshared(states: Sequence[BodyState], present: Mapping[int, Sequence[Descriptor]]) -> None:
     """Set `is_parted` on descriptors that share a description with an earlier one at home, but not on the host.
 
     That happens when a body reopens the same file at the same number. `present`: the descriptors at home, by PID.
@@ -53,8 +53,8 @@ def mark_parted(states: Sequence[BodyState], present: Mapping[int, Sequence[Desc
     for state in states:
         links = {entry.fd: entry.target for entry in present[state.pid]}
         for file in state.files:
-            if file.kind in WITH_STATE and links.get(file.fd) == file.link:
-                at_home = first_of((state.pid, file.fd), firsts.setdefault(file.link, []))
+            if file.kind in UNINHERITED_KINDS and links.get(file.fd) == file.link:
+                at_home = first_with_same_file((state.pid, file.fd), firsts.setdefault(file.link, []))
                 away = file.shared or (state.pid, file.twin)
                 file.is_parted = on_host.setdefault(at_home, away) != away
 

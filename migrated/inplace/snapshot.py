@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from migrated.core.errors import CaptureFailed, ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy.pending_signals import STOPS
-from migrated.images.codec import signal_number
+from migrated.images.processes import signal_number
 from migrated.inplace.confinement import read_confinement
 from migrated.inplace.replace_exe import read_program
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
@@ -27,15 +27,15 @@ from migrated.probe.pagemap import own_pages
 from migrated.probe.paths import read_own_links
 from migrated.probe.status import read_comm
 from migrated.probe.timed_waits import Wait
-from migrated.ptrace.capabilities import read_rights
+from migrated.ptrace.capabilities import read_thread_credentials
 from migrated.ptrace.fd_state import read_limits, read_open_files
 from migrated.ptrace.guard_regions import read_guards
-from migrated.ptrace.madvise import MemoryWishes, read_wishes
+from migrated.ptrace.madvise import MemorySettings, read_memory_settings
 from migrated.ptrace.posix_timers import capture_timers
 from migrated.ptrace.process_state import BodyState, ThreadState, Timer, decode_state, encode_state
-from migrated.ptrace.resume_syscall import take_up_call
+from migrated.ptrace.resume_syscall import resume_interrupted_call
 from migrated.ptrace.scratch import scratch_in
-from migrated.ptrace.seize import Freezing, release_all, seize_family
+from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.vdso import leave_vdso, read_vdso, without_proxy
 from omprotocol.errors import MosixError
@@ -51,7 +51,7 @@ _WALL = 0x40000000
 class BodySnapshot:
     """One stopped body. `state` is complete after construction; the caller must call `release`."""
 
-    def __init__(self, pid: int, freezer: Freezing | None = None, held: list[Tracee] | None = None) -> None:
+    def __init__(self, pid: int, freezer: Freezable | None = None, held: list[Tracee] | None = None) -> None:
         """Stop and read the process `pid` (in the caller's PID namespace). Blocks for a few milliseconds.
 
         With `freezer` the body must be frozen, and is thawed once it is seized. `held`: its threads, if they are
@@ -73,7 +73,7 @@ class BodySnapshot:
             raise CaptureFailed(pid, str(error)) from error
 
     @classmethod
-    def of_family(cls, pids: Sequence[int], freezer: Freezing) -> dict[int, BodySnapshot]:
+    def of_tree(cls, pids: Sequence[int], freezer: Freezable) -> dict[int, BodySnapshot]:
         """Take consistent snapshots of a frozen process tree (root first), by PID. Raises as the constructor does."""
         held = _seized(pids, freezer)
         taken: dict[int, BodySnapshot] = {}
@@ -121,7 +121,7 @@ class BodySnapshot:
         for tracee in tracees:
             with contextlib.suppress(OSError, MosixError):
                 try:
-                    take_up_call(tracee, self.waits)
+                    resume_interrupted_call(tracee, self.waits)
                 finally:
                     tracee.put_back()
         release_all(tracees)
@@ -172,7 +172,7 @@ class BodySnapshot:
             ceilings={number: hard for number, (_, hard) in read_limits(os.getpid()).items()},
             filters=filters,
             # Its own seccomp filter might kill it for these calls, and rules out a restore in place anyway.
-            wishes=read_wishes(main) if filters <= FILTERS_OF_A_JAIL else MemoryWishes(),
+            wishes=read_memory_settings(main) if filters <= FILTERS_OF_A_JAIL else MemorySettings(),
         )
 
     def _still_pending(self, pending: list[bytes]) -> list[bytes]:
@@ -222,7 +222,7 @@ class BodySnapshot:
             robust_list=(head, size),
             clear_tid=clear_tid,
             pending=pending,
-            rights=read_rights(tracee),
+            rights=read_thread_credentials(tracee),
             death_signal=_prctl_int(tracee, _PR_GET_PDEATHSIG, scratch),
             personality=tracee.call(Call.PERSONALITY, _PERSONALITY_QUERY),
             nice=os.getpriority(os.PRIO_PROCESS, tracee.tid),
@@ -239,9 +239,9 @@ def _prctl_int(tracee: Tracee, option: int, scratch: int) -> int:
     return int(struct.unpack("i", tracee.read(scratch, 4))[0])
 
 
-def _seized(pids: Sequence[int], freezer: Freezing | None) -> dict[int, list[Tracee]]:
+def _seized(pids: Sequence[int], freezer: Freezable | None) -> dict[int, list[Tracee]]:
     try:
-        return seize_family(pids, freezer)
+        return seize_tree(pids, freezer)
     except (OSError, TimeoutError) as error:
         if freezer is not None:
             freezer.thaw()

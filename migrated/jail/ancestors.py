@@ -36,7 +36,7 @@ _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
 _IGNORED_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGHUP)
 
 
-class Chain:
+class AncestorChain:
     """The state that each placeholder ancestor inherits and passes down to the subreaper."""
 
     def __init__(self, spec: JailSpec, sock: socket.socket, tty_fd: int | None, memory_group: int | None) -> None:
@@ -47,15 +47,15 @@ class Chain:
         # Of a terminal created in the jail; the subreaper sends it to the supervisor.
         self.tty_master: int | None = None
         self.is_init = False
-        self.heir: socket.socket | None = None  # the socket on which the subreaper hands its state to init
+        self.init_socket: socket.socket | None = None  # the socket on which the subreaper hands its state to init
         # That state and its descriptors, once init has taken over.
-        self.legacy: tuple[dict[str, Any], list[int]] | None = None
+        self.handover: tuple[dict[str, Any], list[int]] | None = None
 
-    def leave(self) -> None:
+    def close_subreaper_fds(self) -> None:
         """Close the descriptors that only the subreaper may hold.  Called in the other ancestors."""
         self.sock.close()
-        if self.heir is not None:
-            self.heir.close()
+        if self.init_socket is not None:
+            self.init_socket.close()
         if self.tty_master is not None:
             os.close(self.tty_master)
             self.tty_master = None
@@ -92,7 +92,9 @@ def fork_init() -> int:
     return init
 
 
-def run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[Chain], None]) -> None:
+def run_init(
+    chain: AncestorChain, fuse_fd: int | None, runtime_dir: str | None, shepherd: Callable[[AncestorChain], None]
+) -> None:
     """Run PID 1: build the jail, fork the ancestors and call `shepherd`, the subreaper's main function.
 
     Never returns.  Errors during setup are sent to the supervisor as the event "failed".
@@ -105,7 +107,9 @@ def run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, shepher
         os._exit(1)
 
 
-def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, subreaper: Callable[[Chain], None]) -> None:
+def _run_init(
+    chain: AncestorChain, fuse_fd: int | None, runtime_dir: str | None, subreaper: Callable[[AncestorChain], None]
+) -> None:
     spec = chain.spec
     os.chdir("/")
     os.umask(0o022)
@@ -133,19 +137,19 @@ def _run_init(chain: Chain, fuse_fd: int | None, runtime_dir: str | None, subrea
             _take_terminal(chain)
         subreaper(chain)
         return
-    handover_socket, chain.heir = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    handover_socket, chain.init_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     child = _fork_leader_or_subreaper(chain, subreaper)
-    chain.leave()
+    chain.close_subreaper_fds()
     legacy = _reap_until_handover(child, handover_socket)
     if legacy is not None:
         chain.sock = socket.socket(fileno=legacy[1].pop(0))
         chain.tty_fd = legacy[1].pop(0) if legacy[0]["tty"] else None
-        chain.legacy = legacy
+        chain.handover = legacy
         subreaper(chain)
     os._exit(0)
 
 
-def _fork_leader_or_subreaper(chain: Chain, subreaper: Callable[[Chain], None]) -> int:
+def _fork_leader_or_subreaper(chain: AncestorChain, subreaper: Callable[[AncestorChain], None]) -> int:
     spec = chain.spec
     leads = spec.sid not in (0, 1, spec.pid)
     first = spec.sid if leads else spec.ppid
@@ -162,7 +166,7 @@ def _fork_leader_or_subreaper(chain: Chain, subreaper: Callable[[Chain], None]) 
             own = fork_as(spec.ppid)
             if own == 0:
                 _run_subreaper(chain, subreaper)
-            chain.leave()
+            chain.close_subreaper_fds()
             reap_until(own)
             while True:  # keep the session alive if only the guest's parent has died
                 signal.pause()
@@ -172,7 +176,7 @@ def _fork_leader_or_subreaper(chain: Chain, subreaper: Callable[[Chain], None]) 
         os._exit(1)
 
 
-def _run_subreaper(chain: Chain, subreaper: Callable[[Chain], None]) -> None:
+def _run_subreaper(chain: AncestorChain, subreaper: Callable[[AncestorChain], None]) -> None:
     spec = chain.spec
     try:
         if spec.sid == spec.pid or (spec.pgid == spec.ppid != spec.sid):
@@ -184,13 +188,13 @@ def _run_subreaper(chain: Chain, subreaper: Callable[[Chain], None]) -> None:
         os._exit(1)
 
 
-def start_session(chain: Chain) -> None:
+def start_session(chain: AncestorChain) -> None:
     """Make the caller, whose PID is the guest's SID, the session leader.  Used when the guest needs a launcher."""
     os.setsid()
     _take_terminal(chain)
 
 
-def hold_group(pgid: int) -> int:
+def fork_group_leader(pgid: int) -> int:
     """Fork a process that leads group `pgid` in the caller's session until it is killed.  Returns its PID."""
     holder = fork_as(pgid)
     if holder == 0:
@@ -232,7 +236,7 @@ def _reap_until_handover(child: int, handover_socket: socket.socket) -> tuple[di
                 return None
 
 
-def _take_terminal(chain: Chain) -> None:
+def _take_terminal(chain: AncestorChain) -> None:
     if chain.spec.ctty and chain.tty_fd is not None:
         fcntl.ioctl(chain.tty_fd, termios.TIOCSCTTY, 1)
 

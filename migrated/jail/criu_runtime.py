@@ -14,7 +14,7 @@ import subprocess
 from pathlib import Path
 
 from migrated.criu.kdat import KDAT_PATH, ensure_kdat
-from migrated.criu.locate import CriuPlace
+from migrated.criu.locate import CriuInstallation
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -23,7 +23,7 @@ _IN_JAIL = f"{JAIL_DIR}/criu"
 _LOADER = "/lib64/ld-linux-x86-64.so.2"  # x86-64 only, like the deputy
 
 
-def gather(place: CriuPlace, run_dir: str) -> str:
+def prepare_runtime(place: CriuInstallation, run_dir: str) -> str:
     """Return a directory below `run_dir` with CRIU's bin/, lib/ and criu.kdat, creating it if necessary.
 
     Raises MosixError("no-criu") if a library is missing.
@@ -50,10 +50,10 @@ def gather(place: CriuPlace, run_dir: str) -> str:
     return str(target)
 
 
-def inside(place: CriuPlace) -> CriuPlace:
+def criu_in_jail(place: CriuInstallation) -> CriuInstallation:
     """Return the paths by which processes in the jail run this CRIU.  Its libcriu must already be loaded."""
     loader = (f"{_IN_JAIL}/lib/{Path(_LOADER).name}", "--library-path", f"{_IN_JAIL}/lib")
-    return CriuPlace(f"{_IN_JAIL}/bin/criu", place.library, place.version, loader, f"{_IN_JAIL}/plugins")
+    return CriuInstallation(f"{_IN_JAIL}/bin/criu", place.library, place.version, loader, f"{_IN_JAIL}/plugins")
 
 
 def _refresh_kdat(target: Path) -> None:

@@ -68,7 +68,7 @@ class _GuestFile(msgspec.Struct):
     version: int = GUEST_FILE_VERSION
 
 
-def members_told(told: dict[str, Any]) -> dict[int, int]:
+def reported_descendants(told: dict[str, Any]) -> dict[int, int]:
     """Return the descendants in a shim's report as PID -> start time.  JSON has turned the PIDs into strings."""
     return {int(pid): int(start_ticks) for pid, start_ticks in told["members"].items()}
 

@@ -22,12 +22,12 @@ import msgspec
 
 from migrated.criu import libcriu
 from migrated.criu.kdat import ensure_kdat
-from migrated.criu.locate import CriuPlace, find_criu
-from migrated.jail.ancestors import Chain, fork_init, run_init
-from migrated.jail.criu_runtime import gather, inside
+from migrated.criu.locate import CriuInstallation, find_criu
+from migrated.jail.ancestors import AncestorChain, fork_init, run_init
+from migrated.jail.criu_runtime import criu_in_jail, prepare_runtime
 from migrated.jail.rootfs import IMAGES_DIR, WORK_DIR
 from migrated.jail.spec import JailSpec
-from migrated.jail.subreaper import Shepherd
+from migrated.jail.subreaper import Subreaper
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.cgroup_limits import GuestLimits
 from migrated.linux.guest_cgroup import GuestCgroup
@@ -97,7 +97,7 @@ class Jail:
         fuse_fd: int | None = None,
         tty_slave_fd: int | None = None,
         keep_fds: Sequence[int] = (),
-        place: CriuPlace | None = None,
+        place: CriuInstallation | None = None,
     ) -> Jail:
         """Fork the jail.  Later failures arrive as the event "failed".
 
@@ -117,7 +117,7 @@ class Jail:
         else:
             run_dir = str(Paths.from_environment().run_dir)
             os.makedirs(run_dir, 0o755, exist_ok=True)
-            runtime_dir = gather(place, run_dir)
+            runtime_dir = prepare_runtime(place, run_dir)
         libcriu.load(place.library)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         init_pid = fork_init()
@@ -128,7 +128,7 @@ class Jail:
                 keep.update(fd for fd in (fuse_fd, tty_slave_fd) if fd is not None)
                 _redirect_stdio(spec.work_dir, keep)
                 limits.join()
-                chain = Chain(spec, theirs, tty_slave_fd, limits.open_memory_group())
+                chain = AncestorChain(spec, theirs, tty_slave_fd, limits.open_memory_group())
                 run_init(chain, fuse_fd, runtime_dir, _subreaper_main(place))
             finally:
                 os._exit(1)
@@ -208,7 +208,7 @@ class Jail:
                 self.tty_master_fd = fds.pop()
             case "gate":
                 try:
-                    self._limits.enforce(self.family())
+                    self._limits.enforce(self.pids())
                 except (MosixError, OSError) as error:
                     message = {"ev": "restore-failed", "message": str(error), "log": []}
         return message, fds
@@ -283,7 +283,7 @@ class Jail:
             raise MosixError("no-freezer", text, EXIT_FAILED)
         return self._cgroup
 
-    def family(self) -> list[int]:
+    def pids(self) -> list[int]:
         """Return the host PIDs of the guest and its descendants.  Valid from the post-restore barrier on."""
         return self._freezer().members() if self._cgroup is not None else []
 
@@ -335,13 +335,13 @@ def _cgroup_of(spec: JailSpec, parent: str | None) -> GuestCgroup | None:
         return None
 
 
-def _subreaper_main(place: CriuPlace) -> Any:
-    def run(chain: Chain) -> None:
+def _subreaper_main(place: CriuInstallation) -> Any:
+    def run(chain: AncestorChain) -> None:
         spec = chain.spec
         if spec.root == "local":
-            Shepherd(chain, place, spec.images_dir, spec.work_dir).run()
+            Subreaper(chain, place, spec.images_dir, spec.work_dir).run()
         else:
-            Shepherd(chain, inside(place), IMAGES_DIR, WORK_DIR).run()
+            Subreaper(chain, criu_in_jail(place), IMAGES_DIR, WORK_DIR).run()
 
     return run
 

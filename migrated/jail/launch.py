@@ -18,17 +18,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from migrated.criu.locate import CriuPlace
+from migrated.criu.locate import CriuInstallation
 from migrated.criu.restore import RestoreRequest, start_restore
-from migrated.images.codec import tasks
+from migrated.images.processes import tasks
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
-from migrated.images.zombie_status import call_instead
-from migrated.jail.ancestors import Chain, hold_group, start_session
+from migrated.images.zombie_status import mark_high_statuses
+from migrated.jail.ancestors import AncestorChain, fork_group_leader, start_session
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.fork_with_pid import fork_as, fork_clear_of, keep_clear_of
 from migrated.linux.ipv6 import WITHOUT_IPV6
 from migrated.linux.procfs import read_stat_line
-from migrated.linux.seccomp_notify import filter_program, start_heard
+from migrated.linux.seccomp_notify import filter_program, start_intercepted
 from omprotocol.timeouts import scaled
 
 _ADOPTION_LIMIT_S = scaled(20.0)
@@ -39,7 +39,7 @@ class Launch:
 
     def __init__(self, control: socket.socket, worker_pid: int, images_fd: int, holder_pid: int) -> None:
         self.control = control
-        self.leash: int | None = None  # closing this makes the launcher exit
+        self.launcher_pipe: int | None = None  # closing this makes the launcher exit
         self._worker_pid = worker_pid
         self._images_fd = images_fd
         self._holder_pid = holder_pid
@@ -52,10 +52,10 @@ class Launch:
 
     def hand_over(self, guest_pid: int) -> None:
         """Make the launcher, if any, exit, and wait until the guest is a child of PID 1.  Called at the barrier."""
-        if self.leash is None:
+        if self.launcher_pipe is None:
             return
-        os.close(self.leash)
-        self.leash = None
+        os.close(self.launcher_pipe)
+        self.launcher_pipe = None
         end_s = time.monotonic() + _ADOPTION_LIMIT_S
         while _parent_of(guest_pid) != 1:
             if time.monotonic() > end_s:
@@ -73,8 +73,8 @@ class Launch:
     def close(self) -> None:
         """Release the descriptors and helper processes of a finished restore."""
         self.control.close()
-        if self.leash is not None:
-            os.close(self.leash)
+        if self.launcher_pipe is not None:
+            os.close(self.launcher_pipe)
         if self._images_fd >= 0:
             os.close(self._images_fd)
         if self._holder_pid:
@@ -82,8 +82,8 @@ class Launch:
 
 
 def launch(
-    chain: Chain,
-    place: CriuPlace,
+    chain: AncestorChain,
+    place: CriuInstallation,
     images_dir: str,
     keys: list[str],
     fds: list[int],
@@ -117,7 +117,7 @@ def launch(
     heard = heard and not os.path.exists(os.path.join(images_dir, GUESTS_FILTERS))
     started_by = partial(_start, chain)
     if heard:
-        calling = call_instead(images_dir)
+        calling = mark_high_statuses(images_dir)
         members = [task.pid for task in tasks(images_dir) if task.pid not in calling]
         future_pids = range(spec.children_from, spec.children_until)
         future_pids = range(
@@ -128,12 +128,12 @@ def launch(
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if chain.needs_launcher:
         started = Launch(ours, 0, -1, 0)
-        started.leash = _start_launcher(chain, request, place, theirs, taken, joins, started_by)
+        started.launcher_pipe = _start_launcher(chain, request, place, theirs, taken, joins, started_by)
         theirs.close()
         return started
     holder = 0
     if joins and spec.pgid not in (1, spec.ppid, spec.sid):
-        holder = hold_group(spec.pgid)
+        holder = fork_group_leader(spec.pgid)
     clear = partial(keep_clear_of, taken, spec.children_from)
     running = start_restore(request, place, theirs, clear, started_by)
     theirs.close()
@@ -141,9 +141,9 @@ def launch(
 
 
 def _start_launcher(
-    chain: Chain,
+    chain: AncestorChain,
     request: RestoreRequest,
-    place: CriuPlace,
+    place: CriuInstallation,
     control: socket.socket,
     taken: set[int],
     joins: bool,
@@ -161,7 +161,7 @@ def _start_launcher(
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)
         start_session(chain)
-        holder = hold_group(spec.pgid) if joins and spec.pgid != spec.sid else 0
+        holder = fork_group_leader(spec.pgid) if joins and spec.pgid != spec.sid else 0
         if fork_clear_of(taken, spec.children_from)() == 0:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             start_restore(request, place, control, partial(keep_clear_of, taken, spec.children_from), started_by)
@@ -176,7 +176,7 @@ def _start_launcher(
         os._exit(1)
 
 
-def _start(chain: Chain, start: Callable[[], int]) -> int:
+def _start(chain: AncestorChain, start: Callable[[], int]) -> int:
     """Start CRIU and set what the guest is to inherit from it.
 
     There is no race: CRIU is idle until the process that drives it, which is forked later, sends a request.
@@ -191,13 +191,13 @@ def _start(chain: Chain, start: Callable[[], int]) -> int:
     return worker
 
 
-def _start_intercepted(chain: Chain, program: bytes, start: Callable[[], int]) -> int:
+def _start_intercepted(chain: AncestorChain, program: bytes, start: Callable[[], int]) -> int:
     """Like `_start`, under a seccomp filter that passes system calls of CRIU's descendants to the supervisor."""
 
     def send_listener(listener: int) -> None:
         seqpacket.send(chain.sock, {"ev": "listener"}, [listener])
 
-    return start_heard(partial(_start, chain, start), program, send_listener)
+    return start_intercepted(partial(_start, chain, start), program, send_listener)
 
 
 def _wait_for_eof(fd: int) -> None:

@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterable
 
 
-def give_pipes(pids: Iterable[int], uid: int, gid: int) -> None:
+def chown_pipes(pids: Iterable[int], uid: int, gid: int) -> None:
     """Change the owner of every root-owned pipe of these processes to `uid` and `gid`.  Needs root."""
     for pid in pids:
         with contextlib.suppress(OSError):  # the process has exited

@@ -19,20 +19,20 @@ from typing import Any
 
 from migrated.criu.dump import DumpRequest, RunningDump, start_dump
 from migrated.criu.error import CriuError, log_tail, plain_reason
-from migrated.criu.locate import CriuPlace
+from migrated.criu.locate import CriuInstallation
 from migrated.criu.restore import GO, LOG_FILE, REFUSE
-from migrated.images import codec
+from migrated.images import processes
 from migrated.images.eventfd import make_semaphores
 from migrated.images.external_tty import forget_terminal_session
-from migrated.images.ghost_files import shelter_ghosts
-from migrated.images.pending_sigcont import take_continues
+from migrated.images.ghost_files import relocate_ghosts
+from migrated.images.pending_sigcont import take_pending_sigcont
 from migrated.images.pty import make_masters
 from migrated.jail import rootfs
-from migrated.jail.ancestors import Chain
+from migrated.jail.ancestors import AncestorChain
 from migrated.jail.devpts import external_key, open_masters
 from migrated.jail.launch import Launch, launch
 from migrated.jail.parent_cmdline import show_names
-from migrated.jail.pipe_owners import give_pipes
+from migrated.jail.pipe_owners import chown_pipes
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.fork_with_pid import fork_clear_of
 from migrated.linux.poll import readable
@@ -51,10 +51,10 @@ _OUTSIDE, _RESTORING, _BARRIER, _RELEASED, _RUNNING, _DEAD = (
 _FAULTS = {signal.SIGKILL, signal.SIGSTOP, signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP}
 
 
-class Shepherd:
+class Subreaper:
     """The subreaper's state and main loop.  Runs in the process whose PID is the guest's PPID."""
 
-    def __init__(self, chain: Chain, place: CriuPlace, images_dir: str, work_dir: str) -> None:
+    def __init__(self, chain: AncestorChain, place: CriuInstallation, images_dir: str, work_dir: str) -> None:
         self.chain = chain
         self.spec = chain.spec
         self.place = place
@@ -71,8 +71,8 @@ class Shepherd:
         self._helpers: set[int] = set()
         self._refused = False
         self._turn = 0
-        if chain.legacy is not None:
-            handed_over, fds = chain.legacy
+        if chain.handover is not None:
+            handed_over, fds = chain.handover
             self.state = _RUNNING
             self._tracked = dict(zip(handed_over["tracked"], fds, strict=True))
             self._helpers, self._taken, self._turn = (
@@ -90,7 +90,7 @@ class Shepherd:
             if signo == signal.SIGCHLD or signal.getsignal(signo) == signal.SIG_DFL:
                 signal.signal(signo, lambda *_: None)
         signal.set_wakeup_fd(writer)
-        if self.chain.legacy is None:
+        if self.chain.handover is None:
             show_names(self.spec.parents_names, self.work_dir)
             self._send_ready()
         else:
@@ -162,8 +162,8 @@ class Shepherd:
             case "foreground" if self.chain.tty_fd is not None:
                 group = self.spec.pgid if message["value"] else self.spec.sid
                 os.tcsetpgrp(self.chain.tty_fd, group)
-            case "leave" if self.chain.heir is not None and self.state == _RUNNING and self._dump is None:
-                self._hand_over_to_init(self.chain.heir)
+            case "leave" if self.chain.init_socket is not None and self.state == _RUNNING and self._dump is None:
+                self._hand_over_to_init(self.chain.init_socket)
             case "kill":
                 os.kill(self.spec.pid, signal.SIGKILL)
             case other:
@@ -197,11 +197,11 @@ class Shepherd:
         self._track = dict(message.get("track", {}))
         self._attributes = {int(tid): Attributes(**one) for tid, one in message.get("attributes", {}).items()}
         forget_terminal_session(self.images_dir)
-        shelter_ghosts(self.images_dir, self.spec.uid)
-        for pid, info in take_continues(self.images_dir).items():
+        relocate_ghosts(self.images_dir, self.spec.uid)
+        for pid, info in take_pending_sigcont(self.images_dir).items():
             self._held_signals.append({"op": "queue", "pid": pid, "siginfo": base64.b64encode(info)})
         spec = self.spec
-        self._taken = codec.taken_ids(self.images_dir) | {spec.pid, spec.ppid, spec.pgid, spec.sid}
+        self._taken = processes.taken_ids(self.images_dir) | {spec.pid, spec.ppid, spec.pgid, spec.sid}
         self._taken.add(os.getpid())
         self.state = _RESTORING
         self._launch = launch(
@@ -223,7 +223,7 @@ class Shepherd:
             running.hand_over(self.spec.pid)
             self._send_event("made")  # sent early: the next step takes the kernel about 10 ms
             self._move_into_freezer()
-            give_pipes([self.spec.pid, *self._descendants()], self.spec.uid, self.spec.gid)
+            chown_pipes([self.spec.pid, *self._descendants()], self.spec.uid, self.spec.gid)
             self._track_offsets()
             self.state = _BARRIER
             self._send_event("gate", pid=self.spec.pid)
@@ -296,12 +296,12 @@ class Shepherd:
                 os.kill(-group if group > 1 else pid, int(message["signo"]))
                 return
             siginfo = base64.b64decode(message["siginfo"])
-            signo = codec.signal_number(siginfo)
+            signo = processes.signal_number(siginfo)
             try:
                 syscalls.queue_signal(pid, signo, siginfo)
             except PermissionError:
                 # A siginfo from the kernel or from kill(2) cannot be forged, but the sender's uid can be kept.
-                _kill_as(codec.sender_uid(siginfo), pid, signo)
+                _kill_as(processes.sender_uid(siginfo), pid, signo)
         except ProcessLookupError:
             pass  # its exit has been or will be reported
 
@@ -346,7 +346,7 @@ class Shepherd:
         directory = self._freezer_dir()
         if directory is None:
             return
-        for task in codec.tasks(self.images_dir):
+        for task in processes.tasks(self.images_dir):
             with open(os.path.join(directory, "cgroup.procs"), "w", encoding="ascii") as file:
                 file.write(str(task.pid))
 

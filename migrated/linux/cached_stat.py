@@ -33,7 +33,7 @@ class FileStatus(NamedTuple):
     st_mtime_ns: int
 
 
-def quiet_stat(path: str) -> FileStatus:
+def stat_cached(path: str) -> FileStatus:
     """Cached status of a file, such as the target of a link in /proc/PID.  Waits for no server.  Raises OSError."""
     buffer = ctypes.create_string_buffer(_STATX.size)
     if libc.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, _BASIC_STATS, buffer):

@@ -41,7 +41,7 @@ def keep_clear_of(taken: set[int], wanted: int = 0) -> None:
     _set_next(start if is_free else free_run(taken, limit))
 
 
-def unused_here() -> range:
+def unused_pid_range() -> range:
     """A range of PIDs that this namespace neither uses nor will use soon, for children forked on the host.
 
     A signal sent to such a child after it has ended then reaches no other process.  The start is random, so that two

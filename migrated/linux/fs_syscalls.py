@@ -64,7 +64,7 @@ _BTRFS_FS_INFO: Final = 0x8400941F  # linux/btrfs.h
 _BTRFS_INFO: Final = struct.Struct("=16x16s992x")
 _TIMESPECS: Final = struct.Struct("=qqqq")
 MODIFY, ATTRIB, MOVED, CREATE, DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
-WISHES: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # IN_ONLYDIR
+DIRECTORY_EVENTS: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # IN_ONLYDIR
 
 
 def _check(result: int, what: str) -> int:
@@ -208,7 +208,7 @@ def waiting_bytes(fd: int) -> int:
     return int(struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))[0])
 
 
-def long_attribute(path: str, name: str) -> bytes:
+def getxattr_once(path: str, name: str) -> bytes:
     """getxattr(2) in a single call.  os.getxattr calls again when the value is longer than it has guessed."""
     value = ctypes.create_string_buffer(_ATTRIBUTE_BYTES)
     size = _check(libc.getxattr(os.fsencode(path), name.encode(), value, len(value)), path)

@@ -26,7 +26,7 @@ def _count(file: socket.socket | int, queue: int) -> int:
     return int(count)
 
 
-def connect_to_nobody(sock: socket.socket) -> None:
+def disconnect_socket(sock: socket.socket) -> None:
     """Disconnect a socket by connect(2) with AF_UNSPEC, which the socket module cannot do.  Raises OSError."""
     unspecified = ctypes.create_string_buffer(16)
     if libc.connect(sock.fileno(), unspecified, 16):

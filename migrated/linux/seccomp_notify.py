@@ -69,7 +69,7 @@ _ANSWER: Final = struct.Struct("=QqiI")
 _ID: Final = struct.Struct("=Q")
 
 
-class HeardCall(NamedTuple):
+class InterceptedCall(NamedTuple):
     """A system call in which a thread waits for the listener's answer.
 
     `tid`: the thread's id in the listener's PID namespace.  `number`: KILL, QUEUE, FSTATFS, BIND, LISTEN, WATCH, OPEN,
@@ -149,7 +149,7 @@ def _instruction(code: int, value: int, if_true: int = 0, if_false: int = 0) -> 
     return struct.pack("=HBBI", code, if_true, if_false, value)
 
 
-def is_jails(program: bytes) -> bool:
+def is_jail_filter(program: bytes) -> bool:
     """Whether `program` is a jail's filter, judged by its use of notifications: only one filter can have a listener."""
     notify_instruction = struct.pack("=HBBI", _RETURN, 0, 0, NOTIFY)
     return any(
@@ -158,7 +158,7 @@ def is_jails(program: bytes) -> bool:
     )
 
 
-def start_heard(start: Callable[[], int], program: bytes, hear: Callable[[int], None]) -> int:
+def start_intercepted(start: Callable[[], int], program: bytes, hear: Callable[[int], None]) -> int:
     """Call `start` under the filter `program`, and return its result.
 
     First `hear` is given the listener descriptor, which must be served from then on for every process that `start`
@@ -194,7 +194,7 @@ def _listen(program: bytes) -> int:
     return syscalls.seccomp(_SET_MODE_FILTER, _NEW_LISTENER | _SPEC_ALLOW | _WAIT_KILLABLE, described)
 
 
-def next_call(listener: int) -> HeardCall | None:
+def next_call(listener: int) -> InterceptedCall | None:
     """Receive the next intercepted call; None if there is none.  Does not block."""
     # A listener whose last process has ended wakes its reader with POLLHUP, and on Linux 6.1 receiving then blocks.
     poll = select.poll()
@@ -207,10 +207,10 @@ def next_call(listener: int) -> HeardCall | None:
     except FileNotFoundError:
         return None
     number, tid, _, call, _, _, *words = _NOTIFICATION.unpack(buffer)
-    return HeardCall(number, tid, call, tuple(words))
+    return InterceptedCall(number, tid, call, tuple(words))
 
 
-def still_waits(listener: int, call: HeardCall) -> bool:
+def still_waits(listener: int, call: InterceptedCall) -> bool:
     """Whether the thread is still blocked in `call`, so that `call.tid` cannot have been reused."""
     try:
         fcntl.ioctl(listener, _IS_VALID, _ID.pack(call.id))
@@ -219,7 +219,7 @@ def still_waits(listener: int, call: HeardCall) -> bool:
     return True
 
 
-def answer(listener: int, call: HeardCall, error: int | None) -> None:
+def answer(listener: int, call: InterceptedCall, error: int | None) -> None:
     """Answer an intercepted call.  Does nothing if the thread has ended.
 
     `error`: an errno, 0 for success, or None to let the kernel execute the call.

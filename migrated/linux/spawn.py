@@ -31,7 +31,7 @@ REFUSED = "refused"
 """The first word of a shim's reply when it refuses to work.  The reason follows."""
 IDENTITY = b"identity "
 """Prefix of the request that makes the zygote prepare for TLS, which saves each shim 3 ms."""
-LOOK_AGAIN = signal.SIGURG
+RELOAD_SIGNAL = signal.SIGURG
 """Tells a shim that one of the daemon's files has changed.  Harmless to a shim that has no handler yet."""
 _PASSED_ON = (
     "OPENMOSIX_CRIU_DIR",

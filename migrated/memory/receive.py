@@ -28,14 +28,14 @@ class Memory(Protocol):
     async def before_restore(self, timeout_s: float) -> None:
         """Wait for the pages that the restore needs.  Raises MosixError, TimeoutError."""
 
-    async def at_gate(self, pid: int) -> None:
+    async def at_barrier(self, pid: int) -> None:
         """Write the remaining memory into the body with host PID `pid`.  Raises OSError, also if a stream is cut."""
 
     def end(self) -> None:
         """Stop receiving.  Idempotent."""
 
 
-class ImagedMemory:
+class MemoryFromImages:
     """Receives the memory as images, which CRIU's page server writes in a separate process."""
 
     def __init__(self, receiver: Child) -> None:
@@ -49,7 +49,7 @@ class ImagedMemory:
         if await self._receiver.wait(timeout_s) != 0:
             raise MosixError("pages-lost", "its memory did not arrive")
 
-    async def at_gate(self, pid: int) -> None:
+    async def at_barrier(self, pid: int) -> None:
         """Do nothing: CRIU has restored the memory from the images."""
 
     def end(self) -> None:
@@ -72,7 +72,7 @@ class StreamedMemory:
     async def before_restore(self, timeout_s: float) -> None:
         """Do nothing: the restore does not need the streamed pages."""
 
-    async def at_gate(self, pid: int) -> None:
+    async def at_barrier(self, pid: int) -> None:
         """Have the threads write into process `pid`, and wait until they are done."""
         assert self._receiver is not None
         self._receiver.write_into(pid)

@@ -58,11 +58,11 @@ _BUFFER_BYTES = RECORD_BYTES + (32 << 10)
 """The buffer size for one record, encrypted or not, in whole pages."""
 
 
-class MemoryCut(OSError):
+class StreamBroken(OSError):
     """The page stream ended early or failed authentication."""
 
 
-def keys_of(token: str, migration_id: str) -> list[bytes]:
+def stream_keys(token: str, migration_id: str) -> list[bytes]:
     """Derive the key of each stream of one migration."""
     labels = [f"openmosix/memory/v3 {migration_id} {number}" for number in range(STREAMS)]
     return [hmac.digest(token.encode(), label.encode(), "sha256")[:_KEY_BYTES] for label in labels]
@@ -126,7 +126,7 @@ class MemoryReceiver:
                 pass
             written.set_result(None)
         except TimeoutError:
-            written.set_exception(MemoryCut("its memory did not come"))
+            written.set_exception(StreamBroken("its memory did not come"))
         except (OSError, CancelledError) as error:
             written.set_exception(error)
 
@@ -190,13 +190,13 @@ class _RecordReader:
         _receive_exactly(self._stream, head)
         (size,) = _LENGTH.unpack(head)
         if not _COUNT.size + _TAG_BYTES <= size <= _PLAIN_LIMIT_BYTES + _TAG_BYTES:
-            raise MemoryCut("a record of its memory has an impossible length")
+            raise StreamBroken("a record of its memory has an impossible length")
         encrypted, plain = self._encrypted[:size], slot[: size - _TAG_BYTES]
         _receive_exactly(self._stream, encrypted)
         try:
             self._cipher.decrypt_into(_nonce(self._nonces), encrypted, None, plain)
         except InvalidTag:
-            raise MemoryCut("a record of its memory is forged or damaged") from None
+            raise StreamBroken("a record of its memory is forged or damaged") from None
         self.finished = not _COUNT.unpack_from(plain, len(plain) - _COUNT.size)[0]
         return plain
 
@@ -206,9 +206,9 @@ def _receive_exactly(stream: socket.socket, slot: memoryview) -> None:
         try:
             count = stream.recv_into(slot, 0, socket.MSG_WAITALL)
         except BlockingIOError:
-            raise MemoryCut(f"nothing of its memory came for {STALL_S} s") from None
+            raise StreamBroken(f"nothing of its memory came for {STALL_S} s") from None
         if not count:
-            raise MemoryCut("its memory did not arrive")
+            raise StreamBroken("its memory did not arrive")
         slot = slot[count:]
 
 
@@ -217,7 +217,7 @@ def _write_record(memory: ProcessMemory, plain: memoryview) -> None:
     table = end - _COUNT.unpack_from(plain, end)[0] * _RUN.size
     runs: list[Run] = list(_RUN.iter_unpack(plain[table:end])) if table >= 0 else []
     if sum(length for _, length in runs) != table:
-        raise MemoryCut("a record of its memory is cut short")
+        raise StreamBroken("a record of its memory is cut short")
     memory.write(runs, plain[:table])
 
 

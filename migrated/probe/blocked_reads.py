@@ -10,7 +10,7 @@ import os
 import struct
 from collections.abc import Iterator
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_lines
 from migrated.probe.fdinfo import epoll_targets
 from migrated.probe.status import syscalls_of_threads
@@ -43,7 +43,7 @@ def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = Fal
             continue
         with contextlib.suppress(OSError, ValueError, struct.error):  # it has left the call meanwhile
             for descriptor, count in _awaited_reads(pid, call.number, call.arguments):
-                status = quiet_stat(f"/proc/{pid}/fd/{descriptor}")
+                status = stat_cached(f"/proc/{pid}/fd/{descriptor}")
                 if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
                     most = max(most, min(count, _MAX_BYTES))
     return most

@@ -17,7 +17,7 @@ from typing import Literal
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.linux.cached_stat import FileStatus, quiet_stat
+from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines, fields_of, read_mount_ids
 from migrated.probe.status import ProcessVanished, read_rlimits
 
@@ -103,7 +103,7 @@ def descriptor_limit(pid: int) -> int:
     return limits[resource.RLIMIT_NOFILE][0]
 
 
-def spare_reason(pid: int) -> str:
+def descriptor_limit_reason(pid: int) -> str:
     """A refusal reason if the process has too few free descriptors for CRIU and the deputy; otherwise ""."""
     with contextlib.suppress(OSError):
         limit = descriptor_limit(pid)
@@ -169,7 +169,7 @@ def _describe(pid: int, number: int) -> Descriptor | None:
     path = f"/proc/{pid}/fd/{number}"
     try:
         target = os.readlink(path)
-        info = quiet_stat(path)
+        info = stat_cached(path)
         fields = fields_of(fdinfo_lines(pid, number))
     except OSError:
         return None  # closed since the directory was listed

@@ -15,7 +15,7 @@ import stat
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
@@ -68,5 +68,5 @@ def peeked(pid: int, fd: int) -> Iterator[list[str]]:
 
 
 def _is_named_file(link: str) -> bool:
-    status = quiet_stat(link)
+    status = stat_cached(link)
     return stat.S_ISREG(status.st_mode) and status.st_nlink > 0

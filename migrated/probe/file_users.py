@@ -8,7 +8,7 @@ import stat
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
 from migrated.probe.maps import maps_lines
 
@@ -22,7 +22,7 @@ def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
     with contextlib.suppress(OSError):  # it has ended
         for fd in os.listdir(f"/proc/{pid}/fd"):
             with contextlib.suppress(OSError):  # closed meanwhile
-                status = quiet_stat(link := f"/proc/{pid}/fd/{fd}")
+                status = stat_cached(link := f"/proc/{pid}/fd/{fd}")
                 if status.st_ino == inode and stat.S_ISREG(status.st_mode) and not open_flags(pid, fd) & os.O_PATH:
                     found[status.st_dev, inode] = link
     return found
@@ -33,7 +33,7 @@ def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) not in own):
         for link in _links(pid, file[1]):
             with contextlib.suppress(OSError):  # closed or unmapped meanwhile
-                status = quiet_stat(link)
+                status = stat_cached(link)
                 # The mode of the link shows how the file was opened; with O_PATH it has neither bit.
                 access = stat.S_IWUSR if only_writers else stat.S_IRUSR | stat.S_IWUSR
                 if (status.st_dev, status.st_ino) == file and os.lstat(link).st_mode & access:

@@ -12,14 +12,16 @@ from typing import Final
 
 from migrated.probe.socket_state import CLOSED, CONNECTING, copy_socket, tcp_state
 from migrated.probe.status import read_syscall
-from migrated.probe.timed_waits import own_number
+from migrated.probe.timed_waits import innermost_tid
 
 CONNECT: Final = 42
 
 
-def made_connections(pids: Iterable[int]) -> list[int]:
+def connected_threads(pids: Iterable[int]) -> list[int]:
     """The threads of these stopped processes whose connection is established, by id in their own PID namespace."""
-    return [own_number(task) for pid in pids for task, state in _connecting(pid) if state not in (CONNECTING, CLOSED)]
+    return [
+        innermost_tid(task) for pid in pids for task, state in _connecting(pid) if state not in (CONNECTING, CLOSED)
+    ]
 
 
 def is_refused(pid: int) -> bool:

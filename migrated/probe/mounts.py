@@ -35,8 +35,8 @@ def devices_of_mounts(pid: int) -> dict[str, int]:
 
 def known_devices(found: Survey) -> KnownDevices | None:
     """The device numbers that a tree sees at home; None unless it has a directory open or `compares_devices`."""
-    walked = [entry for one in found.everyone for entry in one.descriptors if entry.kind == "directory"]
-    if not walked and not compares_devices(one.facts.pid for one in found.everyone):
+    walked = [entry for one in found.all_processes for entry in one.descriptors if entry.kind == "directory"]
+    if not walked and not compares_devices(one.facts.pid for one in found.all_processes):
         return None
     mounts = devices_of_mounts(found.facts.pid)
     return KnownDevices(mounts | {mount_point(entry.target, mounts): entry.device for entry in walked})

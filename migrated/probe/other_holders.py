@@ -6,14 +6,14 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
 
 
 def identity(path: str) -> tuple[int, int]:
     """The device and inode of `path`; (0, 0) if it cannot be read."""
     with contextlib.suppress(OSError):
-        status = quiet_stat(path)
+        status = stat_cached(path)
         return status.st_dev, status.st_ino
     return 0, 0
 

@@ -10,22 +10,22 @@ from migrated.probe.fds import socket_links
 from migrated.probe.unix_diag import UnixSocket, unix_sockets
 
 
-def calls_itself(pids: Collection[int], asking: socket.socket | None) -> bool:
+def has_pending_self_connect(pids: Collection[int], asking: socket.socket | None) -> bool:
     """Whether these processes seem to have an unaccepted connection to one of their own unix sockets."""
-    return has_callers(pids, asking) and _has_socket(
+    return has_pending_connections(pids, asking) and _has_socket(
         pids, asking, lambda one: one.type != socket.SOCK_DGRAM and one.is_connected and not (one.peer or one.shutdown)
     )
 
 
-def is_unsettled(pids: Collection[int], asking: socket.socket | None = None) -> bool:
+def has_transient_socket(pids: Collection[int], asking: socket.socket | None = None) -> bool:
     """Whether a unix socket of these processes is in a state, often transient, that CRIU cannot dump.
 
     The socket either has an unaccepted connection, or is bound and not yet listening.
     """
-    return _has_socket(pids, asking, lambda one: _has_backlog(one) or one.is_begun)
+    return _has_socket(pids, asking, lambda one: _has_backlog(one) or one.is_about_to_listen)
 
 
-def has_callers(pids: Iterable[int], asking: socket.socket | None = None) -> bool:
+def has_pending_connections(pids: Iterable[int], asking: socket.socket | None = None) -> bool:
     """Whether a unix socket of these processes has a connection that waits to be accepted.
 
     CRIU cannot dump what the client has sent on it.  The accept may come late, or never.  `asking`: see `unix_sockets`.

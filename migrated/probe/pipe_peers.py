@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
 from migrated.probe.tree import PIPES, Survey
 
@@ -24,7 +24,7 @@ def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
         if entry.kind == "unix" or (entry.kind in PIPES and entry.access != os.O_WRONLY)
     ]
     keys = {entry.target: entry for entry in read}
-    tree_pids = {one.facts.pid for one in found.everyone}
+    tree_pids = {one.facts.pid for one in found.all_processes}
     flags: dict[str, OtherEnds] = {entry.key: [] for entry in read}
     for name in os.listdir("/proc") if keys else ():
         if not name.isdigit() or int(name) in tree_pids:
@@ -33,6 +33,6 @@ def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
             for number in os.listdir(f"/proc/{name}/fd"):
                 with contextlib.suppress(OSError):
                     entry = keys.get(os.readlink(f"/proc/{name}/fd/{number}"))
-                    if entry is not None and quiet_stat(f"/proc/{name}/fd/{number}").st_ino == entry.inode:
+                    if entry is not None and stat_cached(f"/proc/{name}/fd/{number}").st_ino == entry.inode:
                         flags[entry.key].append((int(name), open_flags(int(name), number)))
     return flags

@@ -12,7 +12,7 @@ from migrated.probe.status import EXIT_SIGNAL, ProcessFacts, ProcessVanished, ch
 
 IN_VFORK = "clone_vm"
 """openMosix's keyword for a shared address space.  Here it means that a vforked child has not yet called execve."""
-STAND_IN = "om-children"
+PROXY_CHILD_NAME = "om-children"
 """The name of the proxy child, which represents a deputy's children that were forked on the host."""
 _SYS_KCMP = 312
 _KCMP_VM = 1
@@ -22,7 +22,7 @@ _WAITING = ([61], [130], [247])
 """The system calls of a process whose only thread is in wait4, rt_sigsuspend or waitid."""
 
 
-def family_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]:
+def tree_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]:
     """Why `root` and its living descendants cannot leave home together; empty if they can."""
     reasons = []
     tree = {root.pid, *(one.pid for one in members)}
@@ -87,7 +87,7 @@ def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
     return groups & found
 
 
-def waits_for_end(pid: int, family: Container[int]) -> bool:
+def only_waits_for(pid: int, family: Container[int]) -> bool:
     """Whether the process only waits for its single child, which is in `family` or in turn only waits like this."""
     with contextlib.suppress(OSError, ProcessVanished):
         while [read_syscall(f"{pid}/task/{tid}").number for tid in os.listdir(f"/proc/{pid}/task")] in _WAITING:

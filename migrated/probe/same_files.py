@@ -18,7 +18,7 @@ import msgspec
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import without_device
 from migrated.core.refusals import NAME_CHANGED
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.paths import read_own_links
 from migrated.probe.status import read_facts
@@ -136,10 +136,10 @@ def _mismatch_error(original: OpenedFile) -> MosixError:
 
 def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
     """The files of a stopped process by place, without their paths.  Never waits for a file server."""
-    served_device = None if served_jail is None else quiet_stat(f"/proc/{served_jail}/root").st_dev
+    served_device = None if served_jail is None else stat_cached(f"/proc/{served_jail}/root").st_dev
 
     def file(link: str, path: bytes = b"") -> OpenedFile:
-        status = quiet_stat(link)
+        status = stat_cached(link)
         is_served = status.st_dev == served_device
         is_hosts = served_device is not None and not is_served
         return OpenedFile(path, status.st_ino, status.st_mode, status.st_uid, status.st_gid, is_served, is_hosts)

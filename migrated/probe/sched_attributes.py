@@ -73,7 +73,7 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
     return found
 
 
-def differ_from(personality: int, threads: Mapping[int, Attributes]) -> bool:
+def needs_other_personality(personality: int, threads: Mapping[int, Attributes]) -> bool:
     """Whether a thread needs a personality other than the one it inherits from a restore run with `personality`."""
     return any(one.personality not in (0, personality & ~READ_IMPLIES_EXEC) for one in threads.values())
 
@@ -84,7 +84,7 @@ def write_attributes(wanted: Mapping[int, Attributes]) -> None:
         _change(tid, Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj), one)  # CRIU restores these two
 
 
-def follow_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
+def sync_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
     """Give the threads of these processes the current attributes of their bodies.  The caller is root.
 
     `processors`: the host's number of processors.  A thread keeps its affinity at home if its body's affinity is merely

@@ -28,7 +28,7 @@ class SocketQueue(NamedTuple):
     has_descriptors: bool
 
 
-def look_into(sock: socket.socket) -> SocketQueue:
+def peek_queue(sock: socket.socket) -> SocketQueue:
     """Peek at the whole queue.  The processes that hold the socket must be stopped.  Never blocks.  Raises OSError."""
     parts, all_flags = [], 0
     has_ended = sock.type != socket.SOCK_DGRAM and polled(sock, select.POLLRDHUP) & select.POLLRDHUP

@@ -23,8 +23,8 @@ CONNECTING, CLOSED, LISTENING = 2, 7, 10
 """States of a TCP socket (include/net/tcp_states.h)."""
 REFUSED = 64
 """Our own state number for a TCP socket whose connection was refused and whose error has not been read yet."""
-CALLS = "is making a connection"
-BEGINS = "is about to listen at a unix socket"
+CONNECT_IN_PROGRESS = "is making a connection"
+ABOUT_TO_LISTEN = "is about to listen at a unix socket"
 """Refusal reasons for transient states."""
 _NO_ADDRESS = ("", 0)
 _ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT = 120, 152
@@ -122,7 +122,7 @@ def _has_peer(sock: socket.socket) -> bool:
     return True
 
 
-def quiet_sockets(pid: int, links: dict[str, int]) -> dict[str, OpenSocket]:
+def idle_sockets(pid: int, links: dict[str, int]) -> dict[str, OpenSocket]:
     """Those of the sockets of `pid` (link -> descriptor) that are TCP or UDP and have nothing unread or unsent."""
     quiet = {}
     for link, fd in links.items():
@@ -163,14 +163,14 @@ def socket_reasons(pid: int, fd: int) -> list[str]:
         with copy_socket(pid, fd) as sock:
             found = describe(sock)
             if found is None and sock.family == socket.AF_UNIX and sock.type != socket.SOCK_DGRAM:
-                return [BEGINS]
+                return [ABOUT_TO_LISTEN]
             if found is None:
                 return [f"descriptor {fd} is a {_kind(sock)}"]
     except PermissionError:
         return ["socket"]
     except OSError:
         return []  # closed meanwhile
-    return [CALLS] if found.state == CONNECTING else []
+    return [CONNECT_IN_PROGRESS] if found.state == CONNECTING else []
 
 
 def _kind(sock: socket.socket) -> str:

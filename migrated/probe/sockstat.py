@@ -22,7 +22,7 @@ class SocketCounts:
         self._files = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in paths if os.path.exists(path)]
 
     @property
-    def are_there_any(self) -> bool:
+    def any_in_use(self) -> bool:
         """Whether any socket is listening, connected, or able to receive a datagram."""
         return any(_IN_USE.search(os.pread(file, _BYTES, 0)) for file in self._files)
 

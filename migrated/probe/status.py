@@ -204,7 +204,7 @@ def read_of_threads(pid: int, name: str) -> Iterator[str]:
                 yield file.read().decode(errors="replace")
 
 
-def companions(pid: int) -> list[int]:
+def children_or_empty(pid: int) -> list[int]:
     """Like `children`, but unsorted, and empty if the process has ended."""
     return [int(word) for listed in read_of_threads(pid, "children") for word in listed.split()]
 

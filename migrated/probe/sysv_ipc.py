@@ -31,7 +31,7 @@ _GETPID = 11
 _SEMAPHORES_MAX = 256
 
 
-class Numbered(msgspec.Struct, frozen=True):
+class IpcIds(msgspec.Struct, frozen=True):
     """The ids of a tree's semaphore sets or message queues.
 
     `certain`: the tree used them last, so they move with it.  `likely`: their last user has ended, so the tree gets a
@@ -48,14 +48,14 @@ class Numbered(msgspec.Struct, frozen=True):
         return self.certain + self.likely
 
 
-def own_semaphores(family: Collection[ProcessFacts]) -> Numbered:
+def own_semaphores(family: Collection[ProcessFacts]) -> IpcIds:
     """The semaphore sets of a tree, and the refusal reasons that they cause.  The root must come first in `family`."""
     rows = _table("sem")
     users = {row["semid"]: _last_users(row["semid"], row["nsems"]) for row in rows}
     return _own(family, rows, "semid", users, "System V semaphores")
 
 
-def own_queues(family: Collection[ProcessFacts]) -> Numbered:
+def own_queues(family: Collection[ProcessFacts]) -> IpcIds:
     """Like `own_semaphores`, for message queues."""
     rows = _table("msg")
     users = {row["msqid"]: {row["lspid"], row["lrpid"]} for row in rows}
@@ -64,8 +64,8 @@ def own_queues(family: Collection[ProcessFacts]) -> Numbered:
 
 def _own(
     tree: Collection[ProcessFacts], rows: list[dict[str, int]], name: str, users: dict[int, set[int]], what: str
-) -> Numbered:
-    found = Numbered([], [], [])
+) -> IpcIds:
+    found = IpcIds([], [], [])
     if not rows:
         return found
     members = {one.pid for one in tree}

@@ -22,7 +22,7 @@ class Activity:
     def __init__(self) -> None:
         self._ran: dict[str, tuple[int, ...]] = {}
 
-    def has_come_to_rest(self, pids: Iterable[int]) -> bool:
+    def may_have_blocked(self, pids: Iterable[int]) -> bool:
         """Whether a thread of these processes may have entered a new wait since the previous call."""
         before, self._ran = self._ran, {}
         for pid in pids:

@@ -61,7 +61,7 @@ class Wait(NamedTuple):
     over_ns: int | None
 
     @property
-    def lasts(self) -> bool:
+    def is_still_waiting(self) -> bool:
         """Whether the stopped thread is still in this same call, so that the memory below its stack is still unused."""
         if self.over_ns is not None and time.monotonic_ns() >= self.over_ns:
             return False
@@ -100,12 +100,12 @@ def read_waits(pids: Iterable[int]) -> list[Wait]:
     return found
 
 
-def put_down(waits: Iterable[Wait]) -> list[Wait]:
+def write_time_left(waits: Iterable[Wait]) -> list[Wait]:
     """Write the remaining times into the stopped processes.  Returns the waits that are still valid."""
     done = []
     for wait in waits:
         with contextlib.suppress(OSError):
-            if not wait.lasts:
+            if not wait.is_still_waiting:
                 continue  # the call returned before the thread was stopped
             wait.write_time()
             done.append(wait)
@@ -167,7 +167,7 @@ def _time_ns(pid: int, address: int) -> int:
     return int(seconds * _SECOND + rest)
 
 
-def own_number(task: str) -> int:
+def innermost_tid(task: str) -> int:
     """The id, in its own PID namespace, of the thread with the /proc directory `task`."""
     return innermost_id(task.removeprefix("/proc/"))
 

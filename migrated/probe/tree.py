@@ -25,7 +25,7 @@ class Survey(msgspec.Struct, frozen=True):
     zombies: list[int] = []
 
     @property
-    def everyone(self) -> list[Survey]:
+    def all_processes(self) -> list[Survey]:
         """The surveys of the root and of all its living descendants."""
         return [self, *self.members]
 
@@ -37,9 +37,9 @@ class Survey(msgspec.Struct, frozen=True):
         first.
         """
         chosen: dict[str, tuple[int, Descriptor]] = {}
-        everything = [entry for one in self.everyone for entry in one.descriptors]
-        pipes, terminals = inner_pipes(everything), inner_terminals(everything)
-        for one in self.everyone:
+        everything = [entry for one in self.all_processes for entry in one.descriptors]
+        pipes, terminals = internal_pipes(everything), internal_terminals(everything)
+        for one in self.all_processes:
             for entry in one.descriptors:
                 if (
                     entry.kind == "unix"
@@ -50,9 +50,9 @@ class Survey(msgspec.Struct, frozen=True):
         return list(chosen.values())
 
     @property
-    def inner_pipes(self) -> set[str]:
+    def internal_pipes(self) -> set[str]:
         """Keys of the pipes and FIFOs of which the tree holds both ends.  They move with it."""
-        return inner_pipes([entry for one in self.everyone for entry in one.descriptors])
+        return internal_pipes([entry for one in self.all_processes for entry in one.descriptors])
 
     @property
     def parted_pipes(self) -> dict[int, int]:
@@ -65,13 +65,13 @@ class Survey(msgspec.Struct, frozen=True):
         return [one for one in self.descriptors if one.kind in ("file", "deleted") and not one.flags & os.O_PATH]
 
 
-def inner_pipes(descriptors: list[Descriptor]) -> set[str]:
+def internal_pipes(descriptors: list[Descriptor]) -> set[str]:
     """Keys of pipes and FIFOs of which the table holds a reading and a writing end."""
     reading = {entry.key for entry in descriptors if entry.kind in PIPES and entry.access != os.O_WRONLY}
     writing = {entry.key for entry in descriptors if entry.kind in PIPES and entry.access != os.O_RDONLY}
     return reading & writing
 
 
-def inner_terminals(descriptors: list[Descriptor]) -> set[str]:
+def internal_terminals(descriptors: list[Descriptor]) -> set[str]:
     """Paths of the pseudo terminals whose master is among `descriptors`.  They are recreated on the other node."""
     return {entry.terminal for entry in descriptors if entry.kind == "master"}

@@ -60,7 +60,7 @@ class UnixSocket(msgspec.Struct, frozen=True):
         return self.state == LISTENS
 
     @property
-    def is_begun(self) -> bool:
+    def is_about_to_listen(self) -> bool:
         """Whether it is a connection-oriented socket that is bound, but neither listening nor connected yet."""
         return bool(self.name) and self.type != socket.SOCK_DGRAM and not (self.listens or self.is_connected)
 
@@ -83,7 +83,7 @@ def unix_sockets(asking: socket.socket | None = None) -> dict[int, UnixSocket]:
     return {found.inode: found for found in map(parse_socket, dump(asking, request))}
 
 
-def place_of(pid: int, found: UnixSocket) -> tuple[str, bytes]:
+def bind_location(pid: int, found: UnixSocket) -> tuple[str, bytes]:
     """The working directory of `pid` and the socket's name; ("", b"") if that name no longer leads to the socket."""
     if found.name.startswith(b"\0"):
         return "", found.name

@@ -13,7 +13,7 @@ from typing import Final
 from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.linux.cpuid import this_processor
 from migrated.ptrace.scratch import scratch_in
-from migrated.ptrace.seize import Freezing, release_all, seize_family
+from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
 
 TILE_DATA: Final = 18
@@ -27,12 +27,12 @@ def has_amx() -> bool:
     return any(number == TILE_DATA for number, _, _ in this_processor().xsave)
 
 
-def is_permitted(pids: Sequence[int], freezer: Freezing, component: int = TILE_DATA) -> bool:
+def is_permitted(pids: Sequence[int], freezer: Freezable, component: int = TILE_DATA) -> bool:
     """Whether any process of a frozen process tree may use the XSAVE component `component`.
 
     The tree is being frozen again on return; the caller must wait for that. Raises ProcessGone, OSError, TimeoutError.
     """
-    tree = seize_family(pids, freezer)
+    tree = seize_tree(pids, freezer)
     try:
         return any(_permitted_components(threads[0]) >> component & 1 for threads in tree.values())
     finally:

@@ -27,7 +27,7 @@ _LOW = 0xFFFF_FFFF
 _UNCHANGED = WORD  # -1: leave this ID unchanged
 
 
-class Rights(msgspec.Struct, array_like=True, frozen=True):
+class ThreadCredentials(msgspec.Struct, array_like=True, frozen=True):
     """A thread's credentials. IDs are (real, effective, saved, file system); capability sets are bit masks."""
 
     uids: tuple[int, ...]
@@ -42,10 +42,10 @@ class Rights(msgspec.Struct, array_like=True, frozen=True):
     no_new_privs: int
 
 
-def read_rights(tracee: Tracee) -> Rights:
+def read_thread_credentials(tracee: Tracee) -> ThreadCredentials:
     """Read the credentials of a thread that is prepared for injected calls. Raises ProcessGone."""
     status = read_status(tracee.tid)
-    return Rights(
+    return ThreadCredentials(
         uids=tuple(map(int, status["Uid"].split())),
         gids=tuple(map(int, status["Gid"].split())),
         groups=tuple(map(int, status.get("Groups", "").split())),
@@ -59,12 +59,12 @@ def read_rights(tracee: Tracee) -> Rights:
     )
 
 
-def assume_rights(tracee: Tracee, wanted: Rights, scratch: int) -> None:
+def set_thread_credentials(tracee: Tracee, wanted: ThreadCredentials, scratch: int) -> None:
     """Give a prepared thread exactly the credentials `wanted`.
 
     `scratch`: address of half a page of scratch memory in the process. Raises OSError if the result differs.
     """
-    present = read_rights(tracee)
+    present = read_thread_credentials(tracee)
     if not present.permitted & _CAP_SETPCAP:
         # Changing the bounding set takes CAP_SETPCAP, so any difference comes from the host, not the process.
         wanted = msgspec.structs.replace(wanted, bounding=present.bounding)
@@ -98,7 +98,7 @@ def assume_rights(tracee: Tracee, wanted: Rights, scratch: int) -> None:
             tracee.call(Call.PRCTL, _PR_CAP_AMBIENT, _AMBIENT_RAISE, number)
     if wanted.no_new_privs:
         tracee.call(Call.PRCTL, _PR_SET_NO_NEW_PRIVS, 1)
-    if (reached := read_rights(tracee)) != wanted:
+    if (reached := read_thread_credentials(tracee)) != wanted:
         raise OSError(errno.EPERM, f"thread {tracee.tid} would have other rights: {reached} instead of {wanted}")
 
 

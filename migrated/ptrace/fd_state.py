@@ -20,7 +20,7 @@ from migrated.probe.paths import read_own_links
 from migrated.probe.status import read_rlimits
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.timerfd_state import read_timer_descriptor
-from migrated.ptrace.tracee import own_call
+from migrated.ptrace.tracee import raw_syscall
 
 _SYS_KCMP = 312
 _KCMP_FILE, _LESS = 0, 1
@@ -28,7 +28,7 @@ _TTY_MAJORS = frozenset({4, 5, 204, *PTY_MAJORS})
 _DETAILS = ("tfd:", "eventfd-count:", "sigmask:", "inotify ", "clockid:", "NSpid:")
 _INOTIFY_EVENTS = 0xFFF
 CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
-FLAGS_OF_A_NAME = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
+PATH_ONLY_FLAGS = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
 """Flags of open(2) that must be left out when a file is reopened through /proc/PID/fd."""
 
 
@@ -49,7 +49,7 @@ def read_open_files(pid: int) -> list[OpenFile]:
         with as_process_gone(pid):
             info = fdinfo_lines(pid, fd)
         fields = fields_of(info)
-        _, twin = first_of((pid, fd), firsts.setdefault(link, []))
+        _, twin = first_with_same_file((pid, fd), firsts.setdefault(link, []))
         details = sorted(detail_of(line) for line in info if line.startswith(_DETAILS))
         if link == COUNTER:
             details.append(f"eventfd-semaphore: {counts_as_semaphore(pid, fd):d}")
@@ -64,7 +64,7 @@ def find_shared(states: Mapping[int, BodyState]) -> None:
     firsts: dict[str, list[tuple[int, int]]] = {}
     for pid, state in states.items() if len(states) > 1 else ():
         for file in state.files:
-            holder, fd = first_of((pid, file.fd), firsts.setdefault(file.link, []))
+            holder, fd = first_with_same_file((pid, file.fd), firsts.setdefault(file.link, []))
             file.shared = states[holder].pid, fd
 
 
@@ -81,7 +81,7 @@ def detail_of(line: str) -> str:
     return f"inotify {fields['wd']} {int(fields['mask'], 16) & _INOTIFY_EVENTS:x}"
 
 
-def first_of(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tuple[int, int]:
+def first_with_same_file(descriptor: tuple[int, int], firsts: list[tuple[int, int]]) -> tuple[int, int]:
     """Return the first (PID, fd) seen so far that has the same open file description as `descriptor`.
 
     `firsts` has one entry for each description seen with the same /proc link, in kcmp(2) order. If none matches,
@@ -106,7 +106,7 @@ def is_same_open_file(first: tuple[int, int], second: tuple[int, int]) -> bool:
 def _compare(first: tuple[int, int], second: tuple[int, int]) -> int:
     """Order two open file descriptions with kcmp(2): 0 if equal, _LESS if the first is less or the call fails."""
     try:
-        return own_call(_SYS_KCMP, first[0], second[0], _KCMP_FILE, first[1], second[1])
+        return raw_syscall(_SYS_KCMP, first[0], second[0], _KCMP_FILE, first[1], second[1])
     except OSError:
         return _LESS
 

@@ -79,7 +79,7 @@ class Freezer:
                 self.thaw()
             raise
 
-    def freeze_family(self, relatives: Callable[[], list[int]], timeout_s: float = scaled(5.0)) -> None:
+    def freeze_tree(self, relatives: Callable[[], list[int]], timeout_s: float = scaled(5.0)) -> None:
         """Freeze the root and its descendants, including those forked while the freeze is in progress.
 
         `relatives` returns the PIDs of the current descendants. Raises as `freeze` does.

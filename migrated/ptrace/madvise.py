@@ -27,7 +27,7 @@ _BARRIERS: Final = (8, 32, 128)
 _PR_SET_THP_DISABLE, _PR_GET_THP_DISABLE = 41, 42
 
 
-class MemoryWishes(msgspec.Struct, array_like=True, frozen=True):
+class MemorySettings(msgspec.Struct, array_like=True, frozen=True):
     """The memory settings of a process that /proc/PID/maps does not show.
 
     `advised`: (smaps flag, start, end), sorted by address. `barriers`: the membarrier commands it has registered for.
@@ -51,7 +51,7 @@ class MemoryWishes(msgspec.Struct, array_like=True, frozen=True):
         return {flag for flag, _, end in self.advised[max(0, after - len(_FLAGS)) : after] if address < end}
 
 
-def read_wishes(main: Tracee) -> MemoryWishes:
+def read_memory_settings(main: Tracee) -> MemorySettings:
     """Read the memory settings of a process through its prepared main thread. Raises ProcessGone."""
     barriers = []
     for barrier in _BARRIERS:
@@ -59,10 +59,10 @@ def read_wishes(main: Tracee) -> MemoryWishes:
             main.call(Call.MEMBARRIER, barrier, 0, 0)
             barriers.append(barrier)
     no_huge_pages = main.call(Call.PRCTL, _PR_GET_THP_DISABLE, 0, 0, 0, 0)
-    return MemoryWishes(read_flagged(main.tid, _FLAGS), barriers, no_huge_pages)
+    return MemorySettings(read_flagged(main.tid, _FLAGS), barriers, no_huge_pages)
 
 
-def ask_again(main: Tracee, wishes: MemoryWishes) -> None:
+def restore_memory_settings(main: Tracee, wishes: MemorySettings) -> None:
     """Apply the body's memory settings to the original, which already has its mappings. Raises ProcessGone."""
     present, wanted = set(read_flagged(main.tid, _ADVICE)), {one for one in wishes.advised if one[0] in _ADVICE}
     advice = [(start, end - start, _ADVICE[flag][1]) for flag, start, end in present - wanted]
@@ -76,7 +76,7 @@ def ask_again(main: Tracee, wishes: MemoryWishes) -> None:
     _try_call(main, Call.PRCTL, _PR_SET_THP_DISABLE, wishes.no_huge_pages & 1, wishes.no_huge_pages & ~1, 0, 0)
 
 
-def lock_again(main: Tracee, wanted: list[tuple[int, int]]) -> None:
+def restore_mlocks(main: Tracee, wanted: list[tuple[int, int]]) -> None:
     """Make the process mlock exactly the ranges `wanted`. Raises OSError, ProcessGone."""
     for start, end in set(read_locked(main.tid)) - set(wanted):
         main.call(Call.MUNLOCK, start, end - start)

@@ -10,8 +10,8 @@ import msgspec
 from migrated.core.msgpack_paths import decode, encode
 from migrated.probe.forked_memory import ForkedMemory
 from migrated.probe.maps import Mapping
-from migrated.ptrace.capabilities import Rights
-from migrated.ptrace.madvise import MemoryWishes
+from migrated.ptrace.capabilities import ThreadCredentials
+from migrated.ptrace.madvise import MemorySettings
 
 
 class ThreadState(msgspec.Struct, array_like=True):
@@ -31,7 +31,7 @@ class ThreadState(msgspec.Struct, array_like=True):
     robust_list: tuple[int, int]
     clear_tid: int
     pending: list[bytes]
-    rights: Rights
+    rights: ThreadCredentials
     death_signal: int
     personality: int
     nice: int
@@ -97,7 +97,7 @@ class Program(msgspec.Struct, array_like=True):
     versions: dict[str, tuple[int, int]]
 
 
-class Kin(msgspec.Struct, array_like=True):
+class ProcessRelations(msgspec.Struct, array_like=True):
     """The parent, process group and session of a process.
 
     `exit_signal`: the signal its parent receives when it exits. `is_stop_told`: it is stopped, and its parent has
@@ -145,8 +145,8 @@ class BodyState(msgspec.Struct):
     stop_signal: int = 0
     confined: list[str] = []
     ceilings: dict[int, int] = {}
-    kin: dict[int, Kin] = {}
-    wishes: MemoryWishes = MemoryWishes()
+    kin: dict[int, ProcessRelations] = {}
+    wishes: MemorySettings = MemorySettings()
     vdso: bytes = b""
     forked: ForkedMemory = ForkedMemory()
 

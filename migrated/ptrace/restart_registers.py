@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from migrated.core.x86 import ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, WORD, Registers
-from migrated.images.syscall_restart import BEGUN_AGAIN, ENDED_BY_STOPS, NEVER_INTERRUPTED
+from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS, NEVER_INTERRUPTED, WITH_RESTART_BLOCK
 from migrated.probe.timed_waits import RESTARTED, Wait
 from migrated.ptrace.process_state import ThreadState
 
@@ -21,10 +21,10 @@ def resumable(thread: ThreadState) -> Registers:
     """
     registers = Registers.from_buffer_copy(thread.registers)
     call, result = registers.orig_rax, registers.rax
-    if result == WORD + 1 - ERESTART_RESTARTBLOCK and call not in BEGUN_AGAIN and call < 1 << 63:
+    if result == WORD + 1 - ERESTART_RESTARTBLOCK and call not in WITH_RESTART_BLOCK and call < 1 << 63:
         registers.rax, registers.orig_rax = WORD + 1 - _EINTR, WORD
-    elif (call in BEGUN_AGAIN and result == WORD + 1 - ERESTART_RESTARTBLOCK) or (
-        call in ENDED_BY_STOPS and result == WORD + 1 - _EINTR
+    elif (call in WITH_RESTART_BLOCK and result == WORD + 1 - ERESTART_RESTARTBLOCK) or (
+        call in INTERRUPTED_BY_STOPS and result == WORD + 1 - _EINTR
     ):
         registers.rax = WORD + 1 - ERESTARTNOHAND
     elif call in NEVER_INTERRUPTED and result == WORD + 1 - ERESTARTSYS:  # being intercepted by the jail

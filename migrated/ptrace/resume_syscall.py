@@ -11,7 +11,7 @@ import errno
 from collections.abc import Iterable
 
 from migrated.core.x86 import ERESTARTNOHAND, ERESTARTSYS, WORD
-from migrated.images.syscall_restart import ALWAYS_INTERRUPTED, BEGUN_AGAIN, NEVER_INTERRUPTED
+from migrated.images.syscall_restart import ALWAYS_INTERRUPTED, NEVER_INTERRUPTED, WITH_RESTART_BLOCK
 from migrated.probe.timed_waits import RESTARTED, Wait
 from migrated.ptrace.restart_registers import STOPPED
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
@@ -19,7 +19,7 @@ from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 _FAILED, _UNLESS_HANDLED, _AS_HANDLER_SAYS = (WORD + 1 - code for code in (errno.EINTR, ERESTARTNOHAND, ERESTARTSYS))
 
 
-def take_up_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
+def resume_interrupted_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
     """Edit the saved registers of a prepared thread so that it resumes its system call after `put_back`.
 
     `waits`: the timed waits recorded when it was stopped. Raises OSError.
@@ -31,7 +31,7 @@ def take_up_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
     if registers.rax == call != RESTARTED and tracee.read(registers.rip, size) == SYSCALL_INSTRUCTION:
         registers.rip += size
         registers.rax = _UNLESS_HANDLED if call in ALWAYS_INTERRUPTED else _AS_HANDLER_SAYS
-    elif registers.rax == _FAILED and call in BEGUN_AGAIN:
+    elif registers.rax == _FAILED and call in WITH_RESTART_BLOCK:
         registers.rax = _UNLESS_HANDLED
     wait = next((wait.from_now() for wait in waits if wait.tid == tracee.tid), None)
     if wait is not None and call in (wait.call, RESTARTED) and registers.rax in STOPPED:

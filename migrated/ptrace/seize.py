@@ -19,7 +19,7 @@ from omprotocol.timeouts import scaled
 _LATE_STOP_S = scaled(2.0)
 
 
-class Freezing(Protocol):
+class Freezable(Protocol):
     """The freezer of a process tree: a Freezer at home, or the guest's cgroup on a host."""
 
     def thaw(self) -> None:
@@ -29,17 +29,17 @@ class Freezing(Protocol):
         """Freeze them again, without waiting."""
 
 
-def seize_all(pid: int, freezer: Freezing | None = None) -> list[Tracee]:
+def seize_all(pid: int, freezer: Freezable | None = None) -> list[Tracee]:
     """Seize and stop every thread of `pid`; the main thread comes first in the result.
 
     With `freezer` the process must be frozen. It is thawed once all threads have been asked to stop, so that none runs
     an instruction. Raises ProcessGone, TimeoutError or PermissionError (it has another tracer); no thread is attached
     then, and the process is frozen as before.
     """
-    return seize_family([pid], freezer)[pid]
+    return seize_tree([pid], freezer)[pid]
 
 
-def seize_family(pids: Sequence[int], freezer: Freezing | None = None) -> dict[int, list[Tracee]]:
+def seize_tree(pids: Sequence[int], freezer: Freezable | None = None) -> dict[int, list[Tracee]]:
     """Like `seize_all` for several processes; returns their threads by PID.
 
     A process that has exited is left out. Only for the first, the root, is ProcessGone raised.
@@ -96,7 +96,7 @@ def _seize(tid: int, *, die_with_us: bool) -> Tracee:
         raise
 
 
-def _abort_seize(tracees: list[Tracee], freezer: Freezing | None) -> None:
+def _abort_seize(tracees: list[Tracee], freezer: Freezable | None) -> None:
     if freezer is not None:
         # A frozen thread cannot stop, and one that has not stopped cannot be detached.
         freezer.thaw()

@@ -16,14 +16,14 @@ from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import PAGE_BYTES, Registers
-from migrated.linux.cached_stat import FileStatus, quiet_stat
+from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.probe.fds import PTY_MAJORS, open_flags
 from migrated.probe.maps import read_threads
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.status import read_syscall
 from migrated.probe.timed_waits import Wait
-from migrated.ptrace.resume_syscall import take_up_call
-from migrated.ptrace.seize import Freezing, release_all, seize_all, seize_family
+from migrated.ptrace.resume_syscall import resume_interrupted_call
+from migrated.ptrace.seize import Freezable, release_all, seize_all, seize_tree
 from migrated.ptrace.syscall_trampoline import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, Part, continue_call
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 from migrated.ptrace.vdso import leave_vdso, vdso_ranges
@@ -35,7 +35,7 @@ _PARTS_MAX: Final = 1024
 _CHUNK_BYTES: Final = 1 << 20
 
 
-def finish_transfers(pids: Sequence[int], freezer: Freezing) -> bool:
+def finish_transfers(pids: Sequence[int], freezer: Freezable) -> bool:
     """Repair the short transfers of a frozen process tree (root first), and run its threads out of the vdso.
 
     Returns True if the caller must wait for the tree to freeze again. Raises ProcessGone, OSError, TimeoutError.
@@ -47,16 +47,16 @@ def finish_transfers(pids: Sequence[int], freezer: Freezing) -> bool:
     return is_cut
 
 
-def go_on(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = ()) -> None:
+def thaw_and_resume(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait] = ()) -> None:
     """Thaw a frozen process tree and resume the system calls that the freeze or a dump interrupted.
 
     The calls in `waits` resume with their remaining time. Nothing that the processes do makes this raise.
     """
-    make_ready(pids, freezer, waits)
+    prepare_resume(pids, freezer, waits)
     freezer.thaw()
 
 
-def make_ready(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait]) -> None:
+def prepare_resume(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait]) -> None:
     """Set up the interrupted system calls of a frozen process tree to resume, without thawing it."""
     with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # the tree must be thawed regardless
         if any(_calls(pids)):
@@ -64,7 +64,7 @@ def make_ready(pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait]) ->
 
 
 @contextlib.contextmanager
-def held_unnoticed(pid: int) -> Iterator[Tracee]:
+def stopped_transparently(pid: int) -> Iterator[Tracee]:
     """Stop a running process with ptrace and yield its main thread, not yet prepared.
 
     Its system calls continue afterwards as if it had not been stopped. Raises ProcessGone, OSError, TimeoutError.
@@ -84,18 +84,18 @@ def _repair_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] =
                 continue
             try:
                 tracee.prepare()
-                take_up_call(tracee, waits)
+                resume_interrupted_call(tracee, waits)
                 _finish(pid, tracee)
             finally:
                 tracee.put_back()
 
 
 def _repair_calls(
-    pids: Sequence[int], freezer: Freezing, waits: Sequence[Wait] = (), in_vdso: Container[int] = ()
+    pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait] = (), in_vdso: Container[int] = ()
 ) -> None:
     """Set up the interrupted system calls of a frozen tree to continue. It is being frozen again on return."""
     # A parent blocked in vfork cannot be stopped by ptrace, but it cannot run while its child is stopped either.
-    tree = seize_family([pid for pid in pids if not waits_in_vfork(pid)], freezer)
+    tree = seize_tree([pid for pid in pids if not waits_in_vfork(pid)], freezer)
     all_threads = [tracee for tracees in tree.values() for tracee in tracees]
     try:
         for pid, tracees in tree.items():
@@ -150,7 +150,7 @@ def _may_be_cut(pid: int, call: Sequence[int]) -> bool:
     if number in (_READ, _WRITE) and third <= PAGE_BYTES:
         return False  # a transfer of up to one page is never split
     with contextlib.suppress(OSError):
-        return _transfers_all(number, flags, quiet_stat(f"/proc/{pid}/fd/{first}"))
+        return _transfers_all(number, flags, stat_cached(f"/proc/{pid}/fd/{first}"))
     return False
 
 
@@ -183,7 +183,7 @@ def _finish(pid: int, tracee: Tracee) -> None:
         if registers.orig_rax == _GETRANDOM:
             registers.rax += _fill(tracee, rest, os.urandom)
             return
-        status = quiet_stat(f"/proc/{pid}/fd/{registers.rdi}")
+        status = stat_cached(f"/proc/{pid}/fd/{registers.rdi}")
         if not _transfers_all(registers.orig_rax, registers.r10, status):
             return
         if registers.orig_rax == _READ:

@@ -22,8 +22,8 @@ from collections.abc import Iterator
 from migrated.core import xsave
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
-from migrated.images.codec import signal_number
-from migrated.images.syscall_restart import ENDED_BY_STOPS
+from migrated.images.processes import signal_number
+from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS
 from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout, read_status, vdso_of
 from migrated.ptrace.rseq import address_to_resume
@@ -63,7 +63,7 @@ def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
     return result
 
 
-def own_call(number: int, *arguments: int) -> int:
+def raw_syscall(number: int, *arguments: int) -> int:
     """Perform a raw system call in this process and return its result. Raises OSError."""
     result: int = libc.syscall(ctypes.c_long(number), *(ctypes.c_long(value) for value in arguments))
     if result < 0:
@@ -300,7 +300,7 @@ class Tracee:
             raise InjectedCallFailed(code, f"{number.name} by {self.tid}: {os.strerror(code)}")
         return result
 
-    def obey(self, signo: int) -> None:
+    def deliver_stop(self, signo: int) -> None:
         """Deliver the stop signal `signo` to the prepared main thread. Its process stops, and it remains traced."""
         os.kill(self.tid, signo)
         self.set_mask(ALL_SIGNALS & ~(1 << (signo - 1)))
@@ -434,7 +434,7 @@ class Tracee:
         """
         if self.saved is not None:
             registers = self.saved.copy()
-            if registers.rax == WORD + 1 - errno.EINTR and registers.orig_rax in ENDED_BY_STOPS:
+            if registers.rax == WORD + 1 - errno.EINTR and registers.orig_rax in INTERRUPTED_BY_STOPS:
                 registers.rax = WORD + 1 - ERESTARTNOHAND
             self.set_registers(registers)
             self.set_mask(self.saved_mask)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from migrated.core.errors import ProcessGone
-from migrated.core.vdso_image import CLOCK_GETRES, CLOCK_GETRES_BY_SYSCALL, MARK_BYTES, entry_points, proxy_behind
+from migrated.core.vdso_image import CLOCK_GETRES, CLOCK_GETRES_BY_SYSCALL, MARK_BYTES, entry_points, proxied_addresses
 from migrated.probe.maps import VDSO, VVAR, Mapping, read_layout, vdso_of, without
 from migrated.probe.status import auxv_value
 from migrated.ptrace.tracee import Tracee
@@ -75,7 +75,7 @@ def leave_vdso(tracees: Sequence[Tracee]) -> None:
 def _proxy(pid: int, mappings: list[Mapping]) -> list[Mapping]:
     """[vvar] and [vdso] of CRIU's proxy, which /proc shows as anonymous memory; empty without one."""
     real = vdso_of(mappings)
-    addresses = None if real is None else proxy_behind(_read(pid, real.start, MARK_BYTES))
+    addresses = None if real is None else proxied_addresses(_read(pid, real.start, MARK_BYTES))
     if addresses is None:
         return []
     vvar, vdso = addresses

@@ -9,7 +9,7 @@ from migrated.probe.maps import read_mappings
 from migrated.ptrace.tracee import Tracee
 
 
-def put_pages(tracee: Tracee, address: int, data: bytes) -> None:
+def write_memory(tracee: Tracee, address: int, data: bytes) -> None:
     """Write `data`, which lies in one mapping, to `address`.  Raises OSError where nothing is mapped, ProcessGone."""
     try:
         tracee.write(address, data)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from migrated.images.syscall_restart import go_on_waiting
+from migrated.images.syscall_restart import set_remaining_timeouts
 from migrated.probe.timed_waits import Wait
 from migrated.registry.table import RESOURCES
 
 
 def refresh_images(images: Path, pids: Sequence[int], waits: Sequence[Wait]) -> None:
     """`pids`: the dumped processes, which are still frozen.  Raises ValueError, OSError."""
-    go_on_waiting(str(images), waits)
+    set_remaining_timeouts(str(images), waits)
     for resource in RESOURCES:
         resource.refresh_images(str(images), pids)

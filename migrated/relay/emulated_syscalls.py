@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from typing import Final
 
 from migrated.linux import syscalls
-from migrated.linux.seccomp_notify import HeardCall, answer, still_waits
+from migrated.linux.seccomp_notify import InterceptedCall, answer, still_waits
 from migrated.relay.pending_syscalls import OpenAnswers
 
 _PAGE_BYTES: Final = 4096
@@ -23,11 +23,11 @@ AT_FDCWD = -100
 class ToldCalls(OpenAnswers, ABC):
     """Those of one kind, for one guest."""
 
-    def take(self, listener: int, call: HeardCall) -> None:
+    def take(self, listener: int, call: InterceptedCall) -> None:
         """See that it is answered."""
         self._begin(listener, lambda own: self._answer(own, call), f"call {call.number}")
 
-    async def _answer(self, listener: int, call: HeardCall) -> None:
+    async def _answer(self, listener: int, call: InterceptedCall) -> None:
         told = False
         try:
             result = await asyncio.to_thread(self._result, call)
@@ -36,11 +36,11 @@ class ToldCalls(OpenAnswers, ABC):
             answer(listener, call, 0 if told else None)
 
     @abstractmethod
-    def _result(self, call: HeardCall) -> tuple[int, bytes] | None:
+    def _result(self, call: InterceptedCall) -> tuple[int, bytes] | None:
         """What the call writes, and where; None: let the kernel do it."""
 
 
-def read_path(call: HeardCall, address: int) -> bytes:
+def read_path(call: InterceptedCall, address: int) -> bytes:
     """The path there in the caller's memory.  Raises OSError, ValueError when there is none."""
     memory = os.open(f"/proc/{call.tid}/mem", os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -56,7 +56,7 @@ def read_path(call: HeardCall, address: int) -> bytes:
     raise ValueError("no path")
 
 
-def _written(call: HeardCall, address: int, data: bytes) -> bool:
+def _written(call: InterceptedCall, address: int, data: bytes) -> bool:
     try:
         memory = os.open(f"/proc/{call.tid}/mem", os.O_WRONLY | os.O_CLOEXEC)
         try:

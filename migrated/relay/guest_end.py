@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.queues import unread_bytes, unsent_bytes
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, external_file
@@ -98,7 +98,7 @@ class GuestRelay:
         if self.spec.kind == "tty":
             slave = os.fstat(self.body_fd)
             return Awaited((slave.st_dev, slave.st_ino), lambda: False, lambda: sink.fd < 0, answer, is_terminal=True)
-        status = quiet_stat(f"/proc/self/fd/{sink.fd}")  # a FIFO is a file of home, which may not answer
+        status = stat_cached(f"/proc/self/fd/{sink.fd}")  # a FIFO is a file of home, which may not answer
         return Awaited((status.st_dev, status.st_ino), lambda: unread_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer)
 
     def show(self, data: bytes) -> None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from migrated.linux.queues import unread_bytes
 from migrated.probe.fds import Descriptor
 from migrated.probe.pipe_peers import OtherEnds
-from migrated.probe.relatives import waits_for_end
+from migrated.probe.relatives import only_waits_for
 from migrated.probe.tree import PIPES
 from migrated.relay.datagram_ends import name_if_addressed
 from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
@@ -135,7 +135,7 @@ class HomeRelay:
         return ShowingSource(self.number, fd, post, self._is_left_to_body)
 
     def _is_left_to_body(self) -> bool:
-        return all(waits_for_end(pid, self.numbers) for pid in self._readers)
+        return all(only_waits_for(pid, self.numbers) for pid in self._readers)
 
     def take_back(self, data: bytes) -> None:
         """The body has ended and not read this of what was lent to it."""

@@ -42,7 +42,7 @@ class HomeRelays:
         for number, (pid, descriptor) in enumerate(found.relayed):
             numbers = {
                 one.facts.pid: [entry.fd for entry in one.descriptors if entry.key == descriptor.key]
-                for one in found.everyone
+                for one in found.all_processes
             }
             holders = {holder: fds for holder, fds in numbers.items() if fds}
             self.relays.append(HomeRelay(number, descriptor, copy_descriptor(pid, descriptor.fd), holders))

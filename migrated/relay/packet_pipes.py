@@ -36,7 +36,7 @@ def packet_pipes_at_home(found: Survey) -> list[PacketPipe]:
     Raises OSError.
     """
     told = {entry.key for _, entry in found.relayed}
-    return [pipe for one in found.everyone for pipe in _among(one.facts.pid, one.facts.pid, one.descriptors, told)]
+    return [pipe for one in found.all_processes for pipe in _among(one.facts.pid, one.facts.pid, one.descriptors, told)]
 
 
 def packet_pipes_of(pids: Mapping[int, int]) -> list[PacketPipe]:

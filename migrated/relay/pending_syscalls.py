@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable, Collection, Coroutine
 from typing import Any
 
-from migrated.linux.seccomp_notify import HeardCall
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status
 from migrated.probe.socket_state import copy_socket
 
@@ -34,7 +34,7 @@ class OpenAnswers:
         task.add_done_callback(lambda _: os.close(own))
 
 
-def socket_of_call(call: HeardCall, pids: Collection[int]) -> tuple[int, socket.socket] | None:
+def socket_of_call(call: InterceptedCall, pids: Collection[int]) -> tuple[int, socket.socket] | None:
     """The caller's PID, and a copy of the socket that is the call's first argument.
 
     None if the caller is not one of `pids`, so is CRIU, or if the call is going to fail.  Raises ProcessGone.

@@ -18,14 +18,14 @@ from typing import Any, ClassVar, Protocol
 from migrated.core.refusals import listed
 from migrated.criu.dump import DumpRequest
 from migrated.deputy.channel import ForwardedSignal
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.deputy.taken_locks import TakenLock
-from migrated.inplace.restore_tree import FamilyRefill
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
-from migrated.linux.seccomp_notify import HeardCall
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessFacts
 from migrated.probe.tree import Survey
@@ -146,7 +146,7 @@ class Home(Protocol):
         """The rights with which home acts for the tree."""
 
     @property
-    def hollows(self) -> dict[int, Hollow]:
+    def deputies(self) -> dict[int, Deputy]:
         """The deputies by PID, the root's first; empty until the first move is complete."""
 
     @property
@@ -362,7 +362,7 @@ class ReturnSide:
         """The shim's descriptor to inject for `file`; None leaves it to the kinds that follow."""
         return None
 
-    def fill(self, restore: FamilyRefill, groups: Collection[int]) -> None:
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         """The memory is written, and the deputies are held.  `groups`: the tree's process groups."""
 
     def configure(self) -> None:
@@ -502,7 +502,7 @@ class GuestSide:
         """Act on one of `handles` that is delivered as an order."""
         self.handle(message)
 
-    def intercept(self, listener: int, call: HeardCall) -> bool:
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
         """True if this kind sees to the answer.  If no kind does, the kernel runs the call."""
         return False
 

@@ -15,9 +15,9 @@ from migrated.core.refusals import NOT_MOUNTED
 from migrated.linux import syscalls
 from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
-from migrated.probe.fds import Descriptor, mount_ids, read_descriptors, spare_reason
+from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
 from migrated.probe.job_limits import limit_reasons
-from migrated.probe.relatives import STAND_IN, family_reasons, sharing_reasons
+from migrated.probe.relatives import PROXY_CHILD_NAME, sharing_reasons, tree_reasons
 from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.status import (
     ProcessFacts,
@@ -71,7 +71,7 @@ def survey(pid: int) -> Survey:
         with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
             reasons = _own_reasons(member, tables, checks)
             found.append(Survey(facts=member, descriptors=tables[member.pid], reasons=reasons))
-    reasons = [*found[0].reasons, *family_reasons(facts, members)]
+    reasons = [*found[0].reasons, *tree_reasons(facts, members)]
     refused = next((one for one in found[1:] if one.reasons), None)
     if refused and not reasons:  # one member's are enough for one line
         reasons = [f"its child process {refused.facts.pid}: {reason}" for reason in refused.reasons]
@@ -117,7 +117,7 @@ def _own_reasons(facts: ProcessFacts, tables: Tables, checks: list[Check]) -> li
 
 def _class_reasons(facts: ProcessFacts) -> list[str]:
     reasons = []
-    if facts.tracer_pid and facts.comm == STAND_IN:
+    if facts.tracer_pid and facts.comm == PROXY_CHILD_NAME:
         return [f"it only stands for children that are away with process {facts.ppid}"]
     if facts.tracer_pid:
         reasons.append(f"traced by process {facts.tracer_pid}")
@@ -169,7 +169,7 @@ def _execution_reasons(pid: int) -> list[str]:
 
 
 def _descriptor_reasons(facts: ProcessFacts, descriptors: list[Descriptor], checks: list[Check]) -> list[str]:
-    reasons = [reason] if (reason := spare_reason(facts.pid)) else []
+    reasons = [reason] if (reason := descriptor_limit_reason(facts.pid)) else []
     known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # under another root it sees only a part
     for entry in descriptors:
         reasons += _one_descriptor(facts.pid, entry, checks)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from migrated.probe.fds_in_flight import IN_FLIGHT, in_flight_reason
-from migrated.probe.socket_state import BEGINS, CALLS
+from migrated.probe.socket_state import ABOUT_TO_LISTEN, CONNECT_IN_PROGRESS
 from migrated.probe.status import ProcessVanished, stat_fields
 from migrated.probe.tree import Survey
 from migrated.survey.check import survey
@@ -36,7 +36,7 @@ async def survey_patiently(pid: int) -> Survey:
     found = survey(pid)
     alone = 0
     for _ in range(_TRIES):
-        alone += not (found.members or found.zombies or {CALLS, BEGINS} & set(found.reasons))
+        alone += not (found.members or found.zombies or {CONNECT_IN_PROGRESS, ABOUT_TO_LISTEN} & set(found.reasons))
         if not found.reasons or alone > 1:
             break
         await asyncio.sleep(_PAUSE_S)
@@ -48,7 +48,7 @@ async def survey_patiently(pid: int) -> Survey:
 
 async def _in_flight_reasons(found: Survey) -> list[str]:
     for _ in range(_TRIES):
-        if not in_flight_reason(one.facts.pid for one in found.everyone):
+        if not in_flight_reason(one.facts.pid for one in found.all_processes):
             return []
         await asyncio.sleep(_PAUSE_S)
     return [IN_FLIGHT]

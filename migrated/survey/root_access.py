@@ -25,7 +25,7 @@ def served_paths(found: Survey) -> dict[str, tuple[str, bool]]:
     """The family's paths on such file systems, each with the kind of that and whether CRIU reads it.  Never blocks."""
     kinds = kinds_of_mounts(found.facts.pid)
     paths: dict[str, tuple[str, bool]] = {}
-    for path, is_read in (named for one in found.everyone for named in _paths(one)):
+    for path, is_read in (named for one in found.all_processes for named in _paths(one)):
         kind = kinds.get(mount_point(path, kinds), "")
         if kind.startswith(_SERVED_ELSEWHERE) and (is_read or path not in paths):
             paths[path] = kind, is_read

@@ -9,12 +9,12 @@ from collections.abc import Collection, Iterable
 
 from migrated.core.refusals import listed
 from migrated.linux.procfs import status_field
-from migrated.probe.fds import spare_reason
+from migrated.probe.fds import descriptor_limit_reason
 from migrated.probe.fds_in_flight import in_flight_reason
 from migrated.probe.finished_connects import is_refused
 from migrated.probe.relatives import exit_signal_reason, thread_reason
 from migrated.probe.reserved_memory import reserved_reason
-from migrated.probe.socket_state import CALLS
+from migrated.probe.socket_state import CONNECT_IN_PROGRESS
 from migrated.probe.status import (
     EXIT_CODE,
     ProcessVanished,
@@ -48,7 +48,7 @@ def passing_reason(pids: Iterable[int]) -> str:
             if reason := _fault_under_way(pid):
                 return reason
             if is_refused(pid):
-                return CALLS
+                return CONNECT_IN_PROGRESS
             if reason := in_flight_reason([pid]):
                 return reason
     return ""
@@ -84,7 +84,9 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
                 return reason
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
                 return "holds the terminal of a session"
-            if reason := spare_reason(pid) or listed([why for one in checks for why in one.acquired_reasons(pid)]):
+            if reason := descriptor_limit_reason(pid) or listed(
+                [why for one in checks for why in one.acquired_reasons(pid)]
+            ):
                 return reason
             if own_session is not None and facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason

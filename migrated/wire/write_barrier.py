@@ -38,7 +38,7 @@ class BehindFiles:
 
     def post(self, frame: bytes) -> None:
         """Write the frame now, or when the other node is as far as this one is now."""
-        self._order.look()
+        self._order.poll()
         if not self._waiting:
             if not self.is_behind:
                 self._write(frame)

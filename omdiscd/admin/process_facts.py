@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from omdiscd.core.admin_process import ProcessIdentity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
@@ -71,7 +71,7 @@ def all_owners(pid: int) -> frozenset[int]:
 def program(pid: int) -> str:
     """The device and inode of the process's executable; empty if unreadable."""
     try:
-        found = quiet_stat(f"/proc/{pid}/exe")
+        found = stat_cached(f"/proc/{pid}/exe")
     except OSError:
         return ""
     return f"{found.st_dev}:{found.st_ino}"

@@ -69,7 +69,7 @@ class Orders:
                 case HoldProcess():
                     self._spawn(self._hold(command), f"hold {command.pid}")
                 case ReleaseProcess(pid=pid):
-                    self._spawn(self._migration.holds.let_go(pid), f"let go {pid}")
+                    self._spawn(self._migration.holds.resume(pid), f"let go {pid}")
                 case Place():
                     self._advice.placed(command)
                 case _:
@@ -123,7 +123,7 @@ class Orders:
         log.info("balancer.hold", extra={"pid": pid, "why": command.why})
         self._facts.keep(pid)
         try:
-            await self._migration.holds.hold(pid, command.seconds)
+            await self._migration.holds.suspend(pid, command.seconds)
         except (MosixError, OSError) as error:
             log.warning("balancer.not_held", extra={"pid": pid, "why": str(error)})
         finally:

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from migrated.mfs.server.attr_leases import PROMISED_S, is_settled
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start
@@ -107,7 +107,7 @@ def test_a_promised_name_that_goes_is_seen_to_be_gone(everywhere: Cluster) -> No
     other.wait_for(lambda: is_settled(file.stat()), "the file to settle")
     assert says(home, "ls /mfs/2/tmp/promised") == "/mfs/2/tmp/promised"
     file.unlink()
-    home.wait_for(lambda: "No such file" in says(home, "ls /mfs/2/tmp/promised"), "its end", PROMISED_S / 2)
+    home.wait_for(lambda: "No such file" in says(home, "ls /mfs/2/tmp/promised"), "its end", ATTR_LEASE_S / 2)
 
 
 def test_who_finds_a_second_file_finds_the_first_among_names_that_were_missing(everywhere: Cluster) -> None:

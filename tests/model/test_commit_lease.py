@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from migrated.core.lease import GuestLease, HomeLease, Standing, certain_after_s
+from migrated.core.lease import GuestLease, HomeLease, LeaseAction, certain_after_s
 
 # What happens next: seconds until then, and whether the guest asks, and how late each way is (None: lost).
 _STEPS = st.lists(
@@ -38,9 +38,9 @@ def test_home_is_never_sure_too_early(
             if heard_s <= now:
                 guest.granted(asked_s)
         if home.certainly_stopped(now):
-            assert guest.standing(now) is not Standing.RUN
+            assert guest.standing(now) is not LeaseAction.RUN
         if home.certainly_gone(now):
-            assert guest.standing(now) is Standing.KILL
+            assert guest.standing(now) is LeaseAction.KILL
 
 
 def test_what_home_waits_for_is_longer_than_a_lease() -> None:

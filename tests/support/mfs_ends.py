@@ -10,12 +10,12 @@ import socket
 from pathlib import Path
 from typing import NamedTuple
 
-from migrated.mfs.client.connection import Line
+from migrated.mfs.client.connection import ProxyConnection
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, request
 from migrated.mfs.server.dispatch import Connection
-from migrated.mfs.server.impersonation import Asker
+from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.session import ServerOptions, Session
 
 _BYTES = 1 << 20
@@ -42,14 +42,16 @@ class Ends:
 
     def __init__(self, root: Path, *, for_everybody: bool = False, believed_s: float = 600.0) -> None:
         options = ServerOptions(believed_s, believed_s, watch=not for_everybody)
-        self.session = Session(os.open(root, os.O_PATH), options, flush=False, asker=Asker() if for_everybody else None)
+        self.session = Session(
+            os.open(root, os.O_PATH), options, flush=False, asker=Impersonator() if for_everybody else None
+        )
         os.chdir("/proc/self/fd")
         self.connection = Connection(self.session)
         self._kernel, self._device = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._home, stream = socket.socketpair()
         for end in (self._kernel, self._home, stream):
             end.setblocking(False)
-        self.line = Line(self._device.fileno(), stream, None, lambda _: None, for_everybody=for_everybody)
+        self.line = ProxyConnection(self._device.fileno(), stream, None, lambda _: None, for_everybody=for_everybody)
         self.top = self.ask(Opcode.LOOKUP, ROOT_ID, b".\0").node
 
     def ask(self, opcode: int, node: int, body: bytes, user: int = 0) -> Answer:

@@ -27,7 +27,7 @@ from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
 from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_inner_root
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_processes import fork_pump, fork_server
@@ -56,7 +56,7 @@ class Lab:
         self,
         *,
         away: Path = AWAY,
-        view: View | None = None,
+        view: Export | None = None,
         user: int = 0,
         tls: Path | None = None,
         options: ServerOptions | None = None,
@@ -67,7 +67,7 @@ class Lab:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
         at_home, at_guest = _tls_pair(tls) if tls else _pair()
-        view = view or View(root=str(HOME), credentials=credentials)
+        view = view or Export(root=str(HOME), credentials=credentials)
         self.server_pid = fork_server(at_home, view, options, locks, doors)
         at_home.close()
         fuse_fd = open_device()

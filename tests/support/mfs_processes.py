@@ -14,26 +14,26 @@ import traceback
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from migrated.mfs.client.connection import PumpReason, Stream
-from migrated.mfs.client.proxy import STALL_S, pump
+from migrated.mfs.client.connection import ProxyEndReason, Stream
+from migrated.mfs.client.proxy import STALL_S, run_proxy
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 
 _STATUS: Final = {
-    PumpReason.UNMOUNTED: 0,
-    PumpReason.HOME_GONE: 10,
-    PumpReason.STALLED: 11,
-    PumpReason.STOPPED: 12,
-    PumpReason.BROKEN: 13,
+    ProxyEndReason.UNMOUNTED: 0,
+    ProxyEndReason.HOME_GONE: 10,
+    ProxyEndReason.STALLED: 11,
+    ProxyEndReason.STOPPED: 12,
+    ProxyEndReason.BROKEN: 13,
 }
 
 
 def fork_server(
     stream: Stream,
-    view: View,
+    view: Export,
     options: ServerOptions | None = None,
     locks: Locks | None = None,
     doors: socket.socket | None = None,
@@ -66,10 +66,10 @@ def fork_pump(
     """
     keep = [fuse_fd, stream.fileno()] + ([stop_fd] if stop_fd is not None else [])
     keep += [order.tell] if order is not None else []
-    return _fork(keep, lambda: _STATUS[pump(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order).reason])
+    return _fork(keep, lambda: _STATUS[run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order).reason])
 
 
-def pump_reason(exit_status: int) -> PumpReason | None:
+def pump_reason(exit_status: int) -> ProxyEndReason | None:
     """Return why a child of fork_pump() exited, or None if it was killed or crashed."""
     return next((reason for reason, status in _STATUS.items() if status == exit_status), None)
 

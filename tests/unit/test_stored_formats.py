@@ -9,7 +9,7 @@ from ipaddress import IPv4Address
 import msgspec
 import pytest
 
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import read_guest
 from migrated.probe.status import read_facts
@@ -37,7 +37,7 @@ def test_journal_record(tmp_path):
     shutil.copy(SAMPLES / "journal.json", tmp_path / f"{sample['pid']}.json")
     (record,) = Journal(tmp_path).records()
     assert holds_all_of(sample, record)
-    assert holds_all_of(sample["hollow"], Hollow.from_json(record.hollow).to_json())
+    assert holds_all_of(sample["hollow"], Deputy.from_json(record.hollow).to_json())
 
 
 def test_guest_record(tmp_path):

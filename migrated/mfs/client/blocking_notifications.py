@@ -22,7 +22,7 @@ from migrated.mfs.protocol.invalidation_order import ECHO, echo_of
 _POLL_S: Final = 0.001
 
 
-class SlowNews:
+class BlockingNotifier:
     """The writer thread for the non-blocking `fuse_fd`.
 
     `echoes` yields the requests that confirm to home which messages the kernel has processed.

@@ -20,14 +20,14 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
-from migrated.mfs.protocol.dir_leases import AMENDMENT, ROSTER, Rosters
-from migrated.mfs.protocol.empty_xattrs import NO_LIST, PlainFiles
+from migrated.mfs.protocol.dir_leases import AMENDMENT, DIR_LEASE, DirLeaseCache
+from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_wire import NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
 from migrated.mfs.protocol.invalidation_order import ECHO
-from migrated.mfs.protocol.prefetched_replies import FORETOLD, Foretold
+from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.sequence import Counts
-from migrated.mfs.protocol.write_behind import CREDIT, DONE, JOINED_BYTES, WrittenAhead
+from migrated.mfs.protocol.write_behind import CREDIT, DONE, MAX_MERGED_BYTES, WriteBehind
 
 MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
 """Largest message in either direction: the kernel's largest write plus its headers."""
@@ -44,7 +44,7 @@ _ROUNDS: Final = 16
 _INVAL_INODE: Final = struct.Struct("=16xQqq")
 
 
-class PumpReason(enum.Enum):
+class ProxyEndReason(enum.Enum):
     """Why a connection, and with it the FUSE proxy, ended."""
 
     UNMOUNTED = "the file system was unmounted"
@@ -57,12 +57,12 @@ class PumpReason(enum.Enum):
 class Ended(Exception):
     """The connection has ended. Raised by `take`, `send` and `receive`."""
 
-    def __init__(self, reason: PumpReason) -> None:
+    def __init__(self, reason: ProxyEndReason) -> None:
         super().__init__(reason.value)
         self.reason = reason
 
 
-class Line:
+class ProxyConnection:
     """One connection to a file server. `fuse_fd` and `stream` are non-blocking, and the caller keeps owning them.
 
     `order` enables write-behind. `slowly` is given the messages whose write to /dev/fuse can block. `for_everybody`
@@ -92,11 +92,11 @@ class Line:
         self._pending: set[int] = set()
         self._send_wants_read = self._recv_wants_write = self._dropping_pages = False
         self._received_at = 0.0
-        self._xattrs = PlainFiles()
+        self._xattrs = XattrCache()
         self._xattr_opcodes = {Opcode.GETXATTR} if for_everybody else {Opcode.GETXATTR, Opcode.LISTXATTR}
-        self._prefetched = Foretold()
-        self._dir_leases = Rosters()
-        self._write_behind = WrittenAhead(order) if order is not None else None
+        self._prefetched = PrefetchCache()
+        self._dir_leases = DirLeaseCache()
+        self._write_behind = WriteBehind(order) if order is not None else None
 
     def has_room(self) -> bool:
         """Whether the send buffer has room for another request."""
@@ -147,7 +147,7 @@ class Line:
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
             self._out_end = write_behind.append(self._out, self._out_end, self._out_end + count)
-            self.more_soon = write_behind.more_soon and self._out_end - self._out_start < JOINED_BYTES
+            self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
             return False
         self._out_end += count
         if write_behind:
@@ -192,7 +192,7 @@ class Line:
             self._send_wants_read = True
             return
         except OSError as error:
-            raise Ended(PumpReason.HOME_GONE) from error
+            raise Ended(ProxyEndReason.HOME_GONE) from error
         self._out_start = self._out_end = 0
 
     def receive(self) -> bool:
@@ -207,9 +207,9 @@ class Line:
                 self._recv_wants_write = True
                 return False
             except OSError as error:
-                raise Ended(PumpReason.HOME_GONE) from error
+                raise Ended(ProxyEndReason.HOME_GONE) from error
             if count == 0:
-                raise Ended(PumpReason.HOME_GONE)
+                raise Ended(ProxyEndReason.HOME_GONE)
             self._in_end += count
             self._deliver()
             if self._in_end == 0 and not pending(self._stream):
@@ -233,7 +233,7 @@ class Line:
         while end - start >= REPLY_HEADER_BYTES:
             length, error, unique = _REPLY.unpack_from(inbox, start)
             if not REPLY_HEADER_BYTES <= length <= MAX_REQUEST_BYTES:
-                raise Ended(PumpReason.BROKEN)
+                raise Ended(ProxyEndReason.BROKEN)
             if end - start < length:
                 break
             if unique:
@@ -251,19 +251,19 @@ class Line:
         """Handle an unsolicited message. Invalidating names or pages can block; invalidating attributes cannot."""
         if code in (Notify.INVAL_ENTRY, ECHO):
             self._write_blocking(message)
-        elif code == NO_LIST:
-            self._xattrs.told(message, time.monotonic())
+        elif code == NO_XATTRS:
+            self._xattrs.record(message, time.monotonic())
         elif code == Notify.STORE:
             with contextlib.suppress(OSError):  # the kernel has forgotten the inode
                 os.write(self._fuse_fd, message)
         elif code == DONE and self._write_behind:
             self._write_behind.done(message)
         elif code == CREDIT and self._write_behind:
-            self._write_behind.told(message, time.monotonic())
-        elif code == FORETOLD:
-            self._prefetched.told(message, time.monotonic())
-        elif code == ROSTER:
-            self._dir_leases.told(message, time.monotonic())
+            self._write_behind.record(message, time.monotonic())
+        elif code == PREFETCH:
+            self._prefetched.record(message, time.monotonic())
+        elif code == DIR_LEASE:
+            self._dir_leases.record(message, time.monotonic())
         elif code == AMENDMENT:
             self._dir_leases.amended(message)
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
@@ -295,7 +295,7 @@ class Line:
             os.write(self._fuse_fd, reply)
         except OSError as error:
             if error.errno in _FUSE_GONE:
-                raise Ended(PumpReason.UNMOUNTED) from error
+                raise Ended(ProxyEndReason.UNMOUNTED) from error
             # ENOENT: the caller was killed in the meantime. Anything else leaves that one caller waiting.
             if error.errno != errno.ENOENT:
                 self.refused += 1

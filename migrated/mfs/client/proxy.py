@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import Final, NoReturn
 
 from migrated.linux.resumable_stream import pending
-from migrated.mfs.client.blocking_notifications import SlowNews
-from migrated.mfs.client.connection import LAZY_S, Ended, Line, PumpReason, Stream
+from migrated.mfs.client.blocking_notifications import BlockingNotifier
+from migrated.mfs.client.connection import LAZY_S, Ended, ProxyConnection, ProxyEndReason, Stream
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import SOON_S
 from omprotocol.timeouts import scaled
@@ -26,23 +26,23 @@ _READ_AGAIN: Final = (errno.ENOENT, errno.EINTR)
 
 
 @dataclass(frozen=True, slots=True)
-class PumpEnd:
+class ProxyResult:
     """Why the proxy ended, and its counts of requests, forwarded replies and rejected replies."""
 
-    reason: PumpReason
+    reason: ProxyEndReason
     requests: int
     replies: int
     refused: int
 
 
-def pump(
+def run_proxy(
     fuse_fd: int,
     stream: Stream,
     stop_fd: int | None = None,
     *,
     stall_s: float | None = STALL_S,
     order: Order | None = None,
-) -> PumpEnd:
+) -> ProxyResult:
     """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
     * `fuse_fd` comes from `open_device`. It is made non-blocking and closed at the end. Waiting processes are released
@@ -59,12 +59,12 @@ def pump(
         if stream.family in (socket.AF_INET, socket.AF_INET6):
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
-        notifier = SlowNews(fuse_fd)
-        connection = Line(fuse_fd, stream, order, notifier.tell)
+        notifier = BlockingNotifier(fuse_fd)
+        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell)
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s)
         except Ended as end:
-            return PumpEnd(end.reason, connection.requests, connection.replies, connection.refused)
+            return ProxyResult(end.reason, connection.requests, connection.replies, connection.refused)
         finally:
             connection.fail(errno.ENOTCONN)
             notifier.end()
@@ -73,7 +73,12 @@ def pump(
 
 
 def _run(
-    connection: Line, fuse_fd: int, stream: Stream, echoes: socket.socket, stop_fd: int | None, stall_s: float | None
+    connection: ProxyConnection,
+    fuse_fd: int,
+    stream: Stream,
+    echoes: socket.socket,
+    stop_fd: int | None,
+    stall_s: float | None,
 ) -> NoReturn:
     poller, stream_fd = select.poll(), stream.fileno()
     if stop_fd is not None:
@@ -98,7 +103,7 @@ def _run(
             elif fd == stream_fd:
                 is_readable = True
             elif fd == stop_fd:
-                raise Ended(PumpReason.STOPPED)
+                raise Ended(ProxyEndReason.STOPPED)
             elif connection.has_room():
                 connection.take(echoes.recv_into(connection.room()))
         if connection.is_urgent() or not events:
@@ -106,10 +111,10 @@ def _run(
         if is_readable or pending(stream):
             more = connection.receive()
         elif stall_s is not None and (connection.silent_s() or 0.0) >= stall_s:
-            raise Ended(PumpReason.STALLED)
+            raise Ended(ProxyEndReason.STALLED)
 
 
-def _wait_ms(connection: Line, stall_s: float | None) -> float | None:
+def _wait_ms(connection: ProxyConnection, stall_s: float | None) -> float | None:
     if connection.is_lazy():
         return LAZY_S * 1e3
     if stall_s is None or (silent_s := connection.silent_s()) is None:
@@ -117,7 +122,7 @@ def _wait_ms(connection: Line, stall_s: float | None) -> float | None:
     return max(0.0, stall_s - silent_s) * 1e3 + 1
 
 
-def _read_requests(connection: Line, fuse_fd: int) -> None:
+def _read_requests(connection: ProxyConnection, fuse_fd: int) -> None:
     while connection.has_room():
         try:
             count = os.readv(fuse_fd, [connection.room()])
@@ -126,8 +131,8 @@ def _read_requests(connection: Line, fuse_fd: int) -> None:
         except OSError as error:
             if error.errno in _READ_AGAIN:
                 continue
-            raise Ended(PumpReason.UNMOUNTED) from error
+            raise Ended(ProxyEndReason.UNMOUNTED) from error
         if count == 0:
-            raise Ended(PumpReason.UNMOUNTED)
+            raise Ended(ProxyEndReason.UNMOUNTED)
         if not (connection.take(count) or (connection.more_soon and select.select([fuse_fd], [], [], SOON_S)[0])):
             return

@@ -27,7 +27,7 @@ from migrated.mfs.dfsa.tree_changes import TreeChanges
 
 QUIET_S: Final = 5.0
 """A changed tree is scanned again after this long without further changes."""
-LOOK_AGAIN_S: Final = 3600.0
+RESCAN_S: Final = 3600.0
 """Interval of full rescans, which catch the changes that inotify misses."""
 MISSING_S: Final = 60.0
 """Retry interval for a directory that is missing or could not be watched."""
@@ -87,7 +87,7 @@ class Fingerprints:
                     self._scan(top)
             _run_at(_WATCH_NICE)
             are_known = len(self._known) == len(self._directories)
-            has_changed = bool(self._wait_for_changes(LOOK_AGAIN_S if are_known else MISSING_S))
+            has_changed = bool(self._wait_for_changes(RESCAN_S if are_known else MISSING_S))
             is_due = are_known and not has_changed
             while has_changed:
                 has_changed = bool(self._wait_for_changes(QUIET_S))

@@ -16,7 +16,7 @@ KIND: Final = "fuse.mfs"
 _STACKED_MOUNTS: Final = 64
 
 
-def say_mounted(run_dir: Path, mount_point: str) -> None:
+def record_mount_point(run_dir: Path, mount_point: str) -> None:
     """Record the mount point for `mounted_here`."""
     (run_dir / "mfs" / "mount_point").write_text(mount_point)
 

@@ -12,7 +12,7 @@ import time
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import WISHES
+from migrated.linux.fs_syscalls import DIRECTORY_EVENTS
 from migrated.linux.procfs import open_own_mountinfo, parse_mounts
 
 _SELF: Final = 0xC00
@@ -38,7 +38,7 @@ class TreeChanges:
 
     def add(self, directory: str, top: str) -> None:
         """Watch `directory` as part of the tree `top`. Raises OSError, ENOSPC when there are too many watches."""
-        self._tops[fs_syscalls.inotify_add_watch(self._fd, directory, WISHES | _SELF)] = top
+        self._tops[fs_syscalls.inotify_add_watch(self._fd, directory, DIRECTORY_EVENTS | _SELF)] = top
 
     def forget(self, top: str) -> None:
         """Stop watching the tree `top`."""

@@ -16,7 +16,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.mfs.protocol.empty_xattrs import NO_LIST
+from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import BATCH_FORGET_IN, FORGET_ONE
 from migrated.mfs.protocol.fuse_wire import (
@@ -30,9 +30,9 @@ from migrated.mfs.protocol.fuse_wire import (
     request,
 )
 
-ROSTER: Final = NO_LIST << 5
+DIR_LEASE: Final = NO_XATTRS << 5
 """Code of the message that replaces a directory's lease. The proxy consumes it."""
-AMENDMENT: Final = NO_LIST << 6
+AMENDMENT: Final = NO_XATTRS << 6
 """Code of the message that takes one name out of a lease, so that its lookups go to home."""
 _HEAD: Final = struct.Struct("=QIIdII")
 _NODE_ID: Final = struct.Struct("=Q")
@@ -45,7 +45,7 @@ User = tuple[int, int]
 """User and group id of a request."""
 
 
-def roster(
+def lease_message(
     directory: int, user: User, held_s: float, names: Collection[bytes], entries: Mapping[bytes, bytes]
 ) -> bytes:
     """Build a lease message.
@@ -55,12 +55,12 @@ def roster(
     """
     listed = b"\0".join([*entries, *names])
     head = _HEAD.pack(directory, *user, held_s, len(entries), len(listed))
-    return notification(ROSTER, b"".join([head, listed, *entries.values()]))
+    return notification(DIR_LEASE, b"".join([head, listed, *entries.values()]))
 
 
-def withdrawal(directory: int) -> bytes:
+def revocation(directory: int) -> bytes:
     """Build the message that revokes a directory's lease."""
-    return roster(directory, (0, 0), 0.0, (), {})
+    return lease_message(directory, (0, 0), 0.0, (), {})
 
 
 def amendment(directory: int, name: bytes) -> bytes:
@@ -86,7 +86,7 @@ class _Lease(NamedTuple):
         return name.isascii() and len(name) <= _NAME_MAX and not name.endswith(_DELETED_SUFFIX)
 
 
-class Rosters:
+class DirLeaseCache:
     """The directory leases that the proxy holds."""
 
     def __init__(self) -> None:
@@ -101,7 +101,7 @@ class Rosters:
         """Whether unused lookups await `give_back`. Home keeps checking those files until they are released."""
         return bool(self._unused)
 
-    def told(self, message: memoryview, now: float) -> None:
+    def record(self, message: memoryview, now: float) -> None:
         """Store the lease in a DIR_LEASE message."""
         start = REPLY_HEADER_BYTES + _HEAD.size
         if len(message) < start:

@@ -24,13 +24,13 @@ from migrated.mfs.protocol.fuse_structs import GETXATTR_IN, GETXATTR_OUT, Buffer
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, error_reply, notification, reply
 from migrated.mfs.protocol.inode import Node
 
-NO_LIST: Final = 1 << 16
+NO_XATTRS: Final = 1 << 16
 """Code of the message that lists what files lack. The proxy consumes it."""
-ACCESS_LISTS: Final = b"system.posix_acl_"
+ACL_PREFIX: Final = b"system.posix_acl_"
 SELINUX: Final = b"security.selinux"
-LACKS_LIST, LACKS_CAPABILITY, LACKS_ALL, KNOWS_NO_LABELS = 1, 2, 4, 8
-_LACKS_EVERYTHING: Final = LACKS_LIST | LACKS_CAPABILITY | LACKS_ALL
-_PREFIXES: Final = {ACCESS_LISTS: LACKS_LIST, b"security.capability": LACKS_CAPABILITY}
+LACKS_ACL, LACKS_CAPABILITY, LACKS_ALL, LABELS_UNSUPPORTED = 1, 2, 4, 8
+_LACKS_EVERYTHING: Final = LACKS_ACL | LACKS_CAPABILITY | LACKS_ALL
+_PREFIXES: Final = {ACL_PREFIX: LACKS_ACL, b"security.capability": LACKS_CAPABILITY}
 _LABELS: Final = b"security."
 """Outside this namespace, a file system may have attributes that it does not list, or may reject the request."""
 _RECORD: Final = struct.Struct("=QId")
@@ -52,16 +52,16 @@ def lacking(files: Iterable[tuple[Node, float]], *, has_labels: bool) -> bytes:
 
     `files` pairs each node with the seconds for which this may be cached. `has_labels` is the result of `keeps_labels`.
     """
-    labels = 0 if has_labels else KNOWS_NO_LABELS
+    labels = 0 if has_labels else LABELS_UNSUPPORTED
     records = [
         _RECORD.pack(node.id, what | labels, for_s) for node, for_s in files if (what := _lacked(node)) is not None
     ]
-    return notification(NO_LIST, b"".join(records)) if records else b""
+    return notification(NO_XATTRS, b"".join(records)) if records else b""
 
 
-def may_have_list(node: Node) -> bool:
+def may_have_acl(node: Node) -> bool:
     """False if the node is known to have no ACL."""
-    return not (_lacked(node) or 0) & LACKS_LIST
+    return not (_lacked(node) or 0) & LACKS_ACL
 
 
 def _lacked(node: Node) -> int | None:
@@ -77,7 +77,7 @@ def _lacked(node: Node) -> int | None:
         else:
             return None
     except OSError as error:
-        return LACKS_LIST | LACKS_CAPABILITY if error.errno == errno.EOPNOTSUPP else None
+        return LACKS_ACL | LACKS_CAPABILITY if error.errno == errno.EOPNOTSUPP else None
     what = _LACKS_EVERYTHING
     for name in names:
         what &= ~(LACKS_ALL | _kind_of(os.fsencode(name)))
@@ -86,7 +86,7 @@ def _lacked(node: Node) -> int | None:
 
 def lacks(node_id: int, what: int, believed_s: float) -> bytes:
     """Build the message that a file lacks `what` (LACKS_*). It replaces earlier messages about the file."""
-    return notification(NO_LIST, _RECORD.pack(node_id, what, believed_s))
+    return notification(NO_XATTRS, _RECORD.pack(node_id, what, believed_s))
 
 
 @functools.lru_cache(maxsize=16)
@@ -98,13 +98,13 @@ def _kind_of(name: bytes) -> int:
     return LACKS_ALL if name.startswith(_LABELS) else 0
 
 
-class PlainFiles:
+class XattrCache:
     """The proxy's cache of which extended attributes each file lacks. `now` is in monotonic seconds."""
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[int, float]] = {}
 
-    def told(self, message: memoryview, now: float) -> None:
+    def record(self, message: memoryview, now: float) -> None:
         """Store the records in a NO_XATTRS message."""
         records = message[REPLY_HEADER_BYTES:]
         if len(records) % _RECORD.size == 0:
@@ -126,7 +126,7 @@ class PlainFiles:
             name = bytes(request[_NAME_AT:-1])
             if not what & _kind_of(name):
                 return b""
-            is_unknown = name == SELINUX and what & KNOWS_NO_LABELS
+            is_unknown = name == SELINUX and what & LABELS_UNSUPPORTED
             return error_reply(unique, errno.EOPNOTSUPP if is_unknown else errno.ENODATA)
         if not what & LACKS_ALL:
             return b""

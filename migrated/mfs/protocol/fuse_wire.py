@@ -99,18 +99,18 @@ def notification(code: int, body: Buffer = b"") -> bytes:
     return REPLY_HEADER.pack(REPLY_HEADER_BYTES + len(body), code, 0) + bytes(body)
 
 
-def ask_for_name(directory: int, name: bytes, *, expire_only: bool = True) -> bytes:
+def invalidate_name(directory: int, name: bytes, *, expire_only: bool = True) -> bytes:
     """Build the notification that invalidates a name. Writing it can block on the directory's lock."""
     flags = _EXPIRE_ONLY if expire_only else 0
     return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), flags) + name + b"\0")
 
 
-def forget_pages(node_id: int) -> bytes:
+def invalidate_pages(node_id: int) -> bytes:
     """Build the notification that drops a file's cached pages and attributes. The next reply waits for it."""
     return notification(Notify.INVAL_INODE, _INODE.pack(node_id, 0, 0))
 
 
-def ask_for_attributes(node_id: int) -> bytes:
+def invalidate_attributes(node_id: int) -> bytes:
     """Build the notification that invalidates only a file's attributes.
 
     Dropping pages could deadlock with a pending read. The kernel drops them itself when it sees a new mtime.

@@ -16,12 +16,12 @@ from typing import Final
 
 from migrated.linux.poll import readable
 from migrated.linux.syscalls import copy_descriptor
-from migrated.mfs.protocol.empty_xattrs import NO_LIST
+from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.protocol.sequence import Order
 
-ECHO: Final = NO_LIST << 4
+ECHO: Final = NO_XATTRS << 4
 """Code of the message that the proxy echoes once its kernel has received all earlier messages."""
 _NUMBER: Final = struct.Struct("=Q")
 _WATCH_FD, _IS_UNSETTLED = 0, 1
@@ -32,7 +32,7 @@ def echo_of(message: bytes) -> bytes:
     return request(Opcode.NOTIFY_REPLY, int.from_bytes(message[REPLY_HEADER_BYTES:][: _NUMBER.size], "little"), 0)
 
 
-class NewsOrder(Order):
+class InvalidationOrder(Order):
     """Counts the flushes that the home shim has requested, and those that are complete.
 
     The shim creates this object, forks the file server and sets `server_pid`. `believed_s` is the cache timeout of the
@@ -49,7 +49,7 @@ class NewsOrder(Order):
         self._has_invalidations = False
         self._last_echo = 0
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """In the shim: request a flush if an invalidation may be outstanding.
 
         Events pass from the inotify queue to the server, so the two are checked in that order.

@@ -11,7 +11,7 @@ _HOLDER = struct.Struct("=II")  # a descriptor of the file server, and the PID t
 _MAX_HOLDERS = (mmap.PAGESIZE - _HEAD.size) // _HOLDER.size
 
 
-class LockBoard:
+class SharedLockPage:
     """The shared page. Create it before the fork. The home shim writes `arriving`, the file server the rest."""
 
     def __init__(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from migrated.mfs.protocol.empty_xattrs import NO_LIST
+from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
@@ -17,7 +17,7 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
 )
 
-FORETOLD: Final = NO_LIST << 1
+PREFETCH: Final = NO_XATTRS << 1
 """Code of the message that carries a prefetched reply. The proxy consumes it."""
 HELD_S: Final = 10.0
 """Lifetime of a prefetched reply: longer than the lookups of any restore, even on a fully loaded node."""
@@ -36,10 +36,10 @@ READDIR_POSITION: Final = struct.Struct("=QQ")
 
 
 def prefetch_message(node_id: int, name: bytes, error: int, answer: bytes, held_s: float) -> bytes:
-    return notification(FORETOLD, _HEAD.pack(node_id, error, held_s) + name + b"\0" + answer)
+    return notification(PREFETCH, _HEAD.pack(node_id, error, held_s) + name + b"\0" + answer)
 
 
-class Foretold:
+class PrefetchCache:
     """Prefetched replies that the proxy has not yet passed to the kernel. `now` is in monotonic seconds."""
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class Foretold:
         self._end: tuple[float, int, bytes] | None = None
         self._target: dict[int, tuple[float, int, bytes]] = {}  # only the most recent link
 
-    def told(self, message: memoryview, now: float) -> None:
+    def record(self, message: memoryview, now: float) -> None:
         """Store the reply in a PREFETCH message."""
         if len(message) > REPLY_HEADER_BYTES + _HEAD.size:
             node_id, error, held_s = _HEAD.unpack_from(message, REPLY_HEADER_BYTES)

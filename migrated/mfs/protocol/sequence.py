@@ -54,7 +54,7 @@ class Order(Counts):
         self.patience_s = patience_s
         self.changed, self.tell = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Hook called before a message is sent, for subclasses that update `begun` on demand."""
 
     def is_done(self, count: int) -> None:

@@ -14,23 +14,23 @@ import os
 import struct
 from typing import Final
 
-from migrated.mfs.protocol.empty_xattrs import NO_LIST
+from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import WRITE_CACHE
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, notification, reply
 from migrated.mfs.protocol.sequence import Counts
 
-CREDIT: Final = NO_LIST << 2
+CREDIT: Final = NO_XATTRS << 2
 """Code of the message that grants write-behind credit for a file. The proxy consumes it."""
-DONE: Final = NO_LIST << 3
+DONE: Final = NO_XATTRS << 3
 """Code of the message with the total of write-behind bytes that home has carried out."""
 ANSWERED: Final = 1 << 31
 """Write flag: the proxy has already replied."""
-GOOD_FOR_S: Final = 0.25
+CREDIT_LIFETIME_S: Final = 0.25
 SMALL_BYTES: Final = 32 << 10
-JOINED_BYTES: Final = 128 << 10
+MAX_MERGED_BYTES: Final = 128 << 10
 """Consecutive writes are merged up to this size."""
-UNDER_WAY_BYTES: Final = 1 << 20
+MAX_IN_FLIGHT_BYTES: Final = 1 << 20
 """Limit on acknowledged bytes that home has yet to write, since the shim's messages wait for them."""
 SOON_S: Final = 0.0002
 _WAITS_FOR_DISK: Final = os.O_SYNC | os.O_DSYNC | os.O_DIRECT
@@ -47,7 +47,7 @@ def done(size: int) -> bytes:
     return notification(DONE, _DONE.pack(size))
 
 
-class WrittenAhead:
+class WriteBehind:
     """The proxy's side of write-behind. `now` is in monotonic seconds."""
 
     def __init__(self, order: Counts) -> None:
@@ -65,12 +65,12 @@ class WrittenAhead:
         """Whether home has yet to carry out some acknowledged writes."""
         return self._order.behind > 0
 
-    def told(self, message: memoryview, now: float) -> None:
+    def record(self, message: memoryview, now: float) -> None:
         """Store the credit in a CREDIT message."""
         handle, size = CREDIT_BODY.unpack(message[REPLY_HEADER_BYTES:])
         self._answered_s = now  # a write right after the open is usually followed at once by the close
         self._credits.pop(handle, None)
-        self._credits[handle] = size, now + GOOD_FOR_S
+        self._credits[handle] = size, now + CREDIT_LIFETIME_S
         while next(iter(self._credits.values()))[1] <= now:  # the oldest is the first
             del self._credits[next(iter(self._credits))]
 
@@ -90,7 +90,7 @@ class WrittenAhead:
             return b""
         if args.size > SMALL_BYTES or args.write_flags & WRITE_CACHE or args.flags & _WAITS_FOR_DISK:
             return b""
-        if self._order.behind > UNDER_WAY_BYTES:
+        if self._order.behind > MAX_IN_FLIGHT_BYTES:
             return b""
         self._credits[args.fh] = left - args.size, until_s
         self.more_soon = now - self._answered_s < SOON_S
@@ -107,7 +107,7 @@ class WrittenAhead:
         follows = self._next == (handle, offset, write_flags, owner, flags)
         self._next = handle, offset + size, write_flags, owner, flags
         joined = start - self._last_at - _DATA_AT + size
-        if follows and joined <= JOINED_BYTES:
+        if follows and joined <= MAX_MERGED_BYTES:
             _SIZE.pack_into(out, self._last_at, _DATA_AT + joined)
             _SIZE.pack_into(out, self._last_at + _SIZE_AT, joined)
             out[start : start + size] = out[start + _DATA_AT : end]

@@ -16,12 +16,12 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from migrated.mfs.protocol.fuse_wire import ask_for_attributes, ask_for_name
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_name
 from migrated.mfs.protocol.inode import Node
 from migrated.mfs.server.inode_table import NodeTable
 
-PROMISED_S: Final = 20
-MAX_PROMISES: Final = 8192
+ATTR_LEASE_S: Final = 20
+MAX_ATTR_LEASES: Final = 8192
 """Checking this many files takes 5 % of a CPU. Further files get no lease."""
 SETTLED_NS: Final = 1_000_000_000
 """A file that changed more recently could change again within the same tick of its file system's clock."""
@@ -59,11 +59,11 @@ class _Lease:
         self.until_s = until_s
 
 
-class Promises:
+class AttrLeases:
     """The attribute leases of one connection. A change is detected within `period_s`."""
 
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
-        self.are_of_use = 0 < period_s < PROMISED_S
+        self.are_enabled = 0 < period_s < ATTR_LEASE_S
         self.expiry = NameExpiry(nodes)
         self._nodes = nodes
         self._period_s = period_s
@@ -71,7 +71,7 @@ class Promises:
         self._due: deque[tuple[float, Slot]] = deque()  # one item per slot in `_leases`, by time of next check
         self._invalidations = bytearray()
 
-    def told(self, node: Node, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
+    def record(self, node: Node, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
         """Record that the kernel is being sent `node` with `status`. Returns whether the reply gets a lease.
 
         `found_at` is the name, or None if it must not be leased. A file that the guest has open gets no lease, since it
@@ -81,21 +81,21 @@ class Promises:
         lease = self._leases.get(slot)
         is_leased = found_at is not None and not node.handles and is_settled(status)
         if lease is None:
-            if not is_leased or len(self._leases) >= MAX_PROMISES:
+            if not is_leased or len(self._leases) >= MAX_ATTR_LEASES:
                 return False
-            self._keep(slot, _Lease(node, _facts(status), now + PROMISED_S), now)
+            self._keep(slot, _Lease(node, _facts(status), now + ATTR_LEASE_S), now)
             return True
         if lease.node is not node or lease.facts[:1] != (status.st_ctime_ns,):
             self._invalidate_attributes(lease)
             lease.node = node
         if is_leased:
-            lease.facts, lease.until_s = _facts(status), now + PROMISED_S
+            lease.facts, lease.until_s = _facts(status), now + ATTR_LEASE_S
         return is_leased
 
-    def told_again(self, node: Node, status: os.stat_result, now: float) -> bool:
+    def record_attributes(self, node: Node, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. They get a lease only if the name has one."""
         slot = _slot_of(node)
-        return self.node_at(slot) == node.id and self.told(node, status, slot, now)
+        return self.node_at(slot) == node.id and self.record(node, status, slot, now)
 
     def node_at(self, slot: Slot) -> int | None:
         """The node id that the kernel may have cached for this name under a lease."""
@@ -121,7 +121,7 @@ class Promises:
         """Seconds until `poll` has a check to run; None if there are no leases."""
         return max(0.0, self._due[0][0] - now) if self._due else None
 
-    def look(self, now: float) -> bytes:
+    def poll(self, now: float) -> bytes:
         """Check a batch of due leases, and return the invalidations to send. Blocks as long as stat(2) does."""
         if self._due and self._due[0][0] <= now:
             for _ in range(min(len(self._due), _CHECK_BATCH)):
@@ -161,7 +161,7 @@ class Promises:
     def _invalidate_attributes(self, lease: _Lease) -> None:
         if lease.facts:
             lease.facts = ()
-            self._invalidations += ask_for_attributes(lease.node.id)
+            self._invalidations += invalidate_attributes(lease.node.id)
 
 
 class NameExpiry:
@@ -182,7 +182,7 @@ class NameExpiry:
         """The invalidation for `name`, cached as `node_id`, which may have changed. Empty if none must be sent."""
         if not self.has_expire_only and self._is_in_use_and_unchanged(directory, name, node_id):
             return b""
-        return ask_for_name(directory, name, expire_only=self.has_expire_only)
+        return invalidate_name(directory, name, expire_only=self.has_expire_only)
 
     def _is_in_use_and_unchanged(self, directory: int, name: bytes, node_id: int) -> bool:
         node = self._nodes.known(node_id)

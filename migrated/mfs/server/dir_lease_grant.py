@@ -21,14 +21,14 @@ from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.dir_leases import User, roster
+from migrated.mfs.protocol.dir_leases import User, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.attr_leases import PROMISED_S, Promises, is_settled
-from migrated.mfs.server.dir_lease_table import RosterKeeper
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
+from migrated.mfs.server.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.invalidation import Watch
+from migrated.mfs.server.invalidation import Invalidator
 from migrated.mfs.server.socket_files import DIRECTORY as DOORS
 
 _MISSES_MIN, _FILES_MIN = 4, 2
@@ -64,8 +64,8 @@ class GrantSession(Protocol):
     """What granting a directory lease uses of the `session.Session` that owns it."""
 
     nodes: NodeTable
-    promises: Promises
-    watch: Watch | None
+    attr_leases: AttrLeases
+    watch: Invalidator | None
     has_labels: bool
 
     @property
@@ -79,10 +79,10 @@ class GrantSession(Protocol):
     def attributes(self, st: os.stat_result) -> tuple[int, ...]:
         """The fields of a FUSE attribute record."""
 
-    def believed_s(self, node: Node) -> float:
+    def cache_s(self, node: Node) -> float:
         """How long the host's kernel may cache what it is sent about `node` now."""
 
-    def may_promise(self, directory: Node) -> bool:
+    def may_lease(self, directory: Node) -> bool:
         """Whether names in the directory may get attribute leases."""
 
     def remembers_missing(self, directory: Node) -> bool:
@@ -107,11 +107,11 @@ class _Tally:
         self.files_at = math.inf
 
 
-class RosterMaker:
+class DirLeaseGranter:
     """Grants the directory leases of one connection. Its methods may block to read a directory and stat its files."""
 
-    def __init__(self, session: GrantSession, keeper: RosterKeeper) -> None:
-        self.keeper = keeper
+    def __init__(self, session: GrantSession, keeper: DirLeaseTable) -> None:
+        self.table = keeper
         self._session = session
         self._tallies: dict[tuple[int, User], _Tally] = {}
 
@@ -135,19 +135,19 @@ class RosterMaker:
         if is_due:
             self._grant(directory, user, tally, now, may_have_files=True)
 
-    def listens_to(self, directory: Node, now: float) -> Callable[[], bool]:
+    def watch_for_changes(self, directory: Node, now: float) -> Callable[[], bool]:
         """Watch a directory, and return a function that says whether its names and files are still unchanged.
 
         The function always returns False if the directory cannot be watched reliably. Raises OSError.
         """
         if not self._can_watch(directory):
             return lambda: False
-        given = self.keeper.begin(directory, now, with_files=True)
+        given = self.table.begin(directory, now, with_files=True)
 
         def is_quiet() -> bool:
-            if self.keeper.has_events():
-                (self._session.watch or self.keeper).look()
-            return not given.asked_for and any(one is given for one in self.keeper.given.values())
+            if self.table.has_events():
+                (self._session.watch or self.table).poll()
+            return not given.asked_for and any(one is given for one in self.table.given.values())
 
         return is_quiet
 
@@ -162,11 +162,11 @@ class RosterMaker:
         if tally is None or now >= tally.until_s:
             if len(self._tallies) >= _TALLIES_MAX:
                 self._tallies.clear()
-            tally = self._tallies[directory.id, user] = _Tally(now + self.keeper.held_s)
+            tally = self._tallies[directory.id, user] = _Tally(now + self.table.held_s)
         return tally
 
     def _grant(self, directory: Node, user: User, tally: _Tally, now: float, *, may_have_files: bool) -> None:
-        session, keeper = self._session, self.keeper
+        session, keeper = self._session, self.table
         tally.has_names, tally.files_at, tally.until_s = True, math.inf, now + keeper.held_s
         try:
             if not self._can_watch(directory):
@@ -182,15 +182,17 @@ class RosterMaker:
         except OSError:  # lookups keep going to home, as for any unreadable directory
             return
         given.asked_for.update(itertools.filterfalse(entries.__contains__, names))
-        keeper.tell(roster(directory.id, user, keeper.held_s, () if is_remembered else [*names, *_UNLISTED], entries))
+        keeper.tell(
+            lease_message(directory.id, user, keeper.held_s, () if is_remembered else [*names, *_UNLISTED], entries)
+        )
 
     def _entries(self, directory: Node, names: list[bytes]) -> dict[bytes, bytes]:
         """LOOKUP replies for the files that are not changing, and whose changes the directory's watch will report."""
-        session, held_s, now = self._session, self.keeper.held_s, time.monotonic()
-        options, leases, may_promise = session.options, session.promises, session.may_promise(directory)
+        session, held_s, now = self._session, self.table.held_s, time.monotonic()
+        options, leases, may_promise = session.options, session.attr_leases, session.may_lease(directory)
         # The kernel's timeout starts when the proxy hands it the reply, up to `held_s` from now.
         entry, attr = split_seconds(options.entry_timeout_s - held_s), split_seconds(options.attr_timeout_s - held_s)
-        cached, leased = (entry[0], attr[0], entry[1], attr[1]), (int(PROMISED_S - held_s),) * 2 + (0, 0)
+        cached, leased = (entry[0], attr[0], entry[1], attr[1]), (int(ATTR_LEASE_S - held_s),) * 2 + (0, 0)
         entries, ids, checked, user = {}, {}, [], session.user
         for name in names:
             slot = directory.id, name
@@ -204,16 +206,16 @@ class RosterMaker:
             except OSError:  # a real lookup will report the error
                 continue
             if node is not None:
-                is_leased = leases.told(node, status, slot if may_promise else None, now)
+                is_leased = leases.record(node, status, slot if may_promise else None, now)
                 times = leased if is_leased else cached
                 entries[name] = pack_entry(node.id, 0, *times, *session.attributes(status))
                 ids[slot] = node.id
                 if status.st_uid != user:  # see Session.entry
-                    checked.append((node, session.believed_s(node)))
+                    checked.append((node, session.cache_s(node)))
         if session.watch is not None:
             session.watch.listed(ids)
         if options.posix_acl:
-            self.keeper.tell(lacking(checked, has_labels=session.has_labels))
+            self.table.tell(lacking(checked, has_labels=session.has_labels))
         return entries
 
 

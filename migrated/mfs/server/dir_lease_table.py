@@ -13,16 +13,16 @@ import select
 from typing import Final, NamedTuple
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.dir_leases import amendment, withdrawal
+from migrated.mfs.protocol.dir_leases import amendment, revocation
 from migrated.mfs.protocol.inode import Node
 
-ROSTERS_MAX: Final = 256
+MAX_DIR_LEASES: Final = 256
 _OF_NAMES: Final = 0x20000184  # IN_MASK_ADD; IN_ATTRIB, IN_MOVED_TO, IN_CREATE
 _OF_FILES: Final = _OF_NAMES | 0x242  # IN_MODIFY, IN_MOVED_FROM, IN_DELETE
 _NOBODY: Final = 65534
 
 
-def keeper_for_everybody(held_s: float) -> RosterKeeper | None:
+def multi_user_table(held_s: float) -> DirLeaseTable | None:
     """Create a table with its own inotify instance, or return None if none is available. The caller must be root.
 
     The instance is charged to the user nobody: root may have only 128, and every other node needs a file server.
@@ -30,14 +30,14 @@ def keeper_for_everybody(held_s: float) -> RosterKeeper | None:
     try:
         os.seteuid(_NOBODY)
         try:
-            return RosterKeeper(fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC), held_s, owns_fd=True)
+            return DirLeaseTable(fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC), held_s, owns_fd=True)
         finally:
             os.seteuid(0)
     except OSError:
         return None
 
 
-class Given(NamedTuple):
+class GrantedLease(NamedTuple):
     """A granted lease. `asked_for` holds the listed names whose lookups must go to home."""
 
     directory: int
@@ -45,7 +45,7 @@ class Given(NamedTuple):
     asked_for: set[bytes]
 
 
-class RosterKeeper:
+class DirLeaseTable:
     """The directory leases of one connection, each valid for `held_s`.
 
     `fd` is an inotify descriptor. Unless `owns_fd` is set, its owner must pass every event to `handle_event`.
@@ -55,7 +55,7 @@ class RosterKeeper:
         self.fd = fd
         self.held_s = held_s
         self.owns_fd = owns_fd
-        self.given: dict[int, Given] = {}
+        self.given: dict[int, GrantedLease] = {}
         """The leases by watch descriptor, oldest first."""
         self._messages = bytearray()
         self._poller = select.poll()
@@ -66,14 +66,14 @@ class RosterKeeper:
         if self.owns_fd:
             os.close(self.fd)
 
-    def begin(self, directory: Node, now: float, *, with_files: bool) -> Given:
+    def begin(self, directory: Node, now: float, *, with_files: bool) -> GrantedLease:
         """Start tracking changes for a new lease, and revoke the directory's previous one. Raises OSError."""
         number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), _OF_FILES if with_files else _OF_NAMES)
         if (earlier := self.given.pop(number, None)) is not None:
-            self._messages += withdrawal(earlier.directory)
-        if len(self.given) >= ROSTERS_MAX:
+            self._messages += revocation(earlier.directory)
+        if len(self.given) >= MAX_DIR_LEASES:
             self._revoke(next(iter(self.given)))
-        self.given[number] = given = Given(directory.id, now + self.held_s, set())
+        self.given[number] = given = GrantedLease(directory.id, now + self.held_s, set())
         return given
 
     def tell(self, message: bytes) -> None:
@@ -84,12 +84,12 @@ class RosterKeeper:
         """Whether inotify events are waiting."""
         return bool(self._poller.poll(0))
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Read and handle the events of an inotify descriptor that this table owns."""
         for event in fs_syscalls.inotify_events(self.fd):
-            self.heard(*event)
+            self.handle_event(*event)
 
-    def heard(self, number: int, _mask: int, name: bytes) -> bool:
+    def handle_event(self, number: int, _mask: int, name: bytes) -> bool:
         """Handle one inotify event. Returns whether it produced a message for the proxy."""
         if number < 0:  # the event queue overflowed
             for one in list(self.given):
@@ -119,7 +119,7 @@ class RosterKeeper:
         return messages
 
     def _revoke(self, number: int) -> None:
-        self._messages += withdrawal(self.given.pop(number).directory)
+        self._messages += revocation(self.given.pop(number).directory)
         if self.owns_fd:
             with contextlib.suppress(OSError):  # the directory is gone, and its watch with it
                 fs_syscalls.inotify_rm_watch(self.fd, number)

@@ -32,14 +32,14 @@ from migrated.mfs.protocol.fuse_wire import (
     changed_names,
     changes_something,
     error_reply,
-    forget_pages,
+    invalidate_pages,
     reply,
 )
 from migrated.mfs.protocol.write_behind import done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
-from migrated.mfs.server.inotify_replay_ops import TELLER, Retelling
-from migrated.mfs.server.lookup_prefetch import foretell, tell_directory
+from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
+from migrated.mfs.server.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.session import AnsweredLater, Operation, Session
 
 FLAGS: Final = (
@@ -92,7 +92,7 @@ class Connection:
         self._view = buffer(REQUESTS_AHEAD * limit)
         self._used = 0
         self._has_revealed = False
-        self._replay_operations = _OPERATIONS | Retelling(session.chronicle).operations
+        self._replay_operations = _OPERATIONS | ReplayOperations(session.inotify_log).operations
 
     @property
     def full(self) -> bool:
@@ -102,9 +102,11 @@ class Connection:
     def take(self) -> memoryview:
         """The replies made since the last take(); valid until the next answer()."""
         session = self.session
-        if session.told_ahead != session.done_ahead and not self.full:  # if full, the next call follows at once
-            session.told_ahead = session.done_ahead
-            self._add_messages(bytearray(done(session.done_ahead)))
+        if (
+            session.write_behind_reported != session.write_behind_done and not self.full
+        ):  # if full, the next call follows at once
+            session.write_behind_reported = session.write_behind_done
+            self._add_messages(bytearray(done(session.write_behind_done)))
         replies = self._view[: self._used]
         self._used = 0
         if self._has_revealed:
@@ -114,14 +116,14 @@ class Connection:
 
     def _amend_dir_leases(self) -> None:
         """Apply all pending inotify events to the directory leases."""
-        rosters, self._has_revealed = self.session.rosters, False
-        if rosters is not None and rosters.keeper.given and rosters.keeper.has_events():
-            (self.session.watch or rosters.keeper).look()
+        rosters, self._has_revealed = self.session.dir_leases, False
+        if rosters is not None and rosters.table.given and rosters.table.has_events():
+            (self.session.watch or rosters.table).poll()
 
     def _dir_lease_messages(self) -> bytes:
         """Pending directory lease messages, which must be sent before anything else."""
-        rosters = self.session.rosters
-        return b"" if rosters is None else rosters.keeper.take(time.monotonic())
+        rosters = self.session.dir_leases
+        return b"" if rosters is None else rosters.table.take(time.monotonic())
 
     def answer(self, message: memoryview) -> None:
         """Carry out one whole request and append its reply; raises WireError only for a broken header."""
@@ -140,18 +142,18 @@ class Connection:
         if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
             ops_names.forget(session, header, body)
             return
-        changes = opcode == Opcode.WRITE or (header.uid != TELLER and changes_something(opcode, body))
+        changes = opcode == Opcode.WRITE or (header.uid != REPLAY_UID and changes_something(opcode, body))
         if changes and self.before_change is not None:
             self.before_change()
-        is_logged = session.chronicle.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
+        is_logged = session.inotify_log.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
         if is_logged:
-            session.chronicle.hear()
+            session.inotify_log.collect()
         if opcode != Opcode.WRITE or not ops_files.write_answered(session, header, body):
             session.nodes.trim(len(session.files) + len(session.directories))
             self._carry_out(header, body)
             self._has_revealed |= opcode not in _REVEALING_NOTHING
-            if session.asides:
-                self._add_messages(session.asides)
+            if session.after_reply:
+                self._add_messages(session.after_reply)
         if is_logged:
             self._skip_own_events(header, body)
         if watch is None:
@@ -159,22 +161,22 @@ class Connection:
         if opcode == Opcode.WRITE:
             watch.writes(header.nodeid)
         elif changes:
-            watch.look(header.nodeid, changed_names(opcode, body))
+            watch.poll(header.nodeid, changed_names(opcode, body))
             self._has_revealed = False
             if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
-                watch.told(node)
+                watch.record(node)
 
     def _skip_own_events(self, header: Header, body: memoryview) -> None:
         """Update the inotify log after a request, leaving out the events that the request itself caused."""
-        chronicle = self.session.chronicle
+        chronicle = self.session.inotify_log
         if names := changed_names(header.opcode, body):
-            chronicle.hear_of_names(names)
+            chronicle.collect_except_names(names)
         elif header.opcode == Opcode.COPY_FILE_RANGE and len(body) >= COPY_FILE_RANGE_IN.size:
-            chronicle.hear_of_file(COPY_FILE_RANGE_IN.unpack(body).nodeid_out, MODIFY | ATTRIB)
+            chronicle.collect_except_file(COPY_FILE_RANGE_IN.unpack(body).nodeid_out, MODIFY | ATTRIB)
         elif header.opcode != Opcode.RELEASE:
-            chronicle.hear_of_file(header.nodeid, MODIFY | ATTRIB)
+            chronicle.collect_except_file(header.nodeid, MODIFY | ATTRIB)
         elif len(body) >= RELEASE_IN.size and (args := RELEASE_IN.unpack(body)).fh and args.flags & os.O_ACCMODE:
-            chronicle.hear_of_file(header.nodeid, CLOSE_WRITE)
+            chronicle.collect_except_file(header.nodeid, CLOSE_WRITE)
 
     def _add_messages(self, asides: bytearray) -> None:
         end = self._used + len(asides)
@@ -187,16 +189,16 @@ class Connection:
         """Messages outside the request cycle: invalidations and deferred replies. Send them after those of `take`."""
         watch, locks = self.session.watch, self.session.locks
         late = bytearray(watch.take() if watch is not None else b"")
-        late += self.session.promises.look(time.monotonic())
-        if self.session.to_tell or self.session.asides:
-            self.session.tell_listed()
-            late += self.session.asides
-            self.session.asides.clear()
+        late += self.session.attr_leases.poll(time.monotonic())
+        if self.session.xattr_queue or self.session.after_reply:
+            self.session.report_missing_xattrs()
+            late += self.session.after_reply
+            self.session.after_reply.clear()
         for gained in locks.take() if locks is not None else ():
             if gained.node_id:
-                late += forget_pages(gained.node_id) if watch is None else watch.gained(gained.node_id)
+                late += invalidate_pages(gained.node_id) if watch is None else watch.gained(gained.node_id)
             late += error_reply(gained.unique, gained.error) if gained.error else reply(gained.unique, gained.body)
-        for unique, entry in self.session.doors.take() if self.session.doors is not None else ():
+        for unique, entry in self.session.socket_files.take() if self.session.socket_files is not None else ():
             late += reply(unique, entry)
         if late:
             self._amend_dir_leases()
@@ -206,13 +208,13 @@ class Connection:
     def _carry_out(self, header: Header, body: memoryview) -> None:
         session, opcode = self.session, header.opcode
         try:
-            if session.asker is not None and opcode not in _USERLESS:
-                session.asker.become(header.uid, header.gid)
+            if session.impersonator is not None and opcode not in _USERLESS:
+                session.impersonator.become(header.uid, header.gid)
             if opcode == Opcode.READ:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
                 self._reply(header, ops_files.read_into(session, body, room), 0)
                 return
-            operation = (_OPERATIONS if header.uid != TELLER else self._replay_operations).get(opcode)
+            operation = (_OPERATIONS if header.uid != REPLAY_UID else self._replay_operations).get(opcode)
             if operation is not None:
                 answer = operation(session, header, body)
             elif opcode == Opcode.INIT:
@@ -224,8 +226,8 @@ class Connection:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED or header.unique == NO_ANSWER:
                 return
-            if session.directories_to_tell and opcode in MAKES_OR_REMOVES_NAMES and header.uid != TELLER:
-                tell_directory(session, header.nodeid)
+            if session.directory_prefetch_budget and opcode in MAKES_OR_REMOVES_NAMES and header.uid != REPLAY_UID:
+                prefetch_directory(session, header.nodeid)
             if session.ahead:
                 self._add_messages(session.ahead)
             size = len(answer)
@@ -264,7 +266,7 @@ class Connection:
         for feature, flag in _OPTIONAL.items():
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)
-        self.session.promises.expiry.has_expire_only = bool(offer.flags & InitFlag.HAS_EXPIRE_ONLY)
+        self.session.attr_leases.expiry.has_expire_only = bool(offer.flags & InitFlag.HAS_EXPIRE_ONLY)
         agreement = agree(
             offer,
             InitChoice(
@@ -276,5 +278,5 @@ class Connection:
         )
         self.session.maps_uncached = InitFlag.DIRECT_IO_ALLOW_MMAP in agreement.flags
         if options.foretold:
-            foretell(self.session, options.foretold)
+            prefetch_paths(self.session, options.foretold)
         return agreement.body

@@ -60,7 +60,7 @@ _ROUNDS: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class Export:
     """What to export: the directory `root` as process `pid` sees it (None: the calling process).
 
     The server takes on `credentials`, or keeps its own if that is None. With `for_everybody` it can act as any

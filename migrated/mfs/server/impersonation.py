@@ -13,7 +13,7 @@ import time
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.empty_xattrs import may_have_list
+from migrated.mfs.protocol.empty_xattrs import may_have_acl
 from migrated.mfs.protocol.inode import Node
 
 REMEMBERED_S: Final = 60.0
@@ -25,10 +25,10 @@ NO_GROUP: Final = 65534
 def is_searched_by_mode(directory: Node) -> bool:
     """Whether another node can check search permission on the directory without knowing this node's groups."""
     searchers = os.stat(directory.fd).st_mode & (stat.S_IXGRP | stat.S_IXOTH)
-    return not searchers or (searchers == stat.S_IXGRP | stat.S_IXOTH and not may_have_list(directory))
+    return not searchers or (searchers == stat.S_IXGRP | stat.S_IXOTH and not may_have_acl(directory))
 
 
-class Asker:
+class Impersonator:
     """The file system identity of the calling thread, initially root. Another node's group ids are not trusted."""
 
     def __init__(self) -> None:

@@ -22,7 +22,7 @@ Event = tuple[int, int, int, bytes]
 """An event: the id of the watched file, mask, cookie and name."""
 
 
-class OldEvents:
+class InotifyBacklog:
     """Duplicates of the inotify descriptors of one process tree. Never blocks."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class OldEvents:
         """The inode numbers of the watched files."""
 
     @classmethod
-    def take(cls, family: Iterable[int], *, is_news: bool = True) -> OldEvents:
+    def take(cls, family: Iterable[int], *, is_news: bool = True) -> InotifyBacklog:
         """Duplicate the inotify descriptors of these processes. Raises OSError if one exits meanwhile.
 
         Pass `is_news=False` if it is unknown which queued events were already delivered. None are then replayed.

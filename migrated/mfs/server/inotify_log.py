@@ -15,13 +15,13 @@ from typing import Final
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.inode import Node
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.inotify_backlog import Event, OldEvents
+from migrated.mfs.server.inotify_backlog import Event, InotifyBacklog
 
 MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE = 0x2, 0x4, 0x8, 0x40, 0x80, 0x100, 0x200
 IS_DIRECTORY: Final = 0x40000000
 EVENTS_MAX: Final = 1 << 16
 """Further events are dropped while this many are waiting."""
-AT_ONCE: Final = 200
+FETCH_MAX: Final = 200
 """Events per fetch: as many as fit into an extended attribute."""
 _MASK: Final = MODIFY | ATTRIB | CLOSE_WRITE | MOVED_FROM | MOVED_TO | CREATE | DELETE
 
@@ -29,14 +29,14 @@ _IsOwn = Callable[[Node | None, int, bytes], bool]
 """Decides from the watched node, mask and name whether the guest itself caused an event."""
 
 
-class Chronicle:
+class InotifyLog:
     """The log of one connection.
 
     Until the first `fetch`, events come from `old`, which reaches back before the move.
     """
 
     def __init__(self, nodes: NodeTable) -> None:
-        self.old = OldEvents()
+        self.old = InotifyBacklog()
         self._nodes = nodes
         self._fd = -1
         self._watched: dict[int, Node] = {}  # by watch descriptor
@@ -74,21 +74,21 @@ class Chronicle:
     def fetch(self, unread_bytes: int) -> list[Event]:
         """Take up to FETCH_MAX events. `unread_bytes` is how much of the earlier ones the guest has not read yet."""
         if self._inherited is not None:
-            self.hear()
+            self.collect()
             by_inode = {node.key[1]: node.id for node in self._watched.values()}
             self._events += [(by_inode[event[0]], *event[1:]) for event in self._inherited if event[0] in by_inode]
             self._inherited = None
-        self.hear()
+        self.collect()
         # The kernel may have merged the last noted event with an identical later one.
         self.old.drop_noted(max(unread_bytes, self._has_read))
-        if len(self._events) <= AT_ONCE:
+        if len(self._events) <= FETCH_MAX:
             self.old.note()
             self._has_read = False
-            self.hear()
-        some, self._events = self._events[:AT_ONCE], self._events[AT_ONCE:]
+            self.collect()
+        some, self._events = self._events[:FETCH_MAX], self._events[FETCH_MAX:]
         return some[:1] + [event for before, event in pairwise(some) if not self._is_same(before, event)]
 
-    def hear(self, is_own: _IsOwn = lambda *_: False) -> None:
+    def collect(self, is_own: _IsOwn = lambda *_: False) -> None:
         """Append pending events to the log, except those for which `is_own` is true."""
         for number, mask, cookie, name in fs_syscalls.waiting_inotify_events(self._fd) if self._fd >= 0 else ():
             self._has_read = True
@@ -101,14 +101,14 @@ class Chronicle:
                 if not is_own(None, event[1], event[3]):
                     _add(self._inherited, event)
 
-    def hear_of_names(self, names: Collection[bytes]) -> None:
+    def collect_except_names(self, names: Collection[bytes]) -> None:
         """Like `collect`, skipping the events from the guest's creating or removing `names`, link counts included."""
-        self.hear(lambda _, mask, name: name in names if name else bool(mask & ATTRIB))
+        self.collect(lambda _, mask, name: name in names if name else bool(mask & ATTRIB))
 
-    def hear_of_file(self, node_id: int, kinds: int) -> None:
+    def collect_except_file(self, node_id: int, kinds: int) -> None:
         """Like `collect`, skipping the events in the mask `kinds` that the guest has just caused on this file."""
         file = self._nodes.known(node_id)
-        self.hear(lambda watched, mask, name: bool(file and mask & kinds and self._is_about(file, watched, name)))
+        self.collect(lambda watched, mask, name: bool(file and mask & kinds and self._is_about(file, watched, name)))
 
     def _is_same(self, before: Event, event: Event) -> bool:
         """Whether `event` repeats, for the file, its directory's event `before`. Replaying that produces both."""

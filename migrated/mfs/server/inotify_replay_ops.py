@@ -18,14 +18,14 @@ from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
 from migrated.mfs.protocol.fuse_structs import GETXATTR_IN, OPEN_OUT, RENAME_IN, Header
 from migrated.mfs.protocol.fuse_wire import changed_names, name_at, pack_attr_out, pack_entry
 from migrated.mfs.server import ops_attributes
-from migrated.mfs.server.inotify_log import Chronicle
+from migrated.mfs.server.inotify_log import InotifyLog
 from migrated.mfs.server.session import DIRECTORY, REGULAR, Operation, Session, checked_name
 
-TELLER: Final = 0xFFFFFFE0
+REPLAY_UID: Final = 0xFFFFFFE0
 """The uid of replay requests. Their gid is this value combined with the flags below."""
-OF_DIRECTORY, UNREAL, ABSENT, IN_VAIN = 1, 2, 4, 8
+OF_DIRECTORY, FORCE_PHANTOM, ABSENT, FAIL_CREATE = 1, 2, 4, 8
 """Flags: the phantom is a directory; lookups give a phantom even for a real name; lookups fail; creation fails."""
-ASKING: Final = "trusted."
+CONTROL_XATTR_PREFIX: Final = "trusted."
 """Prefix of a phantom's xattrs `watch.NODE.IS_LATE`, `forget.NODE.0` and `fetch.0.UNREAD_BYTES`.
 
 Reading one calls the method of that name on the inotify log.
@@ -35,10 +35,10 @@ _FOR_LONG_S: Final = 1 << 20
 _MTIME_S: Final = 4
 
 
-class Retelling:
+class ReplayOperations:
     """The replay state of one connection. `operations` replaces the handlers in ops_*.py for requests by REPLAY_UID."""
 
-    def __init__(self, chronicle: Chronicle) -> None:
+    def __init__(self, chronicle: InotifyLog) -> None:
         self._chronicle = chronicle
         self._last = _PHANTOM
         self._phantom_names: set[tuple[int, bytes]] = set()
@@ -57,7 +57,7 @@ class Retelling:
         name, _ = checked_name(body, 0)
         if name == b".":  # open by handle, of a node that the kernel has forgotten
             raise OSError(errno.ESTALE, "nobody watches it")
-        if header.nodeid < _PHANTOM and not header.gid & (UNREAL | ABSENT):
+        if header.nodeid < _PHANTOM and not header.gid & (FORCE_PHANTOM | ABSENT):
             with contextlib.suppress(FileNotFoundError):
                 return session.entry(*session.nodes.lookup(session.nodes.get(header.nodeid), name))
         if header.gid & ABSENT:
@@ -67,7 +67,7 @@ class Retelling:
 
     def _create(self, session: Session, header: Header, body: memoryview) -> bytes:
         self._phantom_names.clear()
-        if header.gid & IN_VAIN:
+        if header.gid & FAIL_CREATE:
             raise OSError(errno.ECANCELED, "the kernel has forgotten the name, and that is all")
         return self._phantom(header)
 
@@ -85,7 +85,7 @@ class Retelling:
 
     def _getxattr(self, session: Session, header: Header, body: memoryview) -> bytes:
         name = name_at(body, GETXATTR_IN.size)[0].decode()
-        match name.removeprefix(ASKING).split(".") if header.nodeid >= _PHANTOM else None:
+        match name.removeprefix(CONTROL_XATTR_PREFIX).split(".") if header.nodeid >= _PHANTOM else None:
             case ["watch", node_id, is_late]:
                 self._chronicle.watch(int(node_id), is_late=is_late == "1")
             case ["forget", node_id, _]:

@@ -14,15 +14,15 @@ from collections.abc import Collection
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, MODIFY, MOVED, WISHES
-from migrated.mfs.protocol.fuse_wire import ask_for_attributes, forget_pages
+from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.protocol.invalidation_order import NewsOrder
-from migrated.mfs.server.attr_leases import Promises
-from migrated.mfs.server.dir_lease_table import RosterKeeper
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.server.attr_leases import AttrLeases
+from migrated.mfs.server.dir_lease_table import DirLeaseTable
 
 MAX_DIRECTORIES: Final = 8192
-MAX_DOUBTS: Final = 4096
+MAX_CHANGED_FILES: Final = 4096
 """Limit on the files remembered as changed since the last lock, whose cached pages the next lock drops."""
 _RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
 _RENAMED_MAX: Final = 64
@@ -30,18 +30,18 @@ _MISSING: Final = (1 << 64) - 1
 """The node id recorded for a missing name. No real node has it."""
 
 
-def watch(believed_s: float, promises: Promises) -> Watch | None:
+def watch(believed_s: float, promises: AttrLeases) -> Invalidator | None:
     """Create an Invalidator, or return None if the user has reached the limit on inotify instances."""
     try:
-        return Watch(believed_s, promises)
+        return Invalidator(believed_s, promises)
     except OSError:
         return None
 
 
-class Watch:
+class Invalidator:
     """The invalidations of one connection. `believed_s` is the cache timeout of entries without an attribute lease."""
 
-    def __init__(self, believed_s: float, promises: Promises) -> None:
+    def __init__(self, believed_s: float, promises: AttrLeases) -> None:
         self.fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
         self._cache_s = believed_s
         self._attr_leases = promises
@@ -55,26 +55,26 @@ class Watch:
         self._written: set[int] = set()
         self._changed: set[int] = set()
         self._invalidations = bytearray()
-        self.order: NewsOrder | None = None
-        self.rosters: RosterKeeper | None = None
+        self.order: InvalidationOrder | None = None
+        self.dir_leases: DirLeaseTable | None = None
         self._renamed: deque[tuple[int, bytes]] = deque(maxlen=_RENAMED_MAX)
 
     def close(self) -> None:
         """Close the inotify descriptor."""
         os.close(self.fd)
 
-    def keep(self, order: NewsOrder) -> None:
+    def keep(self, order: InvalidationOrder) -> None:
         """From now on, keep the home shim's messages from overtaking invalidations."""
         self.order = order
         order.watches(self.fd)
 
-    def answer(self, order: NewsOrder) -> None:
+    def answer(self, order: InvalidationOrder) -> None:
         """Handle the home shim's request to flush invalidations."""
         question = order.question()
-        self.look()
+        self.poll()
         self._invalidations += order.answer(question)
 
-    def told(self, node: Node) -> None:
+    def record(self, node: Node) -> None:
         """Record that `node` has just been sent to the kernel, and watch its directory."""
         self._written.discard(node.id)
         parent = node.parent
@@ -104,7 +104,7 @@ class Watch:
         self._sent[directory.id, name] = _MISSING
         return self._watched[directory.id]
 
-    def foretold(self, node: Node, held_s: float) -> None:
+    def record_prefetched(self, node: Node, held_s: float) -> None:
         """Record that `node` was prefetched, so that the proxy may pass it to the kernel within `held_s`."""
         if node.parent is not None:
             self._prefetched[node.parent.id, node.name] = node.id
@@ -118,7 +118,7 @@ class Watch:
         self._written.add(node_id)
         self._mark_changed(node_id)
 
-    def look(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
+    def poll(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
         """Turn pending inotify events into invalidations.
 
         Events for the node `changed` and for `names` are skipped, since the guest has just caused them.
@@ -129,7 +129,7 @@ class Watch:
             self.order.takes_events()
         for number, mask, name in fs_syscalls.inotify_events(self.fd):
             directory = self._directories.get(number)
-            if self.rosters is not None and self.rosters.heard(number, mask, name):
+            if self.dir_leases is not None and self.dir_leases.handle_event(number, mask, name):
                 is_amended |= directory != changed or name not in names
             if directory is None or not name:
                 continue
@@ -142,13 +142,13 @@ class Watch:
             if mask & MODIFY:
                 self._mark_changed(node_id)
             if mask & (MOVED | CREATE | DELETE):
-                self._invalidations += ask_for_attributes(directory)
+                self._invalidations += invalidate_attributes(directory)
                 if node_id is not None:
                     self._invalidations += self._attr_leases.expiry.message(
                         directory, name, node_id
-                    ) + ask_for_attributes(node_id)
+                    ) + invalidate_attributes(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
-                self._invalidations += ask_for_attributes(node_id)
+                self._invalidations += invalidate_attributes(node_id)
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
 
@@ -157,8 +157,8 @@ class Watch:
 
         They make it read what was written at home, in this file and in others that the lock may protect.
         """
-        self.look()
-        invalidations = self.take() + b"".join(map(forget_pages, {*self._changed, node_id}))
+        self.poll()
+        invalidations = self.take() + b"".join(map(invalidate_pages, {*self._changed, node_id}))
         self._changed.clear()
         return invalidations
 
@@ -180,7 +180,7 @@ class Watch:
         return told or self._attr_leases.node_at(slot)
 
     def _mark_changed(self, node_id: int | None) -> None:
-        if node_id is not None and len(self._changed) < MAX_DOUBTS:
+        if node_id is not None and len(self._changed) < MAX_CHANGED_FILES:
             self._changed.add(node_id)
 
     def _add(self, directory: Node) -> None:
@@ -190,7 +190,9 @@ class Watch:
         if len(self._directories) >= MAX_DIRECTORIES:
             return
         try:
-            self._directories[fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), WISHES)] = directory.id
+            self._directories[fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), DIRECTORY_EVENTS)] = (
+                directory.id
+            )
         except OSError:
             return  # not readable for this user, or no watches left
         self._watched[directory.id] = True

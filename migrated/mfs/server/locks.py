@@ -32,19 +32,19 @@ from migrated.core.file_locks import (
     POSIX,
     TO_THE_END,
     WRITE,
-    Answer,
-    Asked,
     FileLock,
-    Question,
+    LockOperation,
+    LockReply,
+    LockRequest,
     pack,
-    unpack_answer,
+    unpack_lock_reply,
 )
 from migrated.mfs.protocol.fuse_constants import LK_FLOCK
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
-from migrated.mfs.protocol.lock_shared_page import LockBoard
+from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.flocks import Flocks
 from migrated.mfs.server.open_file import OpenFile
-from migrated.mfs.server.record_locks import Place, RecordLocks
+from migrated.mfs.server.record_locks import OwnerAndFile, RecordLocks
 
 _BUSY: Final = (errno.EAGAIN, errno.EACCES)
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.05
@@ -52,7 +52,7 @@ _ANSWER_BYTES: Final = 4096
 _RECEIVE: Final = socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
 
 
-class Gained(NamedTuple):
+class LockResult(NamedTuple):
     """A reply that is ready to send. `node_id` is the file on which a lock was acquired, otherwise 0."""
 
     unique: int
@@ -79,13 +79,13 @@ class _Request:
         self.lock = lock
         self.waits = waits
         self.tests = tests
-        self.asked: Asked | None = None
+        self.asked: LockOperation | None = None
         self.interrupted = False
         self.due_s = 0.0
         self.pause_s = _FIRST_PAUSE_S
 
     @property
-    def place(self) -> Place:
+    def place(self) -> OwnerAndFile:
         return self.lock.owner, self.file.node.key
 
 
@@ -96,15 +96,15 @@ class Locks:
     locks. For `home`, see `Flocks`.
     """
 
-    def __init__(self, desk: socket.socket | None = None, board: LockBoard | None = None, home: int = -1) -> None:
+    def __init__(self, desk: socket.socket | None = None, board: SharedLockPage | None = None, home: int = -1) -> None:
         self.desk = desk
         self._shared_page = board
         self._records = RecordLocks()
         self._flocks = Flocks(home)
-        self._deputy_locks: dict[Place, _DeputyLock] = {}
+        self._deputy_locks: dict[OwnerAndFile, _DeputyLock] = {}
         self._pending: dict[int, _Request] = {}
         self._own_number = 0
-        self._results: list[Gained] = []
+        self._results: list[LockResult] = []
         self._pinned_mtimes_ns: dict[tuple[int, int], int] = {}  # of files that the guest has write-locked
 
     def shown_mtime_ns(self, st: os.stat_result) -> int:
@@ -161,7 +161,7 @@ class Locks:
         self._records.released(file)
         for place in [place for place, kept in self._deputy_locks.items() if kept.file is file]:
             self._own_number -= 1
-            self._release_deputy_lock(self._own_number, file, place, Asked.CLOSED)
+            self._release_deputy_lock(self._own_number, file, place, LockOperation.CLOSED)
         self._publish_holders()
 
     def wait_s(self) -> float | None:
@@ -174,7 +174,7 @@ class Locks:
         """Whether the guest waits for an answer."""
         return bool(self._pending)
 
-    def take(self) -> list[Gained]:
+    def take(self) -> list[LockResult]:
         """Retry the requests that are due, and return the replies that are ready."""
         self._receive_answers()
         if self._pending:
@@ -186,7 +186,9 @@ class Locks:
         results, self._results = self._results, []
         return results
 
-    def _release_deputy_lock(self, unique: int, file: OpenFile, place: Place, asked: Asked = Asked.CHANGE) -> bool:
+    def _release_deputy_lock(
+        self, unique: int, file: OpenFile, place: OwnerAndFile, asked: LockOperation = LockOperation.CHANGE
+    ) -> bool:
         """Have the deputy release this owner's locks. Returns False if it holds none."""
         kept = self._deputy_locks.pop(place, None)
         if kept is None:
@@ -203,11 +205,11 @@ class Locks:
     def _try(self, request: _Request) -> None:
         kept, is_flock = self._deputy_locks.get(request.place), bool(request.lock.lock_flags & LK_FLOCK)
         if kept is not None:
-            self._ask(request, Asked.TEST if request.tests else Asked.CHANGE, kept.original)
+            self._ask(request, LockOperation.TEST if request.tests else LockOperation.CHANGE, kept.original)
         elif request.file.is_restored and request.lock.type != NONE and self.is_arriving:
-            self._ask(request, Asked.HELD, None)
+            self._ask(request, LockOperation.HELD, None)
         elif request.file.is_restored and request.lock.type != NONE and is_flock and request.file.node.handles == 1:
-            self._ask(request, Asked.SHARED, None)
+            self._ask(request, LockOperation.SHARED, None)
         else:
             self._apply_locally(request, is_flock=is_flock)
 
@@ -245,7 +247,7 @@ class Locks:
             self._changed(request.file, request.lock.type)
         if request.unique > 0:  # the server's own requests have negative ids and get no reply
             is_new = not error and not request.tests and request.lock.type != NONE
-            self._results.append(Gained(request.unique, error, body, request.file.node.id if is_new else 0))
+            self._results.append(LockResult(request.unique, error, body, request.file.node.id if is_new else 0))
         self._publish_holders()
 
     def _changed(self, file: OpenFile, kind: int) -> None:
@@ -266,14 +268,14 @@ class Locks:
         if self._shared_page is not None:
             self._shared_page.tell(self._records.holders() | self._flocks.holders())
 
-    def _ask(self, request: _Request, asked: Asked, original: FileLock | None) -> None:
+    def _ask(self, request: _Request, asked: LockOperation, original: FileLock | None) -> None:
         lock, (device, inode) = request.lock, request.file.node.key
         if original is None:
             kind = FLOCK if lock.lock_flags & LK_FLOCK else POSIX
             wanted = FileLock(lock.pid, -1, kind, lock.type, lock.start, lock.end)
         else:
             wanted = msgspec.structs.replace(original, type=lock.type, start=lock.start, end=lock.end)
-        question = Question(request.unique, asked, device, inode, wanted)
+        question = LockRequest(request.unique, asked, device, inode, wanted)
         request.asked = asked
         assert self.desk is not None
         try:
@@ -294,29 +296,29 @@ class Locks:
                 for request in [request for request in self._pending.values() if request.asked is not None]:
                     self._finish(request, errno.ENOLCK)
                 return
-            answer = unpack_answer(data)
+            answer = unpack_lock_reply(data)
             if answer.number in self._pending:
                 self._answered(self._pending[answer.number], answer, descriptors)
             elif descriptors:
                 os.close(descriptors[0])
 
-    def _answered(self, request: _Request, answer: Answer, descriptors: list[int]) -> None:
+    def _answered(self, request: _Request, answer: LockReply, descriptors: list[int]) -> None:
         asked, request.asked = request.asked, None
         if descriptors:
             self._adopt(request, descriptors[0])
         elif answer.error:
             self._failed(request, answer.error)
-        elif asked is Asked.SHARED:
+        elif asked is LockOperation.SHARED:
             if answer.lock is None:
                 request.file.is_restored = False  # it was opened while away, before the last move
             else:
                 self._deputy_locks[request.place] = _DeputyLock(answer.lock, request.file)
             self._try(request)
-        elif asked is Asked.TEST and answer.lock is not None:
+        elif asked is LockOperation.TEST and answer.lock is not None:
             found = answer.lock
             self._finish(request, 0, LOCK_OUT.pack(found.start, found.end, found.type, max(found.pid, 0)))
         else:
-            if asked is Asked.HELD and answer.lock is not None:
+            if asked is LockOperation.HELD and answer.lock is not None:
                 self._deputy_locks[request.place] = _DeputyLock(answer.lock, request.file)
             elif not answer.left:
                 self._deputy_locks.pop(request.place, None)

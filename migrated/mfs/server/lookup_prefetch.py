@@ -34,22 +34,22 @@ if TYPE_CHECKING:
     from migrated.mfs.protocol.inode import Node
     from migrated.mfs.server.session import Session
 
-NAMES_OF_A_JAIL: Final = (
+JAIL_PATHS: Final = (
     "/proc", "/sys", "/dev/shm", "/usr", "/mfs", "/run/criu.kdat", "/selinux", "/etc/ld.so.preload",
     "/run/openmosix/hpc",
 )  # fmt: skip
 """The paths that are looked up while a jail is built and CRIU starts in it."""
 _PATHS_MAX: Final = 256
-DIRECTORIES_TOLD: Final = 32
+PREFETCH_BUDGET: Final = 32
 """After this many prefetches, the kernel must ask again for prefetching to continue."""
 
 
-def foretell(session: Session, paths: Iterable[str]) -> None:
+def prefetch_paths(session: Session, paths: Iterable[str]) -> None:
     """Prefetch the root and every component of these absolute paths."""
     nodes, root = session.nodes, session.nodes.root
 
     def prefetch(node_id: int, name: bytes, error: int, answer: bytes) -> None:
-        session.asides += prefetch_message(node_id, name, error, answer, HELD_S)
+        session.after_reply += prefetch_message(node_id, name, error, answer, HELD_S)
 
     prefetch(ROOT_ID, ATTRIBUTES, 0, session.attr_out(os.stat(root.fd)))
     prefetch(ROOT_ID, INNER_ROOT.encode(), 0, session.entry(*nodes.again(root)))
@@ -73,25 +73,25 @@ def foretell(session: Session, paths: Iterable[str]) -> None:
                     break
                 prefetch(node.id, name, 0, session.entry(found, status))
                 if session.watch is not None:
-                    session.watch.foretold(found, HELD_S)
+                    session.watch.record_prefetched(found, HELD_S)
                 resolved[slot] = found
             node = resolved[slot]
 
 
-def tell_directory(session: Session, node_id: int) -> None:
+def prefetch_directory(session: Session, node_id: int) -> None:
     """Prefetch the attributes of a directory in which the current request changes a name."""
     node = session.nodes.known(node_id)
     if node is not None and node.fd >= 0:
-        session.directories_to_tell -= 1
+        session.directory_prefetch_budget -= 1
         session.ahead += prefetch_message(node_id, ATTRIBUTES, 0, session.attr_out(os.stat(node.fd)), TOUCHED_S)
 
 
-def tell_end(session: Session, node_id: int, handle: int, offset: int) -> None:
+def prefetch_end(session: Session, node_id: int, handle: int, offset: int) -> None:
     """Prefetch the fact that an open directory has no entries after `offset`."""
     session.ahead += prefetch_message(node_id, END_OF_DIRECTORY, 0, READDIR_POSITION.pack(handle, offset), TOUCHED_S)
 
 
-def tell_target(session: Session, link: Node) -> None:
+def prefetch_target(session: Session, link: Node) -> None:
     """Prefetch the target of a symbolic link, which never changes."""
     with contextlib.suppress(OSError):  # the kernel's own request will get the error
         session.ahead += prefetch_message(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.shared_descriptions import CommonFile
+from migrated.mfs.server.shared_descriptions import SharedDescription
 
 
 class OpenFile:
@@ -22,7 +22,7 @@ class OpenFile:
         self.node = node
         self.is_restored = False
         self.late_error = 0
-        self.log: CommonFile | None = None
+        self.log: SharedDescription | None = None
 
     def write(self, data: memoryview, offset: int, how: int) -> int:
         """Write `data` at `offset` with the os.RWF_* flags `how`, and return the byte count. Raises OSError.
@@ -35,7 +35,7 @@ class OpenFile:
         self.log.next_offset = offset + count
         return count
 
-    def tell_late_error(self) -> None:
+    def raise_late_error(self) -> None:
         """Raise the OSError of a failed write-behind write, once."""
         if self.late_error:
             error, self.late_error = self.late_error, 0

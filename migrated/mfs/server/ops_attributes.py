@@ -8,7 +8,7 @@ import stat
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.empty_xattrs import ACCESS_LISTS, SELINUX, lacks
+from migrated.mfs.protocol.empty_xattrs import ACL_PREFIX, SELINUX, lacks
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, Opcode, SetattrValid
 from migrated.mfs.protocol.fuse_structs import (
     GETATTR_IN,
@@ -22,7 +22,7 @@ from migrated.mfs.protocol.fuse_structs import (
     WireError,
 )
 from migrated.mfs.protocol.fuse_wire import name_at
-from migrated.mfs.server.lookup_prefetch import DIRECTORIES_TOLD
+from migrated.mfs.server.lookup_prefetch import PREFETCH_BUDGET
 from migrated.mfs.server.session import Operation, Session
 
 _TIMES: Final = SetattrValid.ATIME | SetattrValid.MTIME | SetattrValid.ATIME_NOW | SetattrValid.MTIME_NOW
@@ -39,9 +39,9 @@ def getattr_(session: Session, header: Header, body: memoryview) -> bytes:
     node = session.nodes.known(header.nodeid)
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
     if node is not None:
-        session.tells_of(node)
+        session.track(node)
         if node.kind == stat.S_IFDIR:
-            session.directories_to_tell = DIRECTORIES_TOLD
+            session.directory_prefetch_budget = PREFETCH_BUDGET
     return answer
 
 
@@ -101,10 +101,10 @@ def _report_missing_xattrs(session: Session, node_id: int) -> None:
     """Report which xattrs this file and the files listed with it lack, so that the proxy can answer next time."""
     if node_id in session.listed and (node := session.nodes.known(node_id)) is not None:
         session.listed.remove(node_id)
-        session.expect_questions(node.parent)
-        session.listings_to_tell = DIRECTORIES_TOLD
-    session.to_tell.appendleft(node_id)
-    session.tell_listed()
+        session.expect_xattr_requests(node.parent)
+        session.xattr_report_budget = PREFETCH_BUDGET
+    session.xattr_queue.appendleft(node_id)
+    session.report_missing_xattrs()
 
 
 def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
@@ -115,7 +115,7 @@ def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
         return _sized(os.getxattr(session.nodes.path(header.nodeid), name), size)
     except OSError as error:
         # The kernel would treat EOPNOTSUPP as a failed permission check, not as a file without an ACL.
-        if error.errno == errno.EOPNOTSUPP and name.startswith(ACCESS_LISTS):
+        if error.errno == errno.EOPNOTSUPP and name.startswith(ACL_PREFIX):
             raise OSError(errno.ENODATA, "this file system has no access lists") from error
         if error.errno == errno.ENODATA and name == SELINUX and not session.has_labels:
             raise OSError(errno.EOPNOTSUPP, "home keeps no labels") from error

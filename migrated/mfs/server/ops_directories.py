@@ -18,9 +18,9 @@ from migrated.mfs.protocol.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenRe
 from migrated.mfs.protocol.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.attr_leases import PROMISED_S, is_settled
-from migrated.mfs.server.lookup_prefetch import tell_end
-from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, Listing, Made
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
+from migrated.mfs.server.lookup_prefetch import prefetch_end
+from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, Listing, PrefetchedListing
 from migrated.mfs.server.readdirplus import look_up_all
 from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, OpenDirectory, Operation, Session
 
@@ -58,8 +58,8 @@ def _caching(session: Session, node: Node) -> int:
     now, status = time.monotonic(), os.stat(node.fd)
     if node.listed[0] == status.st_ctime_ns and now < node.listed[1]:
         return OpenReply.KEEP_CACHE | OpenReply.CACHE_DIR
-    is_lasting = session.promises.are_of_use and is_settled(status)
-    node.listed = status.st_ctime_ns, now + (PROMISED_S if is_lasting else session.options.attr_timeout_s)
+    is_lasting = session.attr_leases.are_enabled and is_settled(status)
+    node.listed = status.st_ctime_ns, now + (ATTR_LEASE_S if is_lasting else session.options.attr_timeout_s)
     return OpenReply.CACHE_DIR
 
 
@@ -88,14 +88,14 @@ def readdir(session: Session, header: Header, body: memoryview) -> bytes:
 def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
     args, directory = _parse_read(session, body)
     parent, walk = session.nodes.get(directory.node.id), session.walk
-    may_promise = session.may_promise(parent)
+    may_promise = session.may_lease(parent)
     if session.watch is not None:
         session.watch.enter(parent)
     if args.offset == 0 and (made := walk.enters(parent, args.size, time.monotonic(), may_promise=may_promise)):
         listing, is_end = made.listing, made.is_end
         _seek(directory, made.position)
         if is_end:
-            tell_end(session, parent.id, args.fh, made.position)
+            prefetch_end(session, parent.id, args.fh, made.position)
     else:
         entries, is_end = _read(session, args, directory, ENTRY_BYTES)
         listing = look_up_all(session, parent, entries, may_promise=may_promise)
@@ -104,7 +104,7 @@ def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
         if session.watch is not None:
             session.watch.listed(listing.ids)
         # The median is enough: it does no harm if a few entries expire before the listing.
-        believed_s = statistics.median_low(map(session.believed_s, listing.nodes[:_SAMPLE]))
+        believed_s = statistics.median_low(map(session.cache_s, listing.nodes[:_SAMPLE]))
         parent.listed = parent.listed[0], min(parent.listed[1], time.monotonic() + believed_s)
     if len(directory.inner) < GUESSES_MAX:
         directory.inner += [node for node in listing.nodes if node.kind == DIRECTORY]
@@ -114,7 +114,7 @@ def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
     return listing.body
 
 
-def list_ahead(session: Session) -> None:
+def prefetch_listing(session: Session) -> None:
     """Prefetch the listing that a tree walk will ask for next (see readdir_prefetch). Blocks to read the directory."""
     walk, node_id = session.walk, session.walk.next
     walk.next = None
@@ -122,9 +122,9 @@ def list_ahead(session: Session) -> None:
         return
     try:
         parent = session.nodes.get(node_id)
-        rosters = session.rosters
-        is_quiet = (lambda: False) if rosters is None else rosters.listens_to(parent, time.monotonic())
-        may_promise, status = session.may_promise(parent), os.stat(parent.fd)
+        rosters = session.dir_leases
+        is_quiet = (lambda: False) if rosters is None else rosters.watch_for_changes(parent, time.monotonic())
+        may_promise, status = session.may_lease(parent), os.stat(parent.fd)
         directory = OpenDirectory(os.open(str(parent.fd), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC), parent)
         try:
             entries, is_end = _fitting(session, directory, walk.read_bytes, ENTRY_BYTES)
@@ -133,18 +133,18 @@ def list_ahead(session: Session) -> None:
     except OSError:  # the real request will report the error
         return
     # An existing attribute lease must match what the kernel last saw, and it may never see this listing.
-    if not session.promises.has_any([(node_id, entry[3]) for entry in entries]):
+    if not session.attr_leases.has_any([(node_id, entry[3]) for entry in entries]):
         now = time.monotonic()
         listing = look_up_all(session, parent, entries, may_promise=may_promise)
         _expect_xattr_requests(session, listing)
-        walk.keep(Made(parent, status, may_promise, listing, directory.position, is_end, is_quiet), now)
+        walk.keep(PrefetchedListing(parent, status, may_promise, listing, directory.position, is_end, is_quiet), now)
 
 
 def _expect_xattr_requests(session: Session, listing: Listing) -> None:
     queue = session.listed
-    if listing.nodes and session.listings_to_tell:
-        session.listings_to_tell -= 1
-        queue = session.to_tell
+    if listing.nodes and session.xattr_report_budget:
+        session.xattr_report_budget -= 1
+        queue = session.xattr_queue
     queue.extend(listing.ids.values())
 
 
@@ -162,7 +162,7 @@ def _parse_read(session: Session, body: memoryview) -> tuple[ReadIn, OpenDirecto
 def _read(session: Session, args: ReadIn, directory: OpenDirectory, extra_bytes: int) -> tuple[list[Entry], bool]:
     entries, is_end = _fitting(session, directory, args.size, extra_bytes)
     if entries and is_end:
-        tell_end(session, directory.node.id, args.fh, directory.position)
+        prefetch_end(session, directory.node.id, args.fh, directory.position)
     return entries, is_end
 
 

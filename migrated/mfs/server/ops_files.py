@@ -63,7 +63,7 @@ _DROPPED: Final = (
     | FMODE_EXEC
 )
 """Open flags that the host's kernel handles itself, or that come again with every write."""
-SENT_ALONG_BYTES: Final = 64 << 10
+PUSH_MAX_BYTES: Final = 64 << 10
 _STORED: Final = struct.Struct("=QQI4x")
 COPY_MAX_BYTES: Final = 64 << 20
 """One COPY_FILE_RANGE request copies at most this much, so that it ends in a reasonable time."""
@@ -94,9 +94,9 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     node.handles += 1
     node.used_fd = fd
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
-        session.tells_of(node)  # the kernel is about to ask for its capabilities
+        session.track(node)  # the kernel is about to ask for its capabilities
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
-    if flags & os.O_ACCMODE == os.O_RDONLY and not session.hears_errors:
+    if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors:
         how |= OpenReply.NOFLUSH  # locks taken through it are released at the last close
     if _bypasses_cache(session, file, flags):
         how |= OpenReply.DIRECT_IO
@@ -128,7 +128,7 @@ def _push_contents(session: Session, fd: int, node: Node) -> None:
     """
     status = os.fstat(fd)
     version = status.st_mtime_ns, status.st_size
-    if version == node.sent or not 0 < status.st_size <= min(SENT_ALONG_BYTES, session.options.max_write):
+    if version == node.sent or not 0 < status.st_size <= min(PUSH_MAX_BYTES, session.options.max_write):
         return
     if session.watch is None and time.time() - status.st_ctime < 2 * session.options.attr_timeout_s:
         return  # the kernel may still have another size cached
@@ -173,7 +173,7 @@ def create(session: Session, header: Header, body: memoryview) -> bytes:
     flags = _home_flags(session, args.flags) | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
     fd = session.open_retrying(name, flags | args.flags & os.O_EXCL, args.mode & 0o7777, parent.fd)
     answer = _created(session, fd, parent, name, flags | args.flags & os.O_APPEND)
-    is_restored = header.uid == 0 != session.uid and session.asker is None and args.flags & os.O_EXCL
+    is_restored = header.uid == 0 != session.uid and session.impersonator is None and args.flags & os.O_EXCL
     return _with_root_as_owner(answer) if is_restored else answer
 
 
@@ -191,7 +191,7 @@ def _with_root_as_owner(answer: bytes) -> bytes:
 def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:
     args = CREATE_IN.unpack(body)
     parent = session.nodes.get(header.nodeid)
-    if session.doors is not None and parent is session.doors.directory:
+    if session.socket_files is not None and parent is session.socket_files.directory:
         return _tmpfile_again(session, parent)
     session.create_as(header, args.umask)
     flags = _home_flags(session, args.flags) | os.O_TMPFILE | args.flags & os.O_EXCL
@@ -204,10 +204,10 @@ def _tmpfile_again(session: Session, parent: Node) -> bytes:
 
     The kernel allows linking such a file only if it has seen it being created.
     """
-    file = next((file for file in session.common.values() if file.is_tmpfile and not file.is_made_again), None)
+    file = next((file for file in session.common.values() if file.is_tmpfile and not file.is_recreated), None)
     if file is None:
         raise OSError(errno.ENOENT, "it has come with no more")
-    file.is_made_again = True
+    file.is_recreated = True
     return _created(session, os.dup(file.fd), parent, b"", os.O_RDWR)
 
 
@@ -251,10 +251,10 @@ def write_answered(session: Session, header: Header, body: memoryview) -> bool:
         data, file = _data_of(args, body), session.file(args.fh)
     except (WireError, OSError):
         return False  # `write` will report the error
-    session.done_ahead += args.size
+    session.write_behind_done += args.size
     try:
-        if session.asker is not None:
-            session.asker.become(header.uid, header.gid)
+        if session.impersonator is not None:
+            session.impersonator.become(header.uid, header.gid)
         if args.write_flags & WRITE_KILL_SUIDGID:
             kill_suidgid(session, file.fd)
         if file.write(data, args.offset, os.RWF_APPEND if args.flags & os.O_APPEND else 0) < len(data):
@@ -269,7 +269,7 @@ def write_answered(session: Session, header: Header, body: memoryview) -> bool:
 def write(session: Session, header: Header, body: memoryview) -> bytes:
     args = WRITE_IN.unpack(body)
     data, file = _data_of(args, body), session.file(args.fh)
-    file.tell_late_error()
+    file.raise_late_error()
     how = 0
     if not args.write_flags & WRITE_CACHE:
         if args.flags & os.O_APPEND:
@@ -292,8 +292,8 @@ def flush(session: Session, header: Header, body: memoryview) -> bytes:
         raise OSError(errno.ENOSYS, "closing needs no word from home")
     args = FLUSH_IN.unpack(body)
     file = session.file(args.fh)
-    file.tell_late_error()
-    if session.hears_errors:
+    file.raise_late_error()
+    if session.close_reports_errors:
         os.close(os.dup(file.fd))
     if session.locks is not None and session.locks.closes(header.unique, file, args.lock_owner):
         raise AnsweredLater
@@ -319,7 +319,7 @@ def release(session: Session, header: Header, body: memoryview) -> bytes:
 def fsync(session: Session, header: Header, body: memoryview) -> bytes:
     args = FSYNC_IN.unpack(body)
     file = session.file(args.fh)
-    file.tell_late_error()
+    file.raise_late_error()
     fd = file.fd
     if args.fsync_flags & FSYNC_FDATASYNC:
         os.fdatasync(fd)

@@ -14,7 +14,7 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKNOD_IN, RENAME2_IN, RENAME_IN, Header
 from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at
-from migrated.mfs.server.lookup_prefetch import tell_target
+from migrated.mfs.server.lookup_prefetch import prefetch_target
 from migrated.mfs.server.session import AnsweredLater, Operation, Session, checked_name
 from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
 
@@ -23,7 +23,7 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
     name, _ = checked_name(body, 0)
     nodes = session.nodes
     parent = nodes.get(header.nodeid)
-    doors = session.doors
+    doors = session.socket_files
     if doors is not None and doors.has(parent):
         return session.entry(*doors.lookup(parent, name))
     if doors is not None and name == DIRECTORY and parent is nodes.root:
@@ -41,15 +41,15 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
                 return session.entry(*nodes.adopt_open(file.fd, parent, b""))
         if session.watch is not None and session.remembers_missing(parent) and session.watch.awaits(parent, name):
             return session.missing()
-        if session.rosters is not None:
-            session.rosters.missed(parent, (header.uid, header.gid), name, time.monotonic())
+        if session.dir_leases is not None:
+            session.dir_leases.missed(parent, (header.uid, header.gid), name, time.monotonic())
         raise
-    slot = (parent.id, name) if name != b".." and session.may_promise(parent) else None
+    slot = (parent.id, name) if name != b".." and session.may_lease(parent) else None
     entry = session.entry(node, status, slot, is_passing=is_contested)
     if node.kind == stat.S_IFLNK and node.refs == 1:  # only at the first lookup: the kernel caches the target
-        tell_target(session, node)
-    elif node.kind == stat.S_IFREG and node.refs == 1 and session.rosters is not None:
-        session.rosters.found(parent, (header.uid, header.gid), time.monotonic())
+        prefetch_target(session, node)
+    elif node.kind == stat.S_IFREG and node.refs == 1 and session.dir_leases is not None:
+        session.dir_leases.found(parent, (header.uid, header.gid), time.monotonic())
     if doors is not None and node.kind == SOCKET and not doors.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry
@@ -83,11 +83,11 @@ def mknod(session: Session, header: Header, body: memoryview) -> bytes:
     args = MKNOD_IN.unpack(body)
     name, _ = checked_name(body, MKNOD_IN.size)
     parent = session.nodes.get(header.nodeid)
-    if session.doors is not None and session.doors.has(parent):
-        return session.entry(*session.doors.made(parent, name))
+    if session.socket_files is not None and session.socket_files.has(parent):
+        return session.entry(*session.socket_files.made(parent, name))
     session.create_as(header, args.umask)
-    if session.doors is not None and args.mode & 0o170000 == SOCKET and len(name) <= BOUND_NAME_MAX:
-        return session.entry(*session.doors.bind(parent, name, args.mode))
+    if session.socket_files is not None and args.mode & 0o170000 == SOCKET and len(name) <= BOUND_NAME_MAX:
+        return session.entry(*session.socket_files.bind(parent, name, args.mode))
     os.mknod(name, args.mode, os.makedev(*decode_dev(args.rdev)), dir_fd=parent.fd)
     return session.entry(*session.nodes.lookup(parent, name))
 
@@ -142,7 +142,7 @@ def _rename(session: Session, source: int, target: int, flags: int, names: memor
         fs_syscalls.renameat2(old_fd, old, new_fd, new, flags)
     else:
         os.rename(old, new, src_dir_fd=old_fd, dst_dir_fd=new_fd)
-    session.promises.renamed((old_dir.id, old), (new_dir.id, new), time.monotonic())
+    session.attr_leases.renamed((old_dir.id, old), (new_dir.id, new), time.monotonic())
     return b""
 
 

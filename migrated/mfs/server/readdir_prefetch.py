@@ -33,7 +33,7 @@ class Listing(NamedTuple):
     statuses: list[os.stat_result]
 
 
-class Made(NamedTuple):
+class PrefetchedListing(NamedTuple):
     """The first part of a directory's listing, built before it was requested.
 
     `status` is the directory's from before it was read. `position` is the offset after the last entry, and `is_end`
@@ -49,7 +49,7 @@ class Made(NamedTuple):
     is_quiet: Callable[[], bool]
 
 
-class Walk:
+class TreeWalk:
     """Predicts the tree walk on one connection. A prefetched listing is kept for `kept_s`."""
 
     def __init__(self, nodes: NodeTable, kept_s: float) -> None:
@@ -57,14 +57,14 @@ class Walk:
         self._kept_s = kept_s
         self._predicted: deque[int] = deque(maxlen=GUESSES_MAX)  # a stack: the next directory is at the end
         self._was_right = False
-        self._prefetched: Made | None = None
+        self._prefetched: PrefetchedListing | None = None
         self._until_s = 0.0
         self.next: int | None = None
         """The directory to prefetch when the server is idle."""
         self.read_bytes = 0
         """The size of the kernel's directory reads."""
 
-    def enters(self, directory: Node, read_bytes: int, now: float, *, may_promise: bool) -> Made | None:
+    def enters(self, directory: Node, read_bytes: int, now: float, *, may_promise: bool) -> PrefetchedListing | None:
         """Record that the guest starts to read a directory. Returns its prefetched listing if that is still valid.
 
         The caller takes over the listing's lookup counts.
@@ -91,7 +91,7 @@ class Walk:
             self.next = self._predicted[-1]
         self._was_right = False
 
-    def keep(self, made: Made, now: float) -> None:
+    def keep(self, made: PrefetchedListing, now: float) -> None:
         """Replace the prefetched listing. The new one is kept only if any change to its files will be detectable."""
         self._drop()
         self._prefetched, self._until_s = made, now + self._kept_s
@@ -105,7 +105,7 @@ class Walk:
             self._nodes.forget(node.id, 1)
 
 
-def _is_current(made: Made, *, is_fresh: bool) -> bool:
+def _is_current(made: PrefetchedListing, *, is_fresh: bool) -> bool:
     fd, trusts_inotify = made.directory.fd, is_fresh and made.is_quiet()
     try:
         if os.stat(fd).st_ctime_ns != made.status.st_ctime_ns:

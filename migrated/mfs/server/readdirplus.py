@@ -11,19 +11,19 @@ from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import dirent_plus, pack_entry_and_dirent, split_seconds
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.attr_leases import PROMISED_S
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S
 from migrated.mfs.server.readdir_prefetch import Listing
 from migrated.mfs.server.session import Entry, Session
 
 _DOTS: Final = (b".", b"..")
-_LEASED: Final = PROMISED_S, PROMISED_S, 0, 0
+_LEASED: Final = ATTR_LEASE_S, ATTR_LEASE_S, 0, 0
 _PADDING: Final = [bytes(-size % 8) for size in range(8)]
 
 
 def look_up_all(session: Session, directory: Node, entries: list[Entry], *, may_promise: bool) -> Listing:
     """Look up the entries in the open node `directory`. Those that fail are listed without attributes."""
     table, now = session.nodes, time.monotonic()
-    lookup, lease, attributes = table.lookup, session.promises.told, session.attributes
+    lookup, lease, attributes = table.lookup, session.attr_leases.record, session.attributes
     entry_s, attr_s = split_seconds(session.options.entry_timeout_s), split_seconds(session.options.attr_timeout_s)
     cached, uncached = (entry_s[0], attr_s[0], entry_s[1], attr_s[1]), (0, attr_s[0], 0, attr_s[1])
     parts: list[bytes] = []
@@ -47,7 +47,7 @@ def look_up_all(session: Session, directory: Node, entries: list[Entry], *, may_
         if node.fd >= 0:
             is_crowded = table.crowded
         if node.kind == stat.S_IFDIR:
-            session.tells_of(node)
+            session.track(node)
         size = len(name)
         head = pack_entry_and_dirent(node.id, 0, *times, *attributes(status), ino, position, size, kind)
         parts += head, name, _PADDING[size & 7]

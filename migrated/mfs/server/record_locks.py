@@ -14,7 +14,7 @@ from migrated.core.lock_ranges import Ranges, with_range, without_range
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
 from migrated.mfs.server.open_file import OpenFile
 
-Place = tuple[int, tuple[int, int]]
+OwnerAndFile = tuple[int, tuple[int, int]]
 """A lock owner id from the host's kernel, and a file's device and inode."""
 
 
@@ -32,13 +32,13 @@ class RecordLocks:
     """The record locks of one connection."""
 
     def __init__(self) -> None:
-        self._records: dict[Place, _Record] = {}
+        self._records: dict[OwnerAndFile, _Record] = {}
 
     def holders(self) -> dict[int, int]:
         """The descriptors that hold locks, and the guest's PID of each owner."""
         return {record.fd: record.pid for record in self._records.values()}
 
-    def adopt(self, place: Place, file: OpenFile, lock: LockIn, fd: int) -> None:
+    def adopt(self, place: OwnerAndFile, file: OpenFile, lock: LockIn, fd: int) -> None:
         """Take over a lock of this owner that `fd` already holds. Takes ownership of `fd`."""
         record = self._records.get(place)
         if record is None:
@@ -48,7 +48,7 @@ class RecordLocks:
         record.files.add(file)
         record.ranges = with_range(record.ranges, lock.start, lock.end)
 
-    def change(self, place: Place, file: OpenFile, lock: LockIn) -> None:
+    def change(self, place: OwnerAndFile, file: OpenFile, lock: LockIn) -> None:
         """Acquire, convert or release a lock. Raises OSError, EAGAIN on a conflict."""
         record, is_unlock = self._records.get(place), lock.type == NONE
         if record is None:
@@ -66,14 +66,14 @@ class RecordLocks:
             if not record.ranges:
                 self.drop(place)
 
-    def test(self, place: Place, file: OpenFile, lock: LockIn) -> bytes:
+    def test(self, place: OwnerAndFile, file: OpenFile, lock: LockIn) -> bytes:
         """The body of a GETLK reply, which describes the conflicting lock if there is one. Raises OSError."""
         record = self._records.get(place)
         fd = file.fd if record is None else record.fd
         kind, start, end, pid = from_kernel(fcntl.fcntl(fd, OFD_GETLK, to_kernel(lock.type, lock.start, lock.end)))
         return LOCK_OUT.pack(start, end, kind, max(pid, 0))
 
-    def drop(self, place: Place) -> None:
+    def drop(self, place: OwnerAndFile) -> None:
         """Release all of an owner's locks on a file."""
         record = self._records.pop(place, None)
         if record is not None:

@@ -22,18 +22,18 @@ from migrated.linux.resumable_stream import Stream, pending
 from migrated.linux.syscalls import parent_death_signal, set_parent_death_signal
 from migrated.mfs.protocol.fuse_structs import WireError
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, message_length
-from migrated.mfs.protocol.invalidation_order import NewsOrder
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import ops_directories
 from migrated.mfs.server.dispatch import REQUESTS_AHEAD, Connection
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
-from migrated.mfs.server.impersonation import Asker
-from migrated.mfs.server.inotify_backlog import OldEvents
+from migrated.mfs.server.impersonation import Impersonator
+from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.open_fd_access import Grants
 from migrated.mfs.server.session import ServerOptions, Session
-from migrated.mfs.server.shared_descriptions import CommonFile
-from migrated.mfs.server.socket_files import Doors
+from migrated.mfs.server.shared_descriptions import SharedDescription
+from migrated.mfs.server.socket_files import SocketFiles
 
 _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
@@ -51,15 +51,15 @@ class ServeEnd(enum.Enum):
 
 def serve(
     stream: Stream,
-    view: View,
+    view: Export,
     options: ServerOptions | None = None,
     before_change: Callable[[], None] | None = None,
     grants: Grants | None = None,
     locks: Locks | None = None,
     doors: socket.socket | None = None,
-    news: NewsOrder | None = None,
-    common: Sequence[CommonFile] = (),
-    old_events: OldEvents | None = None,
+    news: InvalidationOrder | None = None,
+    common: Sequence[SharedDescription] = (),
+    old_events: InotifyBacklog | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -86,7 +86,7 @@ def serve(
     set_parent_death_signal(death_signal)  # a change of user has cleared it
     if death_signal and os.getppid() != parent:
         return ServeEnd.GUEST_GONE
-    asker = Asker() if view.for_everybody else None
+    asker = Impersonator() if view.for_everybody else None
     stream.settimeout(None)
     if stream.family in (socket.AF_INET, socket.AF_INET6):
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -96,9 +96,9 @@ def serve(
     if grants is not None:
         session.nodes.grants = grants
     if old_events is not None:
-        session.chronicle.old = old_events
+        session.inotify_log.old = old_events
     if doors is not None:
-        session.doors = Doors(doors, session.nodes)
+        session.socket_files = SocketFiles(doors, session.nodes)
     if news is not None and session.watch is not None:
         session.watch.keep(news)
     try:
@@ -121,7 +121,7 @@ def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> Serve
                 heartbeat.served += 1
                 lock.release()
                 try:
-                    ops_directories.list_ahead(connection.session)
+                    ops_directories.prefetch_listing(connection.session)
                 finally:
                     lock.acquire()
                 continue
@@ -162,15 +162,15 @@ def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> Serve
 
 
 def _poller(stream: Stream, session: Session) -> select.poll:
-    watch, locks, doors = session.watch, session.locks, session.doors
+    watch, locks, doors = session.watch, session.locks, session.socket_files
     poller = select.poll()
     poller.register(stream, select.POLLIN)
     if watch is not None:
         poller.register(watch.fd, select.POLLIN)
         if watch.order is not None:
             poller.register(watch.order.asked, select.POLLIN)
-    elif session.rosters is not None:
-        poller.register(session.rosters.keeper.fd, select.POLLIN)
+    elif session.dir_leases is not None:
+        poller.register(session.dir_leases.table.fd, select.POLLIN)
     if locks is not None and locks.desk is not None:
         poller.register(locks.desk, select.POLLIN)
     if doors is not None:
@@ -180,14 +180,14 @@ def _poller(stream: Stream, session: Session) -> select.poll:
 
 def _await_request(stream: Stream, connection: Connection, poller: select.poll) -> None:
     """Wait for the next request. Meanwhile, send invalidations, deferred replies and heartbeats."""
-    watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.doors
-    interval_s, rosters = connection.session.options.heartbeat_s, connection.session.rosters
+    watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.socket_files
+    interval_s, rosters = connection.session.options.heartbeat_s, connection.session.dir_leases
     sent_at = time.monotonic()
     while not pending(stream):
         if watch is not None and doors is not None:
             doors.tell_renamed(watch.take_renamed())
         waits_s = [] if locks is None or not locks.waiting else [interval_s, locks.wait_s()]
-        timeout_s = connection.session.promises.wait_s(time.monotonic())
+        timeout_s = connection.session.attr_leases.wait_s(time.monotonic())
         if waits_s:
             timeout_s = min(one for one in (*waits_s, timeout_s) if one is not None)
         ready = [fd for fd, _ in poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)]
@@ -196,11 +196,11 @@ def _await_request(stream: Stream, connection: Connection, poller: select.poll) 
         if watch is not None and watch.order is not None and watch.order.asked in ready:
             watch.answer(watch.order)
         elif watch is not None and watch.fd in ready:
-            watch.look()
-        elif rosters is not None and rosters.keeper.fd in ready:
-            rosters.keeper.look()
+            watch.poll()
+        elif rosters is not None and rosters.table.fd in ready:
+            rosters.table.poll()
         if doors is not None and doors.channel.fileno() in ready:
-            doors.look()
+            doors.poll()
         late = connection.late()
         if not late and waits_s and time.monotonic() - sent_at >= interval_s:
             late = ALIVE  # otherwise the host would take the outstanding reply for a hang

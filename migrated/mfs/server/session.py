@@ -15,24 +15,24 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from migrated.core.devices import told_apart
+from migrated.core.devices import mix_in_device
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.server.attr_leases import PROMISED_S, Promises, Slot
-from migrated.mfs.server.dir_lease_grant import RosterMaker
-from migrated.mfs.server.dir_lease_table import RosterKeeper, keeper_for_everybody
-from migrated.mfs.server.impersonation import Asker, is_searched_by_mode
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, Slot
+from migrated.mfs.server.dir_lease_grant import DirLeaseGranter
+from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
+from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
-from migrated.mfs.server.inotify_log import Chronicle
+from migrated.mfs.server.inotify_log import InotifyLog
 from migrated.mfs.server.invalidation import watch
 from migrated.mfs.server.open_file import OpenFile
-from migrated.mfs.server.readdir_prefetch import Walk
-from migrated.mfs.server.shared_descriptions import CommonFile
-from migrated.mfs.server.socket_files import SOCKET, Doors
+from migrated.mfs.server.readdir_prefetch import TreeWalk
+from migrated.mfs.server.shared_descriptions import SharedDescription
+from migrated.mfs.server.socket_files import SOCKET, SocketFiles
 from migrated.mfs.server.write_credits import Credits
 
 if TYPE_CHECKING:
@@ -112,11 +112,11 @@ class Session:
         options: ServerOptions,
         *,
         flush: bool,
-        asker: Asker | None = None,
+        asker: Impersonator | None = None,
         locks: Locks | None = None,
     ) -> None:
         self.options = options
-        self.hears_errors = flush
+        self.close_reports_errors = flush
         self.flush = flush or options.ahead or locks is not None
         self.maps_uncached = False
         """Whether the kernel can mmap a file that was opened for direct I/O (Linux 6.6)."""
@@ -124,43 +124,43 @@ class Session:
         self.uid = os.geteuid()
         self.gid = os.getegid()
         self.privileged = self.uid == 0
-        self.asker = asker
+        self.impersonator = asker
         self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
         self.has_labels = keeps_labels(self.nodes.root)
-        self.promises = Promises(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s))
+        self.attr_leases = AttrLeases(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s))
         believed_s = max(options.entry_timeout_s, options.attr_timeout_s)
-        self.watch = watch(believed_s, self.promises) if options.watch else None
+        self.watch = watch(believed_s, self.attr_leases) if options.watch else None
         kept_s = min(options.entry_timeout_s, options.attr_timeout_s) / 2
-        self.walk = Walk(self.nodes, kept_s)
+        self.walk = TreeWalk(self.nodes, kept_s)
         keeper = None
         if kept_s and self.watch is not None:
-            keeper = self.watch.rosters = RosterKeeper(self.watch.fd, kept_s, owns_fd=False)
+            keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, kept_s, owns_fd=False)
         elif kept_s and asker is not None:
-            keeper = keeper_for_everybody(kept_s)
-        self.rosters = None if keeper is None else RosterMaker(self, keeper)
-        self.chronicle = Chronicle(self.nodes)
-        self.doors: Doors | None = None
-        self.common: dict[tuple[int, int], CommonFile] = {}
+            keeper = multi_user_table(kept_s)
+        self.dir_leases = None if keeper is None else DirLeaseGranter(self, keeper)
+        self.inotify_log = InotifyLog(self.nodes)
+        self.socket_files: SocketFiles | None = None
+        self.common: dict[tuple[int, int], SharedDescription] = {}
         self.files: dict[int, OpenFile] = {}
         self.directories: dict[int, OpenDirectory] = {}
         self._next_handle = 1
         os.umask(0)
         self._umask = 0
         self._fs_ids = (self.uid, self.gid)
-        self.asides = bytearray()
+        self.after_reply = bytearray()
         """Messages for the proxy to send after the current reply."""
         self.ahead = bytearray()
         """Messages for the proxy to send before the current reply."""
         self.listed: deque[int] = deque(maxlen=_LISTED_MAX)
         """Recently listed nodes. A request for the xattrs of one, as by `ls -l`, predicts requests for its siblings."""
-        self.listings_to_tell = 0
+        self.xattr_report_budget = 0
         """How many more listings are followed by a report of the xattrs that their files lack."""
-        self.to_tell: deque[int] = deque(maxlen=_LISTED_MAX)
+        self.xattr_queue: deque[int] = deque(maxlen=_LISTED_MAX)
         """The nodes whose missing xattrs are to be reported next."""
-        self.directories_to_tell = 0
+        self.directory_prefetch_budget = 0
         """How many more times the attributes of a changed directory are prefetched. Reset when the kernel asks."""
         self.credits = Credits() if options.ahead else None
-        self.done_ahead = self.told_ahead = 0
+        self.write_behind_done = self.write_behind_reported = 0
         """Write-behind bytes carried out, and how many of them have been reported to the proxy."""
         self._entry = split_seconds(options.entry_timeout_s)
         self._attr = split_seconds(options.attr_timeout_s)
@@ -176,11 +176,11 @@ class Session:
         self.files.clear()
         self.directories.clear()
         self.nodes.close()
-        self.chronicle.close()
+        self.inotify_log.close()
         if self.watch is not None:
             self.watch.close()
-        if self.rosters is not None:
-            self.rosters.keeper.close()
+        if self.dir_leases is not None:
+            self.dir_leases.table.close()
 
     @property
     def is_arriving(self) -> bool:
@@ -190,7 +190,7 @@ class Session:
     @property
     def user(self) -> int:
         """The user with whose permissions the current request runs."""
-        return self.uid if self.asker is None else self.asker.uid
+        return self.uid if self.impersonator is None else self.impersonator.uid
 
     def file(self, handle: int) -> OpenFile:
         """The open file; raises OSError EBADF."""
@@ -220,7 +220,7 @@ class Session:
             os.umask(umask & 0o777)
             self._umask = umask
         ids = (header.uid, header.gid)
-        if ids != self._fs_ids and self.asker is None:
+        if ids != self._fs_ids and self.impersonator is None:
             fs_syscalls.set_fs_ids(*ids)
             self._fs_ids = ids
 
@@ -240,7 +240,7 @@ class Session:
         on other devices get distinct numbers, or tree walkers would mistake /home for a loop back to /.
         """
         if kind == DIRECTORY and device != self.nodes.root_dev:
-            ino = told_apart(ino, device)
+            ino = mix_in_device(ino, device)
         return (ino ^ self.options.node << _NODE_SHIFT) & 0x7FFFFFFFFFFFFFFF
 
     def attributes(self, st: os.stat_result) -> tuple[int, ...]:
@@ -268,9 +268,9 @@ class Session:
             0,
         )
 
-    def may_promise(self, directory: Node) -> bool:
+    def may_lease(self, directory: Node) -> bool:
         """Whether names in the directory may get attribute leases, under which home does not check each access."""
-        return self.promises.are_of_use and (self.asker is None or is_searched_by_mode(directory))
+        return self.attr_leases.are_enabled and (self.impersonator is None or is_searched_by_mode(directory))
 
     def entry(self, node: Node, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
         """Build the reply to LOOKUP or to a request that creates a name.
@@ -281,11 +281,11 @@ class Session:
             entry, attr, slot = (0, 0), self._attr, None
         else:
             entry, attr = self._entry, self._attr
-        if self.promises.told(node, st, slot, time.monotonic()):
-            entry = attr = PROMISED_S, 0
+        if self.attr_leases.record(node, st, slot, time.monotonic()):
+            entry = attr = ATTR_LEASE_S, 0
         # The kernel checks no ACL for a file's owner.
         is_checked = node.kind == DIRECTORY or st.st_uid != self.user
-        self.tells_of(node, with_lacking=is_checked)
+        self.track(node, with_lacking=is_checked)
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
     def remembers_missing(self, directory: Node) -> bool:
@@ -305,42 +305,42 @@ class Session:
         """Build the LOOKUP reply that makes the kernel cache a name as missing."""
         return pack_entry(0, 0, self._entry[0], 0, self._entry[1], *(0,) * 17)
 
-    def tells_of(self, node: Node, *, with_lacking: bool = True) -> None:
+    def track(self, node: Node, *, with_lacking: bool = True) -> None:
         """Track `node` for invalidation because it is in the current reply, and report which xattrs it lacks."""
         if self.watch is not None:
-            self.watch.told(node)
+            self.watch.record(node)
         if with_lacking and self.options.posix_acl:
-            self.asides += lacking([(node, self.believed_s(node))], has_labels=self.has_labels)
+            self.after_reply += lacking([(node, self.cache_s(node))], has_labels=self.has_labels)
 
-    def expect_questions(self, directory: Node | None) -> None:
+    def expect_xattr_requests(self, directory: Node | None) -> None:
         """Queue the recently listed nodes of this directory for a report of their missing xattrs."""
         listed = list(self.listed)
         self.listed.clear()
         for node_id in listed:
             if (node := self.nodes.known(node_id)) is not None:
-                (self.to_tell if node.parent is directory else self.listed).append(node_id)
+                (self.xattr_queue if node.parent is directory else self.listed).append(node_id)
 
-    def tell_listed(self) -> None:
+    def report_missing_xattrs(self) -> None:
         """Report the missing xattrs of the next batch of queued nodes. Batching lets the first reports arrive early."""
-        some = [self.to_tell.popleft() for _ in range(min(len(self.to_tell), _XATTR_BATCH))]
+        some = [self.xattr_queue.popleft() for _ in range(min(len(self.xattr_queue), _XATTR_BATCH))]
         now, least_s = time.monotonic(), self.options.attr_timeout_s
         files = []
         for node in filter(None, map(self.nodes.known, some)):
-            if (believed_s := self.promises.left_s(node, now)) <= least_s:
+            if (believed_s := self.attr_leases.left_s(node, now)) <= least_s:
                 believed_s = least_s
-                self.tells_of(node, with_lacking=False)  # a leased node is tracked through its lease
+                self.track(node, with_lacking=False)  # a leased node is tracked through its lease
             files.append((node, believed_s))
         if self.options.posix_acl:
-            self.asides += lacking(files, has_labels=self.has_labels)
+            self.after_reply += lacking(files, has_labels=self.has_labels)
 
-    def believed_s(self, node: Node) -> float:
+    def cache_s(self, node: Node) -> float:
         """How long the kernel may cache what it is sent about `node` now."""
-        return max(self.options.attr_timeout_s, self.promises.left_s(node, time.monotonic()))
+        return max(self.options.attr_timeout_s, self.attr_leases.left_s(node, time.monotonic()))
 
     def attr_out(self, st: os.stat_result, node: Node | None = None) -> bytes:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
-        is_leased = node is not None and self.promises.told_again(node, st, time.monotonic())
-        return pack_attr_out(*((PROMISED_S, 0) if is_leased else self._attr), *self.attributes(st))
+        is_leased = node is not None and self.attr_leases.record_attributes(node, st, time.monotonic())
+        return pack_attr_out(*((ATTR_LEASE_S, 0) if is_leased else self._attr), *self.attributes(st))
 
 
 class AnsweredLater(Exception):

@@ -62,7 +62,7 @@ def open_in_mount_of(directory: str, link: str, flags: int) -> int:
         return open_same(mount, file, flags | os.O_CLOEXEC)
 
 
-class CommonFile:
+class SharedDescription:
     """One shared description. Creating it can raise OSError.
 
     `fd` is this process's descriptor for it, O_PATH unless it may be a log. `key` is its device and inode.
@@ -73,7 +73,7 @@ class CommonFile:
         self.fd = fd
         self.key = status.st_dev, status.st_ino
         self.is_tmpfile = is_tmpfile(f"/proc/self/fd/{fd}")
-        self.is_made_again = False
+        self.is_recreated = False
         """In a file server: whether the tmpfile has been recreated for the host's kernel."""
         self._directory, self._name = os.path.split(os.readlink(f"/proc/self/fd/{fd}"))
         self._cell = cell
@@ -113,23 +113,23 @@ class CommonFile:
         return self.is_tmpfile or has_lost_name(f"/proc/self/fd/{self.fd}")
 
 
-class CommonFiles:
+class SharedDescriptions:
     """The shared descriptions of one process tree, in memory that the home shim shares with its file servers."""
 
     def __init__(self) -> None:
         cells = memoryview(mmap.mmap(-1, 2 * 8 * FILES_MAX)).cast("q")
         self._fds, self._offsets = cells[:FILES_MAX], cells[FILES_MAX:]  # the shim's descriptors; 0 for none
         self._shim_pid = os.getpid()
-        self._files: list[CommonFile] = []
+        self._files: list[SharedDescription] = []
 
-    def __iter__(self) -> Iterator[CommonFile]:
+    def __iter__(self) -> Iterator[SharedDescription]:
         return iter(self._files)
 
-    def add(self, fd: int) -> CommonFile:
+    def add(self, fd: int) -> SharedDescription:
         """In the shim: add a description, up to FILES_MAX in all. Takes ownership of `fd`. Raises OSError."""
         index = len(self._files)
         self._fds[index], self._offsets[index] = fd, _NO_LOG
-        self._files.append(CommonFile(fd, self._offsets[index:]))
+        self._files.append(SharedDescription(fd, self._offsets[index:]))
         return self._files[index]
 
     def close(self) -> None:
@@ -141,7 +141,7 @@ class CommonFiles:
             os.close(self._files.pop().fd)
             self._fds[len(self._files)] = 0
 
-    def for_server(self) -> list[CommonFile]:
+    def for_server(self) -> list[SharedDescription]:
         """In a file server that is still root: all descriptions, with duplicated descriptors. Raises OSError."""
         used = enumerate(itertools.takewhile(bool, self._fds))
-        return [CommonFile(copy_descriptor(self._shim_pid, fd), self._offsets[index:]) for index, fd in used]
+        return [SharedDescription(copy_descriptor(self._shim_pid, fd), self._offsets[index:]) for index, fd in used]

@@ -50,7 +50,7 @@ ANSWER: Final = struct.Struct("=QI")
 """Message from the home shim: a node id and the current type of its proxy socket, or 0 if it has none."""
 
 
-class Doors:
+class SocketFiles:
     """The socket files of one connection. Takes ownership of `channel`, a SOCK_SEQPACKET socket to the home shim."""
 
     def __init__(self, channel: socket.socket, nodes: NodeTable) -> None:
@@ -124,7 +124,7 @@ class Doors:
                 finally:
                     os.close(directory)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Read one message from `channel`. Raises ConnectionError if the home shim is gone."""
         answer = self.channel.recv(ANSWER.size)
         if not answer:

@@ -7,7 +7,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_wire import notification
-from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, GOOD_FOR_S
+from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, CREDIT_LIFETIME_S
 from migrated.mfs.server.open_file import OpenFile
 
 CREDIT_BYTES: Final = 16 << 20
@@ -24,8 +24,8 @@ class Credits:
     def of(self, handle: int, file: OpenFile, now: float) -> bytes:
         """Build the credit message for `file`. Empty if its disk is nearly full or its user may have a quota."""
         device = file.node.key[0]
-        looked_s, has_room = self._disks.get(device, (-GOOD_FOR_S, False))
-        if now - looked_s >= GOOD_FOR_S:
+        looked_s, has_room = self._disks.get(device, (-CREDIT_LIFETIME_S, False))
+        if now - looked_s >= CREDIT_LIFETIME_S:
             disk = os.fstatvfs(file.fd)
             has_room = disk.f_bavail * disk.f_frsize >= ROOM_BYTES and not fs_syscalls.may_have_quotas(file.fd)
             self._disks[device] = now, has_room

@@ -13,11 +13,11 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from migrated.core.cpu_time import NO_TIME, Account, Times, Used
+from migrated.core.cpu_time import NO_TIME, Account, CpuUsage, Times
 from migrated.core.errors import ProcessGone
 from migrated.probe.maps import read_stat, read_threads
 from migrated.probe.status import ProcessVanished, descendants, read_schedstat
-from migrated.probe.timed_waits import own_number
+from migrated.probe.timed_waits import innermost_tid
 from migrated.resources.cputime.account import read_account
 
 _TICK_NS: Final = 10**9 // os.sysconf("SC_CLK_TCK")
@@ -27,12 +27,12 @@ _GONE: Final = (ProcessGone, ProcessVanished, OSError)
 """Who is killed meanwhile is left out; that is noticed by those who move him."""
 
 
-def used_by(head: int, given: Mapping[int, Account]) -> dict[int, Used]:
+def used_by(head: int, given: Mapping[int, Account]) -> dict[int, CpuUsage]:
     """What `head` and each of its descendants have used in all, by their own numbers.
 
     `given`: their accounts when they came here, for those who have none in them, as after an execve(2).
     """
-    used: dict[int, Used] = {}
+    used: dict[int, CpuUsage] = {}
     owed: dict[int, Times] = {}
     for pid, (number, children) in _family(head).items():
         with contextlib.suppress(*_GONE):
@@ -45,7 +45,7 @@ def used_by(head: int, given: Mapping[int, Account]) -> dict[int, Used]:
     return used
 
 
-def accounts_for(head: int, used: Mapping[int, Used]) -> dict[int, Account]:
+def accounts_for(head: int, used: Mapping[int, CpuUsage]) -> dict[int, Account]:
     """The accounts here of those of `head` and its descendants who have `used` something, by their own numbers."""
     accounts: dict[int, Account] = {}
     for pid, (number, children) in reversed(_family(head).items()):
@@ -62,13 +62,13 @@ def _family(head: int) -> dict[int, tuple[int, set[int]]]:
     with contextlib.suppress(*_GONE):
         for pid in (head, *descendants(head)):
             with contextlib.suppress(*_GONE):
-                family[pid] = (number := own_number(f"/proc/{pid}")), set()
+                family[pid] = (number := innermost_tid(f"/proc/{pid}")), set()
                 if (parent := family.get(int(read_stat(pid)[_PARENT]))) is not None:
                     parent[1].add(number)
     return family
 
 
-def _counted(pid: int, *, rounded_up: bool) -> Used:
+def _counted(pid: int, *, rounded_up: bool) -> CpuUsage:
     def times(ticks: list[str], clock_ns: int) -> Times:
         user_ns, system_ns = (int(count) * _TICK_NS for count in ticks)
         unknown_ns = min(max(clock_ns - user_ns - system_ns, 0), _TICK_NS) if rounded_up else 0
@@ -78,9 +78,9 @@ def _counted(pid: int, *, rounded_up: bool) -> Used:
     for tid in read_threads(pid):
         with contextlib.suppress(*_GONE):
             clock_ns = read_schedstat(tid)[0]
-            threads[own_number(f"/proc/{tid}")] = times(read_stat(pid, tid)[_OWN], clock_ns)
+            threads[innermost_tid(f"/proc/{tid}")] = times(read_stat(pid, tid)[_OWN], clock_ns)
     fields = read_stat(pid)
     own = times(fields[_OWN], time.clock_gettime_ns(~pid << 3 | _RUN_TIME_CLOCK))
     # Children have no clock.  Every one that has run has had a page fault.
     most_ns = (sum(map(int, fields[_CHILDREN])) + bool(int(fields[_FAULTS_OF_CHILDREN]))) * _TICK_NS
-    return Used(own, times(fields[_CHILDREN], most_ns), threads)
+    return CpuUsage(own, times(fields[_CHILDREN], most_ns), threads)

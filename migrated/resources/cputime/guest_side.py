@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from migrated.core.cpu_time import Account, Times
-from migrated.probe.timed_waits import own_number
+from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.account import write_account
 from migrated.resources.cputime.counters import accounts_for, used_by
@@ -26,7 +26,7 @@ class GuestCpuTime(GuestSide):
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
         self._given = accounts_for(self.guest.body, arrival.prepare.section(UsedTime).used)
         for pid, tracees in held.items():
-            if (number := own_number(f"/proc/{pid}")) in self._given and tracees[0].is_64_bit:
+            if (number := innermost_tid(f"/proc/{pid}")) in self._given and tracees[0].is_64_bit:
                 write_account(tracees[0], number, self._given[number], may_hook=not is_confined)
 
     async def save(self, departure: Departure) -> None:

@@ -13,12 +13,12 @@ import logging
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from migrated.core.cpu_time import NO_TIME, Account, Times, Used
-from migrated.deputy.process_lock import Claim
-from migrated.inplace.restore_tree import FamilyRefill
+from migrated.core.cpu_time import NO_TIME, Account, CpuUsage, Times
+from migrated.deputy.process_lock import ProcessLock
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.maps import read_status
 from migrated.probe.status import ProcessVanished, children, read_facts
-from migrated.ptrace.short_transfers import held_unnoticed
+from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
 from migrated.resources.cputime.counters import accounts_for, used_by
 from migrated.resources.cputime.messages import TotalTime, UsedTime
@@ -55,7 +55,7 @@ class HomeCpuTime(HomeSide):
     def returning(self, back: Return) -> ReturnSide:
         return _Returning(self, back)
 
-    def write_accounts(self, used: Mapping[int, Used], restore: FamilyRefill) -> None:
+    def write_accounts(self, used: Mapping[int, CpuUsage], restore: TreeRestore) -> None:
         """The deputies have the memory of bodies that have `used` so much.  An exec has cost a process its hooks."""
         accounts = accounts_for(self._pid, used) if self._is_carried else {}
         for pid in accounts.keys() & restore.held.keys():
@@ -78,10 +78,10 @@ class HomeCpuTime(HomeSide):
                 _log.info("cpu_time.ancestor_not_told", extra={"pid": self._pid, "ancestor": parent, "why": str(error)})
 
     def _credit(self, pid: int, child: int, more: Times) -> None:
-        claim = Claim.take(self._away_dir / str(pid), pid, _CLAIM_TIMEOUT_S)
+        claim = ProcessLock.take(self._away_dir / str(pid), pid, _CLAIM_TIMEOUT_S)
         try:
             if _may_be_touched(pid):
-                with held_unnoticed(pid) as tracee:
+                with stopped_transparently(pid) as tracee:
                     if child in (present := children(pid)):
                         account = (read_account(pid, pid) or Account()).settled(present)
                         write_account(tracee, pid, account.credited(child, more), may_hook=True)
@@ -94,7 +94,7 @@ class _Returning(ReturnSide):
         super().__init__(side.home, back)
         self._side = side
 
-    def fill(self, restore: FamilyRefill, groups: Collection[int]) -> None:
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         self._side.write_accounts(self.back.captured.section(UsedTime).used, restore)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from migrated.core.cpu_time import NO_TIME, Times, Used
+from migrated.core.cpu_time import NO_TIME, CpuUsage, Times
 from migrated.wire.messages import BodyEnded, Captured, Dumped, Prepare, Section
 
 
@@ -10,7 +10,7 @@ class UsedTime(Section):
     """What each process has used, by PID at home; empty when CPU time is not carried."""
 
     carriers = (Prepare, Dumped, Captured)
-    used: dict[int, Used] = {}
+    used: dict[int, CpuUsage] = {}
 
 
 class TotalTime(Section):

@@ -18,7 +18,7 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.mfs.server.open_fd_access import served_files
 from migrated.mfs.server.shared_descriptions import open_in_mount_of
 from migrated.probe.maps import Mapping
-from migrated.ptrace.fd_state import FLAGS_OF_A_NAME
+from migrated.ptrace.fd_state import PATH_ONLY_FLAGS
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.memfd import PREFIX, made_memory
 from migrated.resources.files.messages import OwnMemory
@@ -46,7 +46,7 @@ class NamelessFiles:
         """Our descriptor for what the body has as `file`, at its offset; None when it is no such file."""
         if file.kind != "file" or not file.link.endswith(DELETED):
             return None
-        ours = self._open(file.link, file.inode, file.flags & ~FLAGS_OF_A_NAME, file.shared or file.twin)
+        ours = self._open(file.link, file.inode, file.flags & ~PATH_ONLY_FLAGS, file.shared or file.twin)
         if ours is not None:
             os.lseek(ours, file.offset, os.SEEK_SET)
         return ours

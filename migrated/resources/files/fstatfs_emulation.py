@@ -14,7 +14,7 @@ from typing import Final
 
 from migrated.core.devices import mount_point
 from migrated.linux.libc import libc
-from migrated.linux.seccomp_notify import HeardCall
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.relay.emulated_syscalls import ToldCalls
 
 _FUSE: Final = 0x65735546
@@ -42,7 +42,7 @@ class ToldFileSystems(ToldCalls):
         super().__init__()
         self.kinds: Mapping[str, str] = {}
 
-    def _result(self, call: HeardCall) -> tuple[int, bytes] | None:
+    def _result(self, call: InterceptedCall) -> tuple[int, bytes] | None:
         try:
             fd = os.open(f"/proc/{call.tid}/fd/{call.integer(0)}", os.O_PATH | os.O_CLOEXEC)
         except OSError:

@@ -7,7 +7,7 @@ import contextlib
 import os
 from collections.abc import Iterable
 
-from migrated.linux.seccomp_notify import FSTATFS, STATS, HeardCall
+from migrated.linux.seccomp_notify import FSTATFS, STATS, InterceptedCall
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.relay.guest_end import GuestRelay
@@ -59,7 +59,7 @@ class GuestFiles(GuestSide):
         assert isinstance(message, OffsetMoved)
         await self._offsets.hear(message, self.guest.link.post)
 
-    def intercept(self, listener: int, call: HeardCall) -> bool:
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
         (self._file_systems if call.number == FSTATFS else self._devices).take(listener, call)
         return True
 

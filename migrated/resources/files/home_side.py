@@ -103,7 +103,7 @@ class HomeFiles(HomeSide):
     def _names(self, source: Session | None) -> Names:
         """The files that the tree has open or mapped, by the names that they have at home now."""
         if source is None:
-            return names_held(one.facts.pid for one in self.home.tree.everyone)
+            return names_held(one.facts.pid for one in self.home.tree.all_processes)
         if source.file_server is None:
             return names_held(self.home.local_pids())
         return names_served(source.file_server.pid)

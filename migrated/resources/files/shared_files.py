@@ -15,17 +15,17 @@ from pathlib import Path
 from migrated.core.deleted_suffix import DELETED
 from migrated.deputy.file_locks import read_file_locks
 from migrated.images.ghost_files import without_ghost
-from migrated.images.open_files import Opened, as_one, opened_files, regular_files, with_path
+from migrated.images.open_files import DumpedFile, merge_descriptions, opened_files, regular_files, with_path
 from migrated.linux.credentials import Credentials
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.dfsa.identical import fingerprints
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.open_fd_access import served_files
-from migrated.mfs.server.shared_descriptions import FILES_MAX, CommonFile, CommonFiles, open_in_mount_of
+from migrated.mfs.server.shared_descriptions import FILES_MAX, SharedDescription, SharedDescriptions, open_in_mount_of
 from migrated.probe.fds import Descriptor, external_file
 from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.tree import Survey
-from migrated.ptrace.fd_state import FLAGS_OF_A_NAME, is_same_open_file
+from migrated.ptrace.fd_state import PATH_ONLY_FLAGS, is_same_open_file
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.files.deleted import staying
 from migrated.resources.files.memfd import PREFIX
@@ -39,7 +39,7 @@ _MADE_AWAY = "//"
 _OUTPUTS = (1, 2)
 
 
-class SharedFiles(CommonFiles):
+class SharedFiles(SharedDescriptions):
     """Those of the family of `pid`.  All methods raise OSError, those with images ValueError as well."""
 
     def __init__(self, pid: int, run_dir: Path) -> None:
@@ -55,9 +55,9 @@ class SharedFiles(CommonFiles):
 
     def take(self, found: Survey, user: Credentials) -> None:
         """Find those of a frozen family.  Raises MosixError when they are too many."""
-        files = [(one.facts.pid, entry) for one in found.everyone for entry in one.descriptors]
+        files = [(one.facts.pid, entry) for one in found.all_processes for entry in one.descriptors]
         wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
-        family = {one.facts.pid for one in found.everyone}
+        family = {one.facts.pid for one in found.all_processes}
         others = _others(family, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
 
         def is_shared(pid: int, entry: Descriptor) -> bool:
@@ -167,7 +167,7 @@ class SharedFiles(CommonFiles):
                     self._handed.append(os.dup(file.fd))
                 elif file.is_nameless():
                     # Of one that is only mapped the images do not say whether it is written to.
-                    flags = entry.flags & ~FLAGS_OF_A_NAME if entry.description in with_descriptor else os.O_RDWR
+                    flags = entry.flags & ~PATH_ONLY_FLAGS if entry.description in with_descriptor else os.O_RDWR
                     self._handed.append(os.open(_link(file.fd), flags))
                     if entry.position:
                         os.lseek(self._handed[-1], entry.position, os.SEEK_SET)
@@ -188,11 +188,11 @@ class SharedFiles(CommonFiles):
         log = self._log_of(entry)
         return self.offsets.agreed(entry) if log is None else log.next_offset or 0
 
-    def _log_of(self, entry: Descriptor) -> CommonFile | None:
+    def _log_of(self, entry: Descriptor) -> SharedDescription | None:
         key = entry.device, entry.inode
         return next((file for file in self if file.key == key and file.is_log_with(entry.flags)), None)
 
-    def _writes_on(self, file: CommonFile, theirs: OpenFile) -> bool:
+    def _writes_on(self, file: SharedDescription, theirs: OpenFile) -> bool:
         """Behind its deputy the body has the common open file itself, whose offset has gone on since it got that."""
         if file.next_offset is None or not file.is_log_with(theirs.flags):
             return False
@@ -242,20 +242,24 @@ def _link(fd: int, pid: int = 0) -> str:
     return f"/proc/{pid or os.getpid()}/fd/{fd}"
 
 
-def _path(file: CommonFile) -> str:
+def _path(file: SharedDescription) -> str:
     return os.readlink(_link(file.fd))
 
 
-def _by_path(images: Images) -> defaultdict[str, list[Opened]]:
+def _by_path(images: Images) -> defaultdict[str, list[DumpedFile]]:
     found = defaultdict(list)
     for entry in regular_files(images).values():
         found[entry.path].append(entry)
     return found
 
 
-def _follow_log(images: Images, file: CommonFile, entries: list[Opened]) -> Images:
+def _follow_log(images: Images, file: SharedDescription, entries: list[DumpedFile]) -> Images:
     """The family was dumped with the common open file itself, as these `entries`, and others have written meanwhile."""
     alike = [entry for entry in entries if file.is_log_with(entry.flags)]
     if alike:
         file.next_offset = alike[0].position
-    return as_one(images, alike[0].description, {entry.description for entry in alike[1:]}) if alike[1:] else images
+    return (
+        merge_descriptions(images, alike[0].description, {entry.description for entry in alike[1:]})
+        if alike[1:]
+        else images
+    )

@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import file_position
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
@@ -109,7 +109,7 @@ class GuestOffsets(_Offsets):
         """Follow what the body, which has not run yet, still has of these.  Raises OSError."""
         for number, (inode, agreed) in followed.items():
             with contextlib.suppress(FileNotFoundError):
-                if quiet_stat(f"/proc/{pid}/fd/{number}").st_ino == inode:
+                if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == inode:
                     self._files[number] = _Followed(copy_descriptor(pid, number), agreed)
 
     async def hear(self, moved: OffsetMoved, post: Callable[[OffsetMoved], None]) -> None:

@@ -12,11 +12,11 @@ import stat
 import struct
 from typing import Final, NamedTuple
 
-from migrated.core.devices import KnownDevices, mount_point, told_apart
+from migrated.core.devices import KnownDevices, mix_in_device, mount_point
 from migrated.jail.jail import Jail
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.linux.seccomp_notify import FSTAT, LSTAT, NEWFSTATAT, STAT, STATX, HeardCall, answer
+from migrated.linux.seccomp_notify import FSTAT, LSTAT, NEWFSTATAT, STAT, STATX, InterceptedCall, answer
 from migrated.probe.fds import has_directory_open
 from migrated.probe.mounts import compares_devices
 from migrated.relay.emulated_syscalls import ToldCalls, read_path
@@ -56,7 +56,7 @@ class ToldDevices(ToldCalls):
 
     def known(self, jail: Jail) -> KnownDevices | None:
         """What the (stopped) guest must go on seeing elsewhere; None when it remembers no number."""
-        if not (has_directory_open(jail.family()) or compares_devices(jail.family())):
+        if not (has_directory_open(jail.pids()) or compares_devices(jail.pids())):
             return None
         return self._known or KnownDevices({}, os.stat(f"/proc/{jail.init_pid}/root").st_dev)
 
@@ -66,14 +66,14 @@ class ToldDevices(ToldCalls):
             os.close(self._root)
             self._root = -1
 
-    def take(self, listener: int, call: HeardCall) -> None:
+    def take(self, listener: int, call: InterceptedCall) -> None:
         """See that it is answered."""
         if self._known is None:
             answer(listener, call, None)  # CRIU, which restores it
         else:
             super().take(listener, call)
 
-    def _result(self, call: HeardCall) -> tuple[int, bytes] | None:
+    def _result(self, call: InterceptedCall) -> tuple[int, bytes] | None:
         try:
             asked = _asked(call)
             fd = self._open(call, asked)
@@ -84,7 +84,7 @@ class ToldDevices(ToldCalls):
         except (OSError, ValueError):
             return None
 
-    def _open(self, call: HeardCall, asked: _Asked) -> int:
+    def _open(self, call: InterceptedCall, asked: _Asked) -> int:
         """The file itself.  Raises OSError."""
         base = "cwd" if asked.directory == _AT_FDCWD else f"fd/{asked.directory}"
         place = f"/proc/{call.tid}/{base}"
@@ -104,7 +104,7 @@ class ToldDevices(ToldCalls):
         with acting_as(self._user):
             return syscalls.open_in_root(self._root, path, flags)
 
-    def _status(self, call: HeardCall, asked: _Asked, fd: int) -> tuple[int, bytes]:
+    def _status(self, call: InterceptedCall, asked: _Asked, fd: int) -> tuple[int, bytes]:
         status = os.fstat(fd)
         inode, device = self._shown(status, os.readlink(f"/proc/self/fd/{fd}"))
         if call.number == STATX:
@@ -129,11 +129,11 @@ class ToldDevices(ToldCalls):
         inode = status.st_ino
         is_apart = stat.S_ISDIR(status.st_mode) and number != home.get("/", 0)
         if is_apart and bool(self._mounted) != bool(self._known.instead):  # it is shown as the guest does not know it
-            inode = told_apart(inode, number)
+            inode = mix_in_device(inode, number)
         return inode, self._known.instead or number or status.st_dev
 
 
-def _asked(call: HeardCall) -> _Asked:
+def _asked(call: InterceptedCall) -> _Asked:
     """Raises OSError, ValueError."""
     words = call.words
     if call.number == FSTAT:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from migrated.core.ip_packets import TCP, UDP, Address
-from migrated.linux.seccomp_notify import HeardCall, answer
+from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.socket_state import copy_socket
 from migrated.relay.pending_syscalls import OpenAnswers
@@ -39,7 +39,7 @@ class ToldPorts(OpenAnswers):
         super().__init__()
         self._network = network
 
-    def take(self, listener: int, call: HeardCall, family: Collection[int]) -> bool:
+    def take(self, listener: int, call: InterceptedCall, family: Collection[int]) -> bool:
         """See that a heard bind(2) is answered if it is such a one; whether it is.  Raises ProcessGone."""
         pid = int(read_status(call.tid)["Tgid"])
         if pid not in family:
@@ -75,7 +75,7 @@ class ToldPorts(OpenAnswers):
 
 
 async def _answer_with(
-    listener: int, call: HeardCall, sock: socket.socket, outcome: Callable[[], Awaitable[int | None]]
+    listener: int, call: InterceptedCall, sock: socket.socket, outcome: Callable[[], Awaitable[int | None]]
 ) -> None:
     """`outcome` gives the errno, or None when the kernel is to do it.  Closes `sock`."""
     error = None
@@ -86,7 +86,7 @@ async def _answer_with(
         answer(listener, call, error)
 
 
-def _address(call: HeardCall) -> tuple[int, str, int, int] | None:
+def _address(call: InterceptedCall) -> tuple[int, str, int, int] | None:
     """Family, host, port and scope in the caller's memory; None for other families.  Raises OSError, OverflowError."""
     with open(f"/proc/{call.tid}/mem", "rb", buffering=0) as memory:
         memory.seek(call.words[1])

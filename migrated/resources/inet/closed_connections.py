@@ -6,7 +6,7 @@ break it off, and what the body has not read yet would end in an error.
 
 from __future__ import annotations
 
-from migrated.core.ip_packets import FIN, RST, TCP, Address, Packet, agreement, parse
+from migrated.core.ip_packets import FIN, RST, TCP, Address, Packet, fin_ack, parse
 
 _REMEMBERED_MAX = 4096
 _Ends = tuple[Address, Address]
@@ -46,4 +46,4 @@ class Finished:
         """What the body is told instead of what the world would say: nothing at all is b""; None: ask the world."""
         if packet.protocol != TCP or not self._known.get((packet.destination, packet.origin), False):
             return None
-        return agreement(packet, frame) if packet.flags & FIN else b""
+        return fin_ack(packet, frame) if packet.flags & FIN else b""

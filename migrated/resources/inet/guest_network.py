@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from migrated.core.addresses import Addresses, BoundSocket
 from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_loopback_6, parse, target_of
 from migrated.probe.inet_diag import LISTENS, InetSocket, inet_sockets
-from migrated.probe.pending_connects import is_unsettled
+from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.socket_state import CONNECTING
 from migrated.relay.read_on_demand import Awaited, file_of_socket
 from migrated.resources.inet.messages import (
@@ -168,7 +168,7 @@ class GuestNetwork:
     def is_unsettled(self, family: Collection[int]) -> bool:
         """Whether the body, these (stopped) processes, is making a connection, or see survey/passing.py."""
         is_calling = any(one.inode and one.state == CONNECTING for one in self._sockets(connections=True))
-        return is_calling or is_unsettled(family, self.asking)
+        return is_calling or has_transient_socket(family, self.asking)
 
     @property
     def asking(self) -> socket.socket | None:
@@ -247,7 +247,7 @@ class GuestNetwork:
             self._link.post(Bound(sockets=present))
 
     def _sockets(self, *, connections: bool = False) -> list[InetSocket]:
-        if self._network is None or not self._network.counts.are_there_any:
+        if self._network is None or not self._network.counts.any_in_use:
             return []
         return inet_sockets(self._network.diag, connections=connections)
 

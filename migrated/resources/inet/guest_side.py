@@ -8,11 +8,11 @@ from collections.abc import Collection
 from contextlib import AbstractContextManager
 
 from migrated.images.tcp import uses_network
-from migrated.linux.seccomp_notify import BIND, LISTEN, HeardCall
+from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
 from migrated.linux.socket_options import read_options
 from migrated.probe.fds import socket_links
-from migrated.probe.pending_connects import calls_itself, has_callers
-from migrated.probe.socket_state import copy_socket, quiet_sockets
+from migrated.probe.pending_connects import has_pending_connections, has_pending_self_connect
+from migrated.probe.socket_state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
 from migrated.relay.pending_syscalls import socket_of_call
 from migrated.resources.inet.bind_emulation import ToldPorts
@@ -67,11 +67,11 @@ class GuestInet(GuestSide):
             case InputThere() if (awaited := self._network.awaited(message)) is not None:
                 self.guest.relays.shared_input.told((message.local, message.remote), awaited)
 
-    def intercept(self, listener: int, call: HeardCall) -> bool:
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number == BIND:
-            return self._ports.take(listener, call, self.guest.jail.family())
+            return self._ports.take(listener, call, self.guest.jail.pids())
         # Home listens before the call returns, so that a client that is told of the port can connect.
-        if (found := socket_of_call(call, self.guest.jail.family())) is not None:
+        if (found := socket_of_call(call, self.guest.jail.pids())) is not None:
             with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
                 if sock.family != socket.AF_UNIX:
                     sock.listen(call.integer(1))
@@ -87,7 +87,9 @@ class GuestInet(GuestSide):
 
     async def obstacle(self, pids: list[int]) -> str:
         await self._network.said()
-        if self._network.calls_itself or calls_itself(pids, self._network.asking):  # home cannot make those again
+        if self._network.calls_itself or has_pending_self_connect(
+            pids, self._network.asking
+        ):  # home cannot make those again
             return "it does not accept, or read, a connection that it has made with itself"
         return ""
 
@@ -110,10 +112,10 @@ class GuestInet(GuestSide):
         if departure.states is None:
             departure.answer.add(InternalConnections(self._network.inside))
             return
-        waiting = self._network.waiting_calls() + has_callers(departure.pids, self._network.asking)
+        waiting = self._network.waiting_calls() + has_pending_connections(departure.pids, self._network.asking)
         quiet, options = QuietSockets(calls=waiting), SocketOptions()
         for pid, files in departure.files.items():
-            quiet.sockets |= quiet_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
+            quiet.sockets |= idle_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
             for link, number in socket_links(pid).items():
                 with copy_socket(pid, number) as sock:
                     options.options[link] = read_options(sock)

@@ -16,8 +16,18 @@ import socket
 from dataclasses import dataclass, field
 from functools import partial
 
-from migrated.core.addresses import BoundSocket, UnacceptedCall
-from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_ended, parse, payload, refusal, unreachable
+from migrated.core.addresses import BoundSocket, UnacceptedConnection
+from migrated.core.ip_packets import (
+    TCP,
+    UDP,
+    Address,
+    Packet,
+    is_for_closed_peer,
+    parse,
+    payload,
+    reset_for,
+    unreachable,
+)
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.socket_state import CLOSED, LISTENING, REFUSED, OpenSocket
 from migrated.ptrace.process_state import OpenFile
@@ -139,7 +149,11 @@ class HomeNetwork:
             self._open(packet, frame)
         elif packet.protocol == TCP:
             ends = packet.destination, packet.origin
-            if is_ended(packet) and ends[0] not in self._doors and all(one.ends != ends for one in self._streams):
+            if (
+                is_for_closed_peer(packet)
+                and ends[0] not in self._doors
+                and all(one.ends != ends for one in self._streams)
+            ):
                 self._finished.take_over(ends)
             if answer := self._finished.answer(packet, frame):
                 self._say(answer)
@@ -195,7 +209,7 @@ class HomeNetwork:
         if self._link is not None:
             self._link.post(InputThere(local=local, remote=remote))
 
-    def call_again(self, call: UnacceptedCall) -> None:
+    def call_again(self, call: UnacceptedConnection) -> None:
         """The body, which is stopped, has not accepted this one: it is made once more when it runs."""
         ends = call.remote, call.local
         stream = next((stream for stream in self._streams if stream.ends == ends), None)
@@ -369,7 +383,7 @@ class HomeNetwork:
         if error in _UNREACHABLE:
             self._say(unreachable(packet, frame, _UNREACHABLE[error]))
         elif error != errno.ETIMEDOUT:
-            self._say(refusal(packet, frame))
+            self._say(reset_for(packet, frame))
 
     def _accepted(self, place: BoundSocket, outer: socket.socket, address: Address) -> None:
         """Somebody calls the body."""

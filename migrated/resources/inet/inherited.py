@@ -40,7 +40,7 @@ def take_sockets(found: Survey) -> list[KeptSocket]:
     """Copy the TCP and UDP sockets of a (frozen) family.  Raises OSError when a process is gone."""
     taken: dict[int, KeptSocket] = {}
     others: set[int] = set()
-    for one in found.everyone:
+    for one in found.all_processes:
         for entry in one.descriptors:
             if entry.kind != "socket" or entry.inode in others:
                 continue
@@ -54,7 +54,7 @@ def take_sockets(found: Survey) -> list[KeptSocket]:
                 taken[entry.inode] = KeptSocket(what, sock, options=read_options(sock))
             taken[entry.inode].numbers.setdefault(one.facts.pid, []).append(entry.fd)
     if taken:
-        family = {one.facts.pid for one in found.everyone} | {os.getpid()}
+        family = {one.facts.pid for one in found.all_processes} | {os.getpid()}
         shared = held_elsewhere(family, {f"socket:[{inode}]" for inode in taken})
         for inode, kept in taken.items():
             kept.is_shared = f"socket:[{inode}]" in shared

@@ -5,10 +5,10 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 
-from migrated.images.syscall_restart import end_connects
-from migrated.images.tcp import close_refused, end_connections
+from migrated.images.syscall_restart import complete_connects
+from migrated.images.tcp import close_refused, replay_closed_connections
 from migrated.probe.fds import Descriptor
-from migrated.probe.finished_connects import made_connections
+from migrated.probe.finished_connects import connected_threads
 from migrated.probe.inet_diag import listening_sockets
 from migrated.probe.socket_state import socket_reasons
 from migrated.resources.inet.guest_side import GuestInet
@@ -34,9 +34,9 @@ class InetCheck(Check):
 
 def _refresh_images(images_dir: str, pids: Sequence[int]) -> None:
     """Peers have closed, refused or accepted connections since the freeze."""
-    end_connections(images_dir, last_words(pids))
+    replay_closed_connections(images_dir, last_words(pids))
     close_refused(images_dir, refused_sockets(pids))
-    end_connects(images_dir, made_connections(pids))
+    complete_connects(images_dir, connected_threads(pids))
 
 
 INET = Resource("inet", InetCheck, HomeInet, GuestInet, _refresh_images)

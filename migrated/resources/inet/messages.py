@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from migrated.core.addresses import Addresses, BoundSocket, UnacceptedCall
+from migrated.core.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.core.ip_packets import Address
 from migrated.probe.socket_state import OpenSocket
 from migrated.resources.inet.socket_states import SocketState
@@ -27,7 +27,7 @@ class NotAccepted(Message, tag="NotAccepted"):
     """A call that the body, which is about to go on elsewhere, has not accepted."""
 
     is_effect = False
-    call: UnacceptedCall
+    call: UnacceptedConnection
 
 
 class InputThere(Message, tag="InputThere"):

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Callable
 
 from migrated.core.ip_packets import Address
-from migrated.linux.queues import connect_to_nobody, unread_bytes, unsent_bytes
+from migrated.linux.queues import disconnect_socket, unread_bytes, unsent_bytes
 from migrated.resources.inet.inherited import KeptSocket
 from migrated.resources.inet.proxy_namespace import plain
 
@@ -251,4 +251,4 @@ def disconnect(sock: socket.socket, *, is_shared: bool) -> None:
         if is_shared:
             sock.shutdown(socket.SHUT_RDWR)
         else:
-            connect_to_nobody(sock)
+            disconnect_socket(sock)

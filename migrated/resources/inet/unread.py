@@ -12,7 +12,7 @@ import select
 import socket
 from collections.abc import Iterable, Iterator
 
-from migrated.core.addresses import UnacceptedCall
+from migrated.core.addresses import UnacceptedConnection
 from migrated.core.ip_packets import TCP, UDP, datagram
 from migrated.linux.poll import readable
 from migrated.linux.queues import unread_bytes
@@ -35,14 +35,14 @@ def take_datagrams(family: Iterable[int]) -> list[bytes]:
     return frames
 
 
-def take_calls(family: Iterable[int]) -> list[UnacceptedCall]:
+def take_calls(family: Iterable[int]) -> list[UnacceptedConnection]:
     """The calls that wait at listening sockets of these processes are forgotten here, without a word to anybody."""
     taken = []
     for listener in sockets_of(family, TCP):
         while listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and readable([listener], 0):
             end, remote = listener.accept()
             with end:
-                taken.append(UnacceptedCall(plain(end.getsockname()), plain(remote), *_said_in(end)))
+                taken.append(UnacceptedConnection(plain(end.getsockname()), plain(remote), *_said_in(end)))
                 end.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
     return taken
 

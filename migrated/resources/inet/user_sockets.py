@@ -8,7 +8,7 @@ import socket
 import struct
 from collections.abc import Collection, Iterator
 
-from migrated.core.ip_packets import TCP, Address, complete, parse
+from migrated.core.ip_packets import TCP, Address, finish_checksum, parse
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.socket_options import Option
 from migrated.resources.inet.proxy_namespace import family_of, plain
@@ -145,7 +145,7 @@ def bring_again(frames: list[bytes]) -> None:
         if packet is not None:
             family = family_of(packet.destination)
             with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW) as sending:
-                sending.sendto(complete(frame), socket.MSG_DONTWAIT, (packet.destination[0], 0))
+                sending.sendto(finish_checksum(frame), socket.MSG_DONTWAIT, (packet.destination[0], 0))
 
 
 def _bound(user: Credentials, address: Address, kind: socket.SocketKind) -> socket.socket:

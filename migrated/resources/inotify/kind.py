@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from migrated.linux.clock import now
-from migrated.linux.seccomp_notify import WATCH, HeardCall
-from migrated.mfs.server.inotify_backlog import OldEvents
+from migrated.linux.seccomp_notify import WATCH, InterceptedCall
+from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.probe.maps import read_status
 from migrated.probe.status import descendants
 from migrated.ptrace.freezer import Freezer
@@ -19,14 +19,14 @@ class HomeInotify(HomeSide):
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._backlog = OldEvents()
+        self._backlog = InotifyBacklog()
 
     def take(self, freezer: Freezer) -> None:
-        self._backlog = OldEvents.take(one.facts.pid for one in self.home.tree.everyone)
+        self._backlog = InotifyBacklog.take(one.facts.pid for one in self.home.tree.all_processes)
 
     def file_server_arguments(self, session: Session) -> dict[str, Any]:
         pids = [self.home.pid, *descendants(self.home.pid)]
-        return {"old_events": OldEvents.take(pids, is_news=not self.home.local_pids())}
+        return {"old_events": InotifyBacklog.take(pids, is_news=not self.home.local_pids())}
 
     def poll(self) -> None:
         session = self.home.session
@@ -48,10 +48,10 @@ class GuestInotify(GuestSide):
 
     async def run(self) -> None:
         if self._is_served:
-            await self._watches.run(self.guest.body, self.guest.jail.family)
+            await self._watches.run(self.guest.body, self.guest.jail.pids)
 
-    def intercept(self, listener: int, call: HeardCall) -> bool:
-        if not self._is_served or int(read_status(call.tid)["Tgid"]) not in self.guest.jail.family():  # or is CRIU
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if not self._is_served or int(read_status(call.tid)["Tgid"]) not in self.guest.jail.pids():  # or is CRIU
             return False
         self._watches.take(listener, call)
         return True

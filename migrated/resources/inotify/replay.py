@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from migrated.linux import fs_syscalls
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.mfs.server.inotify_backlog import Event
 from migrated.mfs.server.inotify_log import (
     ATTRIB,
@@ -31,7 +31,14 @@ from migrated.mfs.server.inotify_log import (
     MOVED_FROM,
     MOVED_TO,
 )
-from migrated.mfs.server.inotify_replay_ops import ABSENT, ASKING, IN_VAIN, OF_DIRECTORY, TELLER, UNREAL
+from migrated.mfs.server.inotify_replay_ops import (
+    ABSENT,
+    CONTROL_XATTR_PREFIX,
+    FAIL_CREATE,
+    FORCE_PHANTOM,
+    OF_DIRECTORY,
+    REPLAY_UID,
+)
 from migrated.probe.inotify_marks import Mark
 
 _EXPECTED_S: Final = 5.0
@@ -55,7 +62,7 @@ class Teller:
 
     def __init__(self) -> None:
         fs_syscalls.prctl(fs_syscalls.PR_SET_SECUREBITS, fs_syscalls.SECBIT_NO_SETUID_FIXUP)
-        _wish(UNREAL | OF_DIRECTORY)
+        _wish(FORCE_PHANTOM | OF_DIRECTORY)
         self._device = os.stat(".").st_dev
         self._elsewhere = os.open(_ELSEWHERE, os.O_PATH | os.O_CLOEXEC)
         """A phantom: it stands for all directories that nobody watches."""
@@ -77,7 +84,7 @@ class Teller:
 
     def expect(self, fd: int) -> None:
         """The guest is about to watch this: what happens to it counts from now on, and nothing from before."""
-        if quiet_stat(f"/proc/self/fd/{fd}").st_dev == self._device:
+        if stat_cached(f"/proc/self/fd/{fd}").st_dev == self._device:
             kind, handle = fs_syscalls.handle_of(fd)
             self._expected_until_s[_node_of(handle)] = time.monotonic() + _EXPECTED_S
             if _node_of(handle) in self._handles:
@@ -103,7 +110,9 @@ class Teller:
 
     def _ask(self, what: str, node: int, how: int = 0) -> bytes:
         _wish(0)
-        return fs_syscalls.long_attribute(f"/proc/self/fd/{self._elsewhere}", f"{ASKING}{what}.{node}.{how:d}")
+        return fs_syscalls.getxattr_once(
+            f"/proc/self/fd/{self._elsewhere}", f"{CONTROL_XATTR_PREFIX}{what}.{node}.{how:d}"
+        )
 
     @contextlib.contextmanager
     def _opened(self, node: int) -> Iterator[int]:
@@ -151,7 +160,7 @@ def _node_of(handle: bytes) -> int:
 
 
 def _wish(wishes: int) -> None:
-    fs_syscalls.set_fs_ids(TELLER, TELLER | wishes)
+    fs_syscalls.set_fs_ids(REPLAY_UID, REPLAY_UID | wishes)
 
 
 def _change(place: _Place, mask: int) -> None:
@@ -159,8 +168,8 @@ def _change(place: _Place, mask: int) -> None:
     fd = os.open(place[1], os.O_PATH | os.O_NOFOLLOW, dir_fd=place[0]) if place[1] else os.dup(place[0])
     try:
         path = f"/proc/self/fd/{fd}"
-        status = quiet_stat(path)
-        if status.st_dev != quiet_stat(f"/proc/self/fd/{place[0]}").st_dev:
+        status = stat_cached(path)
+        if status.st_dev != stat_cached(f"/proc/self/fd/{place[0]}").st_dev:
             return  # something is mounted there, where what we do would really be done
         if mask & ATTRIB:
             fs_syscalls.utimens(path, _ANY_TIME, _ANY_TIME)
@@ -187,14 +196,14 @@ def _rename(source: _Place, target: _Place, kind: int) -> None:
 def _unreal(kind: int, *places: _Place) -> Iterator[None]:
     """Meanwhile these names lead to phantoms: the kernel asks about one that is to be made, whatever it believes."""
     with _found_again(kind, *places):
-        _wish(ABSENT | IN_VAIN)
+        _wish(ABSENT | FAIL_CREATE)
         for fd, name in places:
             try:
                 os.mknod(name, dir_fd=fd)
             except OSError as error:
                 if error.errno != errno.ECANCELED:
                     raise
-        _wish(UNREAL | kind)
+        _wish(FORCE_PHANTOM | kind)
         yield
 
 

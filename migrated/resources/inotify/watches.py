@@ -18,7 +18,7 @@ from migrated.linux import syscalls
 from migrated.linux.fork_child import Child, fork_child
 from migrated.linux.fs_syscalls import waiting_bytes
 from migrated.linux.poll import readable
-from migrated.linux.seccomp_notify import HeardCall
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
 from migrated.relay.emulated_syscalls import ToldCalls, read_path
 from migrated.resources.inotify.replay import Teller
@@ -49,7 +49,7 @@ class GuestWatches(ToldCalls):
         end = self._tellers
         self._teller = fork_child("teller", {end.fileno()}, lambda: _tell(root_of, family, end))
 
-    def take(self, listener: int, call: HeardCall) -> None:
+    def take(self, listener: int, call: InterceptedCall) -> None:
         """See that it is answered."""
         self._is_needed.set()
         super().take(listener, call)
@@ -68,7 +68,7 @@ class GuestWatches(ToldCalls):
         self._ours.close()
         self._tellers.close()
 
-    def _result(self, call: HeardCall) -> None:
+    def _result(self, call: InterceptedCall) -> None:
         with contextlib.suppress(OSError, ValueError), contextlib.ExitStack() as held:
             path = os.path.join(os.readlink(b"/proc/%d/cwd" % call.tid), read_path(call, call.words[1]))
             held.callback(os.close, root := os.open(f"/proc/{call.tid}/root", os.O_PATH))

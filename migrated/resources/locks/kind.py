@@ -13,7 +13,7 @@ from typing import Any
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.images.file_locks import has_file_locks, with_file_locks
-from migrated.images.open_files import Opened, opened_files
+from migrated.images.open_files import DumpedFile, opened_files
 from migrated.inplace.shared_descriptions import with_first_holder
 from migrated.resources.interface import (
     Home,
@@ -56,7 +56,7 @@ class HomeFileLocks(HomeSide):
     def open_session(self, session: Session) -> list[socket.socket]:
         if not session.has_file_server:
             return []
-        self.sessions[session] = locks = HomeLocks(lambda: self.home.hollows, self.home.mark_effect)
+        self.sessions[session] = locks = HomeLocks(lambda: self.home.deputies, self.home.mark_effect)
         return [locks.server_end]
 
     def file_server_arguments(self, session: Session) -> dict[str, Any]:
@@ -66,7 +66,7 @@ class HomeFileLocks(HomeSide):
         """Put in the deputies' locks and those taken while away.  Beside its deputy a body can have neither."""
         if move.source is None:
             return images
-        locks = [lock for pid in self.home.hollows for lock in read_file_locks(pid)]
+        locks = [lock for pid in self.home.deputies for lock in read_file_locks(pid)]
         if move.source.file_server is None:
             taken: list[TakenLock] | None = None if has_file_locks(images) else []
         else:
@@ -134,7 +134,9 @@ class _Returning(ReturnSide):
             return
         opened = {
             state.pid: [
-                Opened(one.fd, one.link, one.twin, one.flags, one.inode) for one in state.files if one.kind == "file"
+                DumpedFile(one.fd, one.link, one.twin, one.flags, one.inode)
+                for one in state.files
+                if one.kind == "file"
             ]
             for state in back.states
         }

@@ -25,14 +25,24 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from migrated.core.errors import ProcessGone
-from migrated.core.file_locks import FLOCK, NONE, POSIX, Answer, Asked, FileLock, Question, pack, unpack_question
-from migrated.deputy.create import Hollow
-from migrated.deputy.file_locks import change_lock, lock_in_the_way, read_file_locks
+from migrated.core.file_locks import (
+    FLOCK,
+    NONE,
+    POSIX,
+    FileLock,
+    LockOperation,
+    LockReply,
+    LockRequest,
+    pack,
+    unpack_lock_request,
+)
+from migrated.deputy.create import Deputy
+from migrated.deputy.file_locks import change_lock, conflicting_lock, read_file_locks
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks, copy_taken_locks
-from migrated.images.open_files import Opened
-from migrated.linux.cached_stat import quiet_stat
-from migrated.mfs.protocol.lock_shared_page import LockBoard
+from migrated.images.open_files import DumpedFile
+from migrated.linux.cached_stat import stat_cached
+from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.locks import Locks
 from migrated.ptrace.fd_state import is_same_open_file
 
@@ -54,14 +64,14 @@ class HomeLocks:
     before anything of the original's is changed.  Needs a running loop.
     """
 
-    def __init__(self, hollows: Callable[[], Mapping[int, Hollow]], before_change: Callable[[], None]) -> None:
+    def __init__(self, hollows: Callable[[], Mapping[int, Deputy]], before_change: Callable[[], None]) -> None:
         self._hollows = hollows
         self._before_change = before_change
         self.phase = Phase.ARRIVING
-        self._board = LockBoard()
+        self._board = SharedLockPage()
         self._board.arriving = True
         self._desk, self.server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._later: list[Question] = []
+        self._later: list[LockRequest] = []
         self._found: list[FileLock] = []
         self._brought: list[TakenLock] = []
         asyncio.get_running_loop().add_reader(self._desk.fileno(), self._read)
@@ -80,7 +90,7 @@ class HomeLocks:
         for question in later:
             self._deal_with(question)
 
-    def take_from(self, server: int, opened: Mapping[int, Sequence[Opened]]) -> list[TakenLock] | None:
+    def take_from(self, server: int, opened: Mapping[int, Sequence[DumpedFile]]) -> list[TakenLock] | None:
         """Copies of what the file server `server`, which is ours, holds for a body that does not run; for `bring` of
         the next place or for the process itself.  See `copy_taken_locks`.
         """
@@ -120,67 +130,69 @@ class HomeLocks:
     def _read(self) -> None:
         with contextlib.suppress(BlockingIOError):
             while data := self._desk.recv(_BYTES, socket.MSG_DONTWAIT):
-                self._deal_with(unpack_question(data))
+                self._deal_with(unpack_lock_request(data))
             asyncio.get_running_loop().remove_reader(self._desk.fileno())
 
-    def _deal_with(self, question: Question) -> None:
+    def _deal_with(self, question: LockRequest) -> None:
         if self.phase is Phase.HELD_UP:
             self._later.append(question)
             return
         descriptors: list[int] = []
         try:
             if (brought := self._find_brought(question)) is not None:
-                answer, descriptors = Answer(question.number, lock=brought.lock), [brought.fd]
+                answer, descriptors = LockReply(question.number, lock=brought.lock), [brought.fd]
             else:
                 answer = self._answer(question)
         except ProcessGone:
-            answer = Answer(question.number, left=False)  # and its locks with it
+            answer = LockReply(question.number, left=False)  # and its locks with it
         except (OSError, TimeoutError) as error:
-            answer = Answer(question.number, getattr(error, "errno", None) or errno.ENOLCK)
+            answer = LockReply(question.number, getattr(error, "errno", None) or errno.ENOLCK)
         with contextlib.suppress(OSError):  # the file server has ended
             socket.send_fds(self._desk, [pack(answer)], descriptors, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
-    def _find_brought(self, question: Question) -> TakenLock | None:
-        if question.asked is not Asked.HELD:
+    def _find_brought(self, question: LockRequest) -> TakenLock | None:
+        if question.asked is not LockOperation.HELD:
             return None
         file = (question.device, question.inode)
         same = (one for one in self._brought if (one.device, one.inode) == file and _is_same(one.lock, question.lock))
         return next(same, None)
 
-    def _answer(self, question: Question) -> Answer:
+    def _answer(self, question: LockRequest) -> LockReply:
         number, wanted, hollows = question.number, question.lock, self._hollows()
-        if question.asked is Asked.HELD:
+        if question.asked is LockOperation.HELD:
             held = (one for one in _locks_on(wanted.pid, question) if one not in self._found and _is_same(one, wanted))
             if (found := next(held, None)) is None:
-                return Answer(number, errno.ENOLCK)
+                return LockReply(number, errno.ENOLCK)
             self._found.append(found)
-            return Answer(number, lock=found)
+            return LockReply(number, lock=found)
         if self.phase is not Phase.RUNNING:
-            return Answer(number)
-        if question.asked is Asked.SHARED:
+            return LockReply(number)
+        if question.asked is LockOperation.SHARED:
             holders = _open_file(hollows, question)
-            return Answer(number, lock=replace(wanted, pid=holders[0][0], fd=holders[0][1]) if holders else None)
+            return LockReply(number, lock=replace(wanted, pid=holders[0][0], fd=holders[0][1]) if holders else None)
         self._before_change()
-        if question.asked is Asked.CLOSED:
+        if question.asked is LockOperation.CLOSED:
             for pid, fd in _open_file(hollows, question, (wanted.pid, wanted.fd)):
                 close_descriptors(pid, hollows[pid], [fd])
-            return Answer(number, left=False)
+            return LockReply(number, left=False)
         if wanted.pid not in hollows:
             raise ProcessGone(wanted.pid)
-        if question.asked is Asked.TEST:
-            return Answer(number, lock=lock_in_the_way(hollows[wanted.pid], wanted))
+        if question.asked is LockOperation.TEST:
+            return LockReply(number, lock=conflicting_lock(hollows[wanted.pid], wanted))
         change_lock(hollows[wanted.pid], wanted)
-        return Answer(number, left=wanted.kind == FLOCK or wanted.type != NONE or any(_locks_on(wanted.pid, question)))
+        return LockReply(
+            number, left=wanted.kind == FLOCK or wanted.type != NONE or any(_locks_on(wanted.pid, question))
+        )
 
 
-def _is_file(pid: int, fd: int, question: Question) -> bool:
+def _is_file(pid: int, fd: int, question: LockRequest) -> bool:
     with contextlib.suppress(OSError):
-        status = quiet_stat(f"/proc/{pid}/fd/{fd}")
+        status = stat_cached(f"/proc/{pid}/fd/{fd}")
         return (status.st_dev, status.st_ino) == (question.device, question.inode)
     return False
 
 
-def _locks_on(pid: int, question: Question) -> Iterator[FileLock]:
+def _locks_on(pid: int, question: LockRequest) -> Iterator[FileLock]:
     """The locks that a process holds on the file of the question."""
     return (lock for lock in read_file_locks(pid) if _is_file(pid, lock.fd, question))
 
@@ -191,7 +203,9 @@ def _is_same(held: FileLock, wanted: FileLock) -> bool:
     return (kind, held.type, held.start, held.end) == (wanted.kind, wanted.type, wanted.start, wanted.end)
 
 
-def _open_file(pids: Iterable[int], question: Question, like: tuple[int, int] | None = None) -> list[tuple[int, int]]:
+def _open_file(
+    pids: Iterable[int], question: LockRequest, like: tuple[int, int] | None = None
+) -> list[tuple[int, int]]:
     """PID and descriptor of all who have the file open by one open file: the one of `like`, else the only one."""
     numbers = {pid: sorted(map(int, os.listdir(f"/proc/{pid}/fd"))) for pid in pids if os.path.exists(f"/proc/{pid}")}
     holders = [(pid, fd) for pid, fds in numbers.items() for fd in fds if _is_file(pid, fd, question)]

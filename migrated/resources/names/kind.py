@@ -51,7 +51,7 @@ class GuestNames(GuestSide):
                         name, fields = read_stat_line(host_pid)
                     signs = name, fields[_ARGUMENTS]
                     if (
-                        told.get(pid) != signs and host_pid in self.guest.jail.family()
+                        told.get(pid) != signs and host_pid in self.guest.jail.pids()
                     ):  # a stranger may have got its number
                         # In a thread: the body may hold its memory while it waits for home's files.
                         self.guest.link.post(Named(pid=pid, names=await asyncio.to_thread(read_names, host_pid)))
@@ -79,7 +79,7 @@ class HomeNames(HomeSide):
 
     def _show(self) -> None:
         """Blocks for a millisecond for each deputy."""
-        for pid, hollow in self.home.hollows.items():
+        for pid, hollow in self.home.deputies.items():
             try:
                 if pid in self._wanted:
                     show_names(hollow, self._wanted[pid])

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from migrated.jail.jail import Jail
-from migrated.linux.seccomp_notify import HeardCall, answer
+from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.thread_activity import Activity
 from migrated.relay.ends import Post, Sink, hung_up
@@ -102,10 +102,10 @@ class GuestFifos(OpenAnswers):
         activity, loop = Activity(), asyncio.get_running_loop()
         try:
             for beat in itertools.count():
-                pids, is_whole_look = jail.family(), beat % _WHOLE_LOOK_BEATS == 0
+                pids, is_whole_look = jail.pids(), beat % _WHOLE_LOOK_BEATS == 0
                 is_urgent = self._is_ready.is_set() or any(call for _, call in self._waiting)
                 self._is_ready.clear()
-                if self._found is None and (activity.has_come_to_rest(pids) or is_urgent or is_whole_look):
+                if self._found is None and (activity.may_have_blocked(pids) or is_urgent or is_whole_look):
                     await self._look(pids, post, asks_again=is_whole_look)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(next_beat_s(loop.time())):
@@ -115,11 +115,11 @@ class GuestFifos(OpenAnswers):
                 os.close(waiting.opening.fd)
             self._waiting.clear()
 
-    def take(self, listener: int, call: HeardCall, family: list[int]) -> None:
+    def take(self, listener: int, call: InterceptedCall, family: list[int]) -> None:
         """See that an open(2) for writing without waiting is answered: when we are the reader, if home has one."""
         self._begin(listener, lambda own: self._answer(own, call, family), "open")
 
-    async def _answer(self, listener: int, call: HeardCall, family: list[int]) -> None:
+    async def _answer(self, listener: int, call: InterceptedCall, family: list[int]) -> None:
         try:
             if self._post is not None and not self._is_at_home:
                 opening = await asyncio.to_thread(_unread_fifo, call, family)
@@ -264,7 +264,7 @@ class GuestFifos(OpenAnswers):
         return True
 
 
-def _unread_fifo(call: HeardCall, family: list[int]) -> FifoOpening | None:
+def _unread_fifo(call: InterceptedCall, family: list[int]) -> FifoOpening | None:
     """The FIFO of home's that the call is about, unless the family reads it.  Blocks."""
     try:
         opening = opening_in(call.tid, call.number, call.words, is_waiting=False)

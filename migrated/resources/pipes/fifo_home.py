@@ -14,7 +14,7 @@ import stat
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import unread_bytes
@@ -65,7 +65,7 @@ class HomeFifos:
     """Those of one process, from its departure on.  `twins`: what it has instead behind its deputy."""
 
     def __init__(
-        self, relays: HomeRelays, user: Credentials, twins: PrivateFifos, deputies: Callable[[], Mapping[int, Hollow]]
+        self, relays: HomeRelays, user: Credentials, twins: PrivateFifos, deputies: Callable[[], Mapping[int, Deputy]]
     ) -> None:
         self._relays = relays
         self._user = user

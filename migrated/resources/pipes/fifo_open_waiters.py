@@ -13,7 +13,7 @@ import stat
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import OPEN, OPENAT
 from migrated.probe.fds import open_flags
 from migrated.probe.status import syscalls_of_threads
@@ -84,10 +84,10 @@ def held_fifos(pids: Iterable[int], most: int | None = None) -> dict[int, HeldFi
     held: dict[int, HeldFifo] = {}
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
-            device = quiet_stat(f"/proc/{pid}/root").st_dev
+            device = stat_cached(f"/proc/{pid}/root").st_dev
             for fd in map(int, os.listdir(f"/proc/{pid}/fd")[:most]):
                 with contextlib.suppress(OSError):  # closed just now
-                    status = quiet_stat(link := f"/proc/{pid}/fd/{fd}")
+                    status = stat_cached(link := f"/proc/{pid}/fd/{fd}")
                     if not stat.S_ISFIFO(status.st_mode) or os.readlink(link).startswith("pipe:"):
                         continue
                     if (flags := open_flags(pid, fd)) & os.O_PATH:
@@ -102,7 +102,7 @@ def held_fifos(pids: Iterable[int], most: int | None = None) -> dict[int, HeldFi
 def opening_of(fifo: HeldFifo, inode: int) -> FifoOpening:
     """Raises OSError."""
     fd = os.open(fifo.link, os.O_PATH | os.O_CLOEXEC)
-    if quiet_stat(f"/proc/self/fd/{fd}").st_ino != inode:
+    if stat_cached(f"/proc/self/fd/{fd}").st_ino != inode:
         os.close(fd)
         raise OSError(errno.ESTALE, "the number is another file's by now")
     return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), inode, fifo.wanted_flags, fd)
@@ -119,7 +119,7 @@ def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         memory.seek(address)
         path = os.fsdecode(memory.read(_PATH_BYTES).partition(b"\0")[0])
-    device = quiet_stat(f"/proc/{pid}/root").st_dev
+    device = stat_cached(f"/proc/{pid}/root").st_dev
     fd = open_as_seen_by(pid, ctypes.c_int(directory & 0xFFFFFFFF).value, path)
     status = os.fstat(fd)
     if stat.S_ISFIFO(status.st_mode) and status.st_dev == device:

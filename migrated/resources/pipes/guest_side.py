@@ -11,7 +11,7 @@ import os
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 
-from migrated.linux.seccomp_notify import OPEN, OPENAT, HeardCall
+from migrated.linux.seccomp_notify import OPEN, OPENAT, InterceptedCall
 from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink
 from migrated.relay.guest_end import GuestRelay
@@ -54,8 +54,8 @@ class GuestPipes(GuestSide):
         assert isinstance(message, FifoReady)
         self._fifos.ready(message.relay, is_there=message.is_there)
 
-    def intercept(self, listener: int, call: HeardCall) -> bool:
-        self._fifos.take(listener, call, self.guest.jail.family())
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        self._fifos.take(listener, call, self.guest.jail.pids())
         return True
 
     @property

@@ -62,7 +62,7 @@ class HomePipes(HomeSide):
                 relay.attach_sink(PacketSink(relay.number, own_description(relay.fd, os.O_WRONLY), post))
             if relay.inward:
                 relay.source = relay.pipe_source(post, home.relays.call_home)
-        self._fifos = self._fifos or HomeFifos(home.relays, home.user, self._substitutes, lambda: home.hollows)
+        self._fifos = self._fifos or HomeFifos(home.relays, home.user, self._substitutes, lambda: home.deputies)
         self._fifos.attach(post, is_at_home=not session.has_file_server)
 
     def taken_over(self, move: Move) -> None:

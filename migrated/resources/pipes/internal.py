@@ -65,10 +65,10 @@ def kept_pipes(
 
 def copied_fifos(found: Survey, images: Mapping[str, bytes]) -> list[tuple[int, int, int]]:
     """A PID and descriptor for each FIFO that goes along with bytes in it, and how many the images have."""
-    inner = found.inner_pipes
+    inner = found.internal_pipes
     fifos = {
         entry.inode: (one.facts.pid, entry.fd)
-        for one in found.everyone
+        for one in found.all_processes
         for entry in one.descriptors
         if entry.kind == "fifo" and entry.key in inner
     }

@@ -7,7 +7,7 @@ import os
 from migrated.core.deleted_suffix import DELETED
 from migrated.probe.fds import Descriptor
 from migrated.probe.other_holders import held_elsewhere, is_held_elsewhere, is_read_elsewhere
-from migrated.probe.tree import Survey, inner_pipes
+from migrated.probe.tree import Survey, internal_pipes
 from migrated.resources.interface import Check, Resource, Tables
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.home_side import HomePipes
@@ -21,7 +21,7 @@ class PipesCheck(Check):
         """Keys of the pipes of which the tree has both ends, and other processes have one."""
 
     def classify(self, tables: Tables) -> Tables:
-        internal = inner_pipes([entry for table in tables.values() for entry in table])
+        internal = internal_pipes([entry for table in tables.values() for entry in table])
         self._shared = held_elsewhere(self.pids, internal) if internal else set()
         return with_parted_pipes(tables, self._shared)
 
@@ -32,7 +32,7 @@ class PipesCheck(Check):
 
     def tree_reasons(self, tree: list[Survey]) -> list[str]:
         everything = [entry for one in tree for entry in one.descriptors]
-        internal = inner_pipes(everything)
+        internal = internal_pipes(everything)
         reasons = ["holds both ends of a pipe that others hold too"] if internal & self._shared else []
         fifos = [entry for entry in everything if entry.kind == "fifo" and entry.key in internal]
         # A reader with an O_RDWR description never sees end of file, so other writers do not matter to it.

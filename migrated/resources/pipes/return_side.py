@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 
-from migrated.inplace.restore_tree import FamilyRefill
-from migrated.probe.tree import PIPES, inner_pipes
+from migrated.inplace.restore_tree import TreeRestore
+from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide, Tables
 from migrated.resources.pipes.fifo_return import FifoEnds
@@ -40,7 +40,9 @@ class ReturningPipes(ReturnSide):
         self._recreated = RecreatedPipes(self._internal.own_pipes, self.home.user)
         files = (file for state in states for file in state.files)
         self._fifos = FifoEnds(self.home, captured, files, self._substitutes)
-        internal = self.home.tree.inner_pipes & inner_pipes([entry for table in present.values() for entry in table])
+        internal = self.home.tree.internal_pipes & internal_pipes(
+            [entry for table in present.values() for entry in table]
+        )
         ends: dict[int, dict[int, End]] = {
             pid: {entry.fd: (entry.key, entry.access) for entry in table if entry.key in internal}
             for pid, table in present.items()
@@ -69,7 +71,7 @@ class ReturningPipes(ReturnSide):
         end = self._recreated.end_of(file)
         return self._fifos.end_of(file) if end is None and file.kind == "pipe" else end
 
-    def fill(self, restore: FamilyRefill, groups: Collection[int]) -> None:
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         """Unread input goes into a new pipe, which the shim feeds from the old one."""
         for relay in self.home.relays.relays:
             unread = self.back.captured.unread.get(relay.number, b"") + relay.front

@@ -13,10 +13,10 @@ from typing import NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
-from migrated.images.zombie_status import status_of_caller
-from migrated.linux.seccomp_notify import KILL, QUEUE, HeardCall, answer, still_waits
+from migrated.images.zombie_status import marked_status
+from migrated.linux.seccomp_notify import KILL, QUEUE, InterceptedCall, answer, still_waits
 from migrated.probe.maps import own_id, read_status
-from migrated.probe.status import companions
+from migrated.probe.status import children_or_empty
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface import Guest, GuestSide
 from migrated.resources.signals.messages import SignalAnswered, SignalSent
@@ -35,7 +35,7 @@ class _Member(NamedTuple):
 
 
 class _Asked(NamedTuple):
-    call: HeardCall
+    call: InterceptedCall
     sender: int
     target: int
 
@@ -64,14 +64,14 @@ class GuestSignals(GuestSide):
             here = asked.target < 0 and any(_is_meant(one, asked) for one in self._family())
             answer(self._listener, asked.call, None if here else message.error)
 
-    def intercept(self, listener: int, call: HeardCall) -> bool:
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
         self._listener = listener
         self._send(call)
         return True
 
-    def _send(self, call: HeardCall) -> None:
+    def _send(self, call: InterceptedCall) -> None:
         status = read_status(call.tid)
-        if int(status["Tgid"]) not in self.guest.jail.family():
+        if int(status["Tgid"]) not in self.guest.jail.pids():
             self._take_of_criu(call, own_id(status, "NStgid"))
             return
         target, signo = call.integer(0), call.integer(1)
@@ -99,9 +99,9 @@ class GuestSignals(GuestSide):
         self._asked[self._number] = asked
         self.guest.link.post(SignalSent(self._number, asked.sender, (real, effective), asked.target, signo, info))
 
-    def _take_of_criu(self, call: HeardCall, sender: int) -> None:
+    def _take_of_criu(self, call: InterceptedCall, sender: int) -> None:
         """It restores the guest; `sender` is the number in the jail of who calls."""
-        status = status_of_caller(self.guest.jail.spec.images_dir, sender)
+        status = marked_status(self.guest.jail.spec.images_dir, sender)
         if status is None:
             answer(self._listener, call, None)
             return
@@ -114,8 +114,8 @@ class GuestSignals(GuestSide):
 
     def _family(self) -> Iterator[_Member]:
         """The processes of the family, and those of them that have ended and were not waited for."""
-        living = self.guest.jail.family()
-        for pid in {*living, *(child for one in living for child in companions(one))}:
+        living = self.guest.jail.pids()
+        for pid in {*living, *(child for one in living for child in children_or_empty(one))}:
             try:
                 status = read_status(pid)
                 yield _Member(own_id(status, "NStgid"), own_id(status, "NSpgid"))

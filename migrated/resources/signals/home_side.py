@@ -14,8 +14,8 @@ from collections.abc import Iterable
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
-from migrated.deputy.create import Hollow
-from migrated.deputy.remote_calls import order
+from migrated.deputy.create import Deputy
+from migrated.deputy.remote_calls import run_in_deputy
 from migrated.probe.maps import read_status
 from migrated.probe.status import ProcessVanished, read_facts
 from migrated.ptrace.tracee import Tracee
@@ -42,7 +42,7 @@ class HomeSignals(HomeSide):
     def handle(self, message: Message, session: Session) -> None:
         """Blocks for a millisecond.  Until there are deputies, the request waits for `resume`."""
         assert isinstance(message, SignalSent)
-        if not self.home.hollows:
+        if not self.home.deputies:
             if len(self._waiting) < _WAITING_MAX:
                 self._waiting.append((message, session))
             return
@@ -62,7 +62,7 @@ class HomeSignals(HomeSide):
             return errno.EINVAL
         if abs(sent.target) in self.home.remote_pids:
             return errno.ESRCH  # a child that has ended, or a group made away; who has the number here is another
-        hollows = self.home.hollows
+        hollows = self.home.deputies
         hollow = hollows.get(sent.sender) or next(iter(hollows.values()))
         targets = [sent.target] if sent.target > 0 else _meant(sent.target, {*hollows, os.getpid(), _INIT})
         allowed = [pid for pid in targets if may_signal(sent.uids, _uids(hollow.pid), _uids(pid))]
@@ -72,13 +72,13 @@ class HomeSignals(HomeSide):
                 tracee.write(hollow.stack, sent.info)
             return {_one(tracee, hollow, sent, pid) for pid in allowed}
 
-        results = order(hollow.pid, hollow, send) if allowed else set()
+        results = run_in_deputy(hollow.pid, hollow, send) if allowed else set()
         if len(allowed) < len(targets):
             results.add(errno.EPERM)
         return next((code for code in (0, errno.EPERM, *results) if code in results), errno.ESRCH)
 
 
-def _one(tracee: Tracee, hollow: Hollow, sent: SignalSent, pid: int) -> int:
+def _one(tracee: Tracee, hollow: Deputy, sent: SignalSent, pid: int) -> int:
     try:
         if sent.info:
             tracee.call(Call.RT_SIGQUEUEINFO, pid, sent.signo, hollow.stack)

@@ -62,7 +62,7 @@ class HomeSystemV(HomeSide):
         self._undo = SemaphoreUndo()
 
     def take(self, freezer: Freezer) -> None:
-        self._objects = PrivateObjects.of([one.facts for one in self.home.tree.everyone])
+        self._objects = PrivateObjects.of([one.facts for one in self.home.tree.all_processes])
         self._undo = SemaphoreUndo(family_undo(self.home.pids, freezer, self._objects.semaphores.all))
         if self._objects.semaphores.all:
             freezer.freeze(_FREEZE_TIMEOUT_S)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from migrated.linux.libc import libc
 from migrated.probe.status import ProcessFacts
-from migrated.probe.sysv_ipc import Numbered, attached_segments, own_queues, own_semaphores
+from migrated.probe.sysv_ipc import IpcIds, attached_segments, own_queues, own_semaphores
 
 _IPC_RMID = 0
 
@@ -17,8 +17,8 @@ class PrivateObjects:
     """Ids of shared memory, and of message queues and semaphores, of which some may be somebody else's."""
 
     segments: list[int] = field(default_factory=list)
-    queues: Numbered = field(default_factory=Numbered)
-    semaphores: Numbered = field(default_factory=Numbered)
+    queues: IpcIds = field(default_factory=IpcIds)
+    semaphores: IpcIds = field(default_factory=IpcIds)
 
     @classmethod
     def of(cls, family: Collection[ProcessFacts]) -> PrivateObjects:

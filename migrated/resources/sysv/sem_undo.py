@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 
 from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.ptrace.scratch import scratch_in
-from migrated.ptrace.seize import Freezing, release_all, seize_family
+from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
 
 Undo = dict[int, dict[int, int]]
@@ -28,7 +28,7 @@ _VALUES_BYTES = 32000 * 2  # of the largest set
 _SCRATCH_BYTES = -(-_VALUES_BYTES // PAGE_BYTES) * PAGE_BYTES
 
 
-def family_undo(pids: Sequence[int], freezer: Freezing, sets: Collection[int]) -> dict[int, Undo]:
+def family_undo(pids: Sequence[int], freezer: Freezable, sets: Collection[int]) -> dict[int, Undo]:
     """What each process of a frozen family would undo on these sets, which nobody else may use meanwhile.
 
     Afterwards they are as before, but that each thread has a list of its own.  They are being frozen again at the end:
@@ -36,7 +36,7 @@ def family_undo(pids: Sequence[int], freezer: Freezing, sets: Collection[int]) -
     """
     if not sets:
         return {}
-    family = seize_family(pids, freezer)
+    family = seize_tree(pids, freezer)
     everyone = [tracee for tracees in family.values() for tracee in tracees]
     try:
         for tracee in everyone:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from migrated.probe.fds import Descriptor, kernel_device
 from migrated.probe.other_holders import identity, is_held_elsewhere
 from migrated.probe.status import ProcessFacts
-from migrated.probe.tree import Survey, inner_terminals
+from migrated.probe.tree import Survey, internal_terminals
 from migrated.resources.interface import Check, Resource
 from migrated.resources.tty.guest_side import GuestTerminal
 from migrated.resources.tty.home_side import HomeTerminal
@@ -20,7 +20,7 @@ class TerminalsCheck(Check):
 
     def tree_reasons(self, tree: list[Survey]) -> list[str]:
         everything = [entry for one in tree for entry in one.descriptors]
-        internal = inner_terminals(everything)
+        internal = internal_terminals(everything)
         slaves = {identity(f"/proc/{min(self.pids)}/root{path}") for path in internal}
         reasons = []
         if slaves and is_held_elsewhere(self.pids, internal, slaves):

@@ -10,7 +10,7 @@ import contextlib
 import os
 from collections.abc import Collection
 
-from migrated.linux.cached_stat import quiet_stat
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.spawn import SHIM_NAMES
 from migrated.probe.blocked_reads import OWN_TERMINAL, wanted_bytes
 from migrated.probe.status import ProcessFacts, ProcessVanished, children, read_facts
@@ -22,12 +22,12 @@ def reader_elsewhere(found: Survey) -> int | None:
     terminals = {entry.target for _, entry in found.relayed if entry.kind == "tty"}
     if not terminals:
         return None
-    sessions = {one.facts.sid for one in found.everyone}
+    sessions = {one.facts.sid for one in found.all_processes}
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
         with contextlib.suppress(OSError, ProcessVanished):
             numbers = [fd for fd in os.listdir(f"/proc/{pid}/fd") if os.readlink(f"/proc/{pid}/fd/{fd}") in terminals]
             if numbers and _is_stranger(read_facts(pid), sessions):
-                status = quiet_stat(f"/proc/{pid}/fd/{numbers[0]}")
+                status = stat_cached(f"/proc/{pid}/fd/{numbers[0]}")
                 if wanted_bytes(pid, (status.st_dev, status.st_ino)):
                     return pid
     return None
@@ -43,7 +43,7 @@ def has_pager(terminal: int, family: Collection[int]) -> bool:
         with contextlib.suppress(OSError, ProcessVanished):
             if _group_of(pid) in groups and pid not in family and not children(pid):
                 further = (fd for fd in os.listdir(f"/proc/{pid}/fd") if int(fd) > 2)
-                if any(quiet_stat(f"/proc/{pid}/fd/{fd}").st_rdev in devices for fd in further):
+                if any(stat_cached(f"/proc/{pid}/fd/{fd}").st_rdev in devices for fd in further):
                     return True
     return False
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from migrated.inplace.restore_tree import FamilyRefill
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.fds import kernel_device
 from migrated.probe.status import read_facts
 from migrated.probe.tree import Survey
@@ -23,19 +23,19 @@ class ReturningTerminals(ReturnSide):
     def match(self, process: ProcessReturn) -> None:
         process.kept |= pair_own_terminals(process.original.descriptors, process.state.files, self._internal.terminals)
 
-    def fill(self, restore: FamilyRefill, groups: Collection[int]) -> None:
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         if (relay := self.home.relays.terminal) is not None:
             self.back.terminal = relay.descriptor.target
             unread = self.back.captured.unread.get(relay.number, b"") + relay.front
             if unread and not hung_up(relay.fd):
                 type_in_front(relay.fd, unread)
-        for one in self.home.tree.everyone:
+        for one in self.home.tree.all_processes:
             if self._internal.terminals:
                 fill_own_terminals(one.facts.pid, self._internal.terminals)
             if one.facts.sid == one.facts.pid:
                 self._set_foreground(restore, one, groups)
 
-    def _set_foreground(self, restore: FamilyRefill, leader: Survey, groups: Collection[int]) -> None:
+    def _set_foreground(self, restore: TreeRestore, leader: Survey, groups: Collection[int]) -> None:
         for entry in leader.descriptors:
             if entry.kind == "tty" and kernel_device(entry.special_device) == leader.facts.tty_device:
                 group = self._internal.terminals.get(entry.target, self._internal).foreground

@@ -16,7 +16,7 @@ from typing import Final
 
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.linux.seccomp_notify import HeardCall, answer
+from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.mfs.server.socket_files import FOR_DATAGRAMS
 from migrated.probe.maps import read_status
 from migrated.probe.status import read_facts
@@ -35,7 +35,7 @@ class ToldBindings(OpenAnswers):
         super().__init__()
         self.is_at_home = False
 
-    def take(self, listener: int, call: HeardCall, pids: Collection[int], datagrams: GuestDatagrams) -> bool:
+    def take(self, listener: int, call: InterceptedCall, pids: Collection[int], datagrams: GuestDatagrams) -> bool:
         """Carry out a bind(2) of a unix datagram socket; False for any other.  Raises ProcessGone."""
         if (found := socket_of_call(call, pids)) is None:
             return False
@@ -47,7 +47,7 @@ class ToldBindings(OpenAnswers):
         return True
 
     async def _bind(
-        self, listener: int, call: HeardCall, pid: int, sock: socket.socket, datagrams: GuestDatagrams
+        self, listener: int, call: InterceptedCall, pid: int, sock: socket.socket, datagrams: GuestDatagrams
     ) -> None:
         error: int | None = None  # the kernel is to do it, and says what is wrong
         # A thread of its own, as the root directory stays changed.
@@ -71,7 +71,7 @@ class ToldBindings(OpenAnswers):
             answer(listener, call, error)
 
 
-def _name(call: HeardCall) -> bytes:
+def _name(call: InterceptedCall) -> bytes:
     """The name in the caller's memory; b"" when the kernel is to find one.  Raises OSError."""
     with open(f"/proc/{call.tid}/mem", "rb", buffering=0) as memory:
         memory.seek(call.words[1])

@@ -8,9 +8,9 @@ import os
 import socket
 from pathlib import Path
 
-from migrated.images.external_unix import OuterSocket, outer_sockets
+from migrated.images.external_unix import SocketSettings, socket_settings
 from migrated.linux.credentials import Credentials
-from migrated.linux.seccomp_notify import BIND, LISTEN, HeardCall
+from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Broken
 from migrated.relay.pending_syscalls import socket_of_call
@@ -43,7 +43,7 @@ class _Namespace:
         names = Path(images_dir).with_name("names")
         self.datagrams = GuestDatagrams(self.sockets, self._relays, names, self._post, self.proxies)
 
-    async def add_relay(self, spec: RelaySpec, before: OuterSocket | None) -> None:
+    async def add_relay(self, spec: RelaySpec, before: SocketSettings | None) -> None:
         """Create the body's socket as it was `before` the dump, and the shim's end.  Raises OSError, ValueError."""
         ours: socket.socket | None = None
         if spec.listens:
@@ -88,7 +88,7 @@ class GuestUnix(GuestSide):
     async def before_restore(self, arrival: Arrival) -> None:
         self._made = _Namespace(self.guest, arrival.images_dir)
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "unix"]
-        dumped = outer_sockets(arrival.images_dir) if specs else {}
+        dumped = socket_settings(arrival.images_dir) if specs else {}
         for spec in specs:
             await self._made.add_relay(spec, dumped.get(spec.key))
 
@@ -108,13 +108,13 @@ class GuestUnix(GuestSide):
             case Claimed(name=name, error=error):
                 self._namespace.datagrams.claimed(name, error)
 
-    def intercept(self, listener: int, call: HeardCall) -> bool:
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if self._made is None:
             return False
         if call.number == BIND:
-            return self._bindings.take(listener, call, self.guest.jail.family(), self._made.datagrams)
+            return self._bindings.take(listener, call, self.guest.jail.pids(), self._made.datagrams)
         # Home learns of a listener before the call returns, so that a client that is told of it can connect.
-        if (found := socket_of_call(call, self.guest.jail.family())) is not None:
+        if (found := socket_of_call(call, self.guest.jail.pids())) is not None:
             with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
                 if sock.family == socket.AF_UNIX:
                     self._made.listeners.begins(found[0], sock, call.integer(1))

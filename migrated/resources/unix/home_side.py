@@ -7,7 +7,7 @@ import socket
 from typing import Any
 
 from migrated.probe.socket_state import copy_socket
-from migrated.probe.unix_diag import place_of, unix_sockets
+from migrated.probe.unix_diag import bind_location, unix_sockets
 from migrated.ptrace.freezer import Freezer
 from migrated.relay.home_end import listens
 from migrated.relay.messages import Closed
@@ -38,7 +38,7 @@ class HomeUnix(HomeSide):
         for relay in relays.of("unix"):
             relay.is_shared = bool(relays.other_ends.get(relay.descriptor.key))
             if listens(relay.fd) and not relay.is_shared:
-                relay.place = place_of(next(iter(relay.numbers)), unix_sockets()[relay.descriptor.inode])
+                relay.place = bind_location(next(iter(relay.numbers)), unix_sockets()[relay.descriptor.inode])
 
     def open_session(self, session: Session) -> list[socket.socket]:
         ours = None

@@ -14,7 +14,7 @@ from collections.abc import Container, Iterable, Mapping
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
 from migrated.linux.socket_options import read_options, set_options
-from migrated.probe.socket_peek import look_into
+from migrated.probe.socket_peek import peek_queue
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
@@ -41,7 +41,7 @@ def read_sockets(
         with contextlib.suppress(OSError), copy_socket(pid, file.fd) as sock:
             if sock.type == socket.SOCK_DGRAM and readable([sock], 0):
                 continue  # a look would hide empty ones from the dump, should there be one after all
-            parts, has_descriptors = look_into(sock)
+            parts, has_descriptors = peek_queue(sock)
             if not has_descriptors:
                 peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
                 found.append(OwnSocket(file.link, peer, sock.type, parts, one.shutdown, read_options(sock)))

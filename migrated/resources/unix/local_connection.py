@@ -13,7 +13,7 @@ import socket
 import termios
 
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.linux.queues import connect_to_nobody
+from migrated.linux.queues import disconnect_socket
 from migrated.probe.socket_state import copy_socket
 from migrated.relay.datagram_ends import name_if_addressed
 
@@ -47,7 +47,7 @@ class OuterSocket:
         except OSError:
             own.close()
             return None
-        connect_to_nobody(own)
+        disconnect_socket(own)
         return cls(new, own, peer)
 
     def give_back(self) -> None:

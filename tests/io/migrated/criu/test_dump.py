@@ -16,7 +16,7 @@ from migrated.criu.dump import DumpRequest, run_dump, start_dump
 from migrated.criu.error import CriuError
 from migrated.criu.kdat import KDAT_PATH, ensure_kdat
 from migrated.criu.locate import find_criu
-from migrated.images.codec import tasks
+from migrated.images.processes import tasks
 from tests.support.guest_lab import Guest, PageStream
 
 pytestmark = [pytest.mark.root, pytest.mark.criu]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated.daemon.suspensions import Holds
+from migrated.daemon.suspensions import Suspensions
 from migrated.linux.spawn import Shims
 from omdiscd.balancing.sampler import cpu_used_s
 
@@ -35,9 +35,9 @@ async def _until_it_runs(pid: int) -> None:
         await asyncio.sleep(0.01)
 
 
-async def _suspended(holds: Holds, pid: int, seconds: float = 300.0) -> asyncio.Task[None]:
+async def _suspended(holds: Suspensions, pid: int, seconds: float = 300.0) -> asyncio.Task[None]:
     """Start suspending `pid` and wait until it is frozen.  Returns the task, which ends when the process resumes."""
-    task = asyncio.create_task(holds.hold(pid, seconds))
+    task = asyncio.create_task(holds.suspend(pid, seconds))
     deadline = time.monotonic() + DEADLINE_S
     while not holds.shim_of(pid):
         assert not task.done()
@@ -50,14 +50,14 @@ async def test_a_suspended_process_uses_no_cpu_until_it_is_resumed(
     tmp_path: Path, job: subprocess.Popen[bytes]
 ) -> None:
     shims = Shims()
-    holds = Holds(tmp_path, shims)
+    holds = Suspensions(tmp_path, shims)
     try:
         task = await _suspended(holds, job.pid)
         before = cpu_used_s(job.pid)
         assert os.waitid(os.P_PID, job.pid, os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
         await asyncio.sleep(0.1)
         assert cpu_used_s(job.pid) == before
-        await holds.let_go(job.pid)
+        await holds.resume(job.pid)
         await task
         await _until_it_runs(job.pid)
         assert list((tmp_path / "held").iterdir()) == []
@@ -68,7 +68,7 @@ async def test_a_suspended_process_uses_no_cpu_until_it_is_resumed(
 async def test_a_suspension_ends_after_its_time(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
     shims = Shims()
     try:
-        await Holds(tmp_path, shims).hold(job.pid, 0.05)
+        await Suspensions(tmp_path, shims).suspend(job.pid, 0.05)
         await _until_it_runs(job.pid)
     finally:
         shims.close()
@@ -78,7 +78,7 @@ async def test_the_process_is_resumed_after_its_shim_or_the_daemon_is_killed(
     tmp_path: Path, job: subprocess.Popen[bytes]
 ) -> None:
     shims = Shims()
-    holds = Holds(tmp_path, shims)
+    holds = Suspensions(tmp_path, shims)
     task = await _suspended(holds, job.pid)
     os.kill(holds.shim_of(job.pid), signal.SIGKILL)
     await task
@@ -90,6 +90,6 @@ async def test_the_process_is_resumed_after_its_shim_or_the_daemon_is_killed(
     os.kill(shim, signal.SIGKILL)
     shims.close()
     later = Shims()
-    await Holds(tmp_path, later).put_right()
+    await Suspensions(tmp_path, later).resume_leftovers()
     await _until_it_runs(job.pid)
     later.close()

@@ -8,7 +8,7 @@ from typing import NoReturn
 import pytest
 
 from migrated.daemon import zygote
-from migrated.deputy.process_lock import Claimed
+from migrated.deputy.process_lock import ProcessLocked
 from migrated.linux.spawn import Shims
 from omprotocol.errors import MosixError
 
@@ -25,7 +25,7 @@ class ForkedHere(Shims):
 
 async def test_the_error_of_a_shim_is_raised_in_the_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> NoReturn:
-        raise Claimed(7)
+        raise ProcessLocked(7)
 
     monkeypatch.setitem(zygote.SHIMS, "home", refuse)
     with pytest.raises(MosixError, match="Process 7 is being moved already") as caught:

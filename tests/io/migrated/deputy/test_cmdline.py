@@ -8,7 +8,7 @@ import pytest
 
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.cmdline import LINE_BYTES, Names, show_names
-from migrated.inplace.restore_process import Refill
+from migrated.inplace.restore_process import InPlaceRestore
 from tests.io.migrated.inplace.test_restore import Pair
 
 pytestmark = pytest.mark.root
@@ -27,7 +27,7 @@ def test_showing_other_names_preserves_the_original_arguments(user: int) -> None
         record = pair.hollow()
         show_names(record, Names(b"a name that is too long", b"long\0" + b"x" * 9000))
         assert seen() == [b"a name that is \n", b"long\0".ljust(LINE_BYTES - 1, b"x") + b"\0", own[2]]
-        refill = Refill(pair.pid, record, state)
+        refill = InPlaceRestore(pair.pid, record, state)
         assert refill.plan() == []
         refill.begin()
         refill.abort()

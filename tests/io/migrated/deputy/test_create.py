@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from migrated.core.errors import HollowFailed, ProcessGone
+from migrated.core.errors import DeputyCreationFailed, ProcessGone
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
-from migrated.deputy.create import Hollow, hollow
+from migrated.deputy.create import Deputy, make_deputy
 from migrated.ptrace.freezer import Freezer, hierarchies
-from migrated.ptrace.tracee import Tracee, own_call
+from migrated.ptrace.tracee import Tracee, raw_syscall
 from tests.support.interpreter import PYTHON
 
 pytestmark = pytest.mark.root
@@ -51,11 +51,11 @@ class Original:
         assert self.process.stdout.readline() == b"ready\n"
         self.pid = self.process.pid
 
-    def hollow(self, once_frozen: Callable[[], None] = lambda: None) -> tuple[Hollow, DeputyChannel]:
+    def hollow(self, once_frozen: Callable[[], None] = lambda: None) -> tuple[Deputy, DeputyChannel]:
         freezer = Freezer.create(self.pid, f"{run_name()}-{self.pid}")
         freezer.freeze(20.0)
         once_frozen()
-        made = hollow(self.pid, freezer)
+        made = make_deputy(self.pid, freezer)
         assert not os.path.exists(freezer.path)
         return made, DeputyChannel.open_first(self.pid, made)
 
@@ -185,7 +185,7 @@ def test_the_channel_can_be_opened_again_and_again(originals: list[Original]) ->
     made, channel = original.hollow()
     channel.close()
     os.kill(original.pid, signal.SIGHUP)
-    again = DeputyChannel.open(original.pid, Hollow.from_json(made.to_json()))
+    again = DeputyChannel.open(original.pid, Deputy.from_json(made.to_json()))
     assert [entry.signo for entry in _signals(again, 1)] == [signal.SIGHUP]
     again.close()
 
@@ -233,8 +233,8 @@ def test_a_process_that_cannot_become_a_deputy_continues_unharmed(
 
     freezer = Freezer.create(original.pid, f"{run_name()}-{original.pid}")
     freezer.freeze(20.0)
-    with pytest.raises(HollowFailed):
-        hollow(original.pid, freezer, thaw_on_failure=thaw, fault=fault)
+    with pytest.raises(DeputyCreationFailed):
+        make_deputy(original.pid, freezer, thaw_on_failure=thaw, fault=fault)
     assert Path(f"/proc/{original.pid}/maps").read_text() == maps
     assert sorted(os.listdir(f"/proc/{original.pid}/fd")) == descriptors
     if not thaw:
@@ -264,8 +264,8 @@ def test_a_refused_ptrace_attach_leaves_the_process_frozen(
 
     with monkeypatch.context() as patched:
         patched.setattr("migrated.ptrace.seize.Tracee", Refusing)
-        with pytest.raises(HollowFailed, match="somebody else"):
-            hollow(original.pid, freezer)
+        with pytest.raises(DeputyCreationFailed, match="somebody else"):
+            make_deputy(original.pid, freezer)
     _wait_until(lambda: freezer.frozen)
     freezer.release()
     assert original.echoes()
@@ -286,8 +286,8 @@ def test_the_v1_freezer_is_used_without_cgroup_v2(originals: list[Original], mon
     freezer = Freezer.create(original.pid, f"{run_name()}-{original.pid}")
     assert not freezer.is_v2
     freezer.freeze(20.0)
-    with pytest.raises(HollowFailed):
-        hollow(original.pid, freezer, fault=fault)
+    with pytest.raises(DeputyCreationFailed):
+        make_deputy(original.pid, freezer, fault=fault)
     _wait_until(lambda: freezer.frozen)
     freezer.release()
     assert original.echoes()
@@ -309,7 +309,7 @@ def test_a_process_killed_meanwhile_is_reported_as_gone(originals: list[Original
             os.kill(original.pid, signal.SIGKILL)
 
     with pytest.raises(ProcessGone):
-        hollow(original.pid, freezer, fault=fault)
+        make_deputy(original.pid, freezer, fault=fault)
     # Tracer and parent are the same here, so the status may have gone to the tracer.
     original.process.wait(20)
     _wait_until(lambda: not os.path.exists(freezer.path))
@@ -331,7 +331,7 @@ def test_malformed_messages_are_dropped(originals: list[Original]) -> None:
     originals.append(original)
     made, channel = original.hollow()
     pidfd = os.pidfd_open(original.pid)
-    forger = socket.socket(fileno=own_call(438, pidfd, made.deputy_fd, 0))
+    forger = socket.socket(fileno=raw_syscall(438, pidfd, made.deputy_fd, 0))
     os.close(pidfd)
     for message in (b"x", bytes(128), b"\xff" * 128, b"y" * 1000):
         forger.send(message)

@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from migrated.deputy.process_lock import Claim, Claimed, is_free
+from migrated.deputy.process_lock import ProcessLock, ProcessLocked, is_free
 
 
 def test_the_lock_is_exclusive(tmp_path: Path) -> None:
     directory = tmp_path / "away" / "7"
     assert is_free(directory)
-    claim = Claim.take(directory, 7)
+    claim = ProcessLock.take(directory, 7)
     assert not is_free(directory)
-    with pytest.raises(Claimed):
-        Claim.take(directory, 7)
+    with pytest.raises(ProcessLocked):
+        ProcessLock.take(directory, 7)
     claim.release()
     assert is_free(directory)
-    again = Claim.take(directory, 7)
+    again = ProcessLock.take(directory, 7)
     assert not again.had_effect
     again.release()
 
@@ -31,7 +31,7 @@ def test_the_lock_is_held_until_every_child_exits_and_records_effects(tmp_path: 
     if holder == 0:
         try:
             os.close(go_writer)
-            claim = Claim.take(tmp_path, 7)
+            claim = ProcessLock.take(tmp_path, 7)
             if os.fork() == 0:
                 claim.effect()
                 os.write(done_writer, b"x")
@@ -44,7 +44,7 @@ def test_the_lock_is_held_until_every_child_exits_and_records_effects(tmp_path: 
         assert not is_free(tmp_path)
     finally:
         os.close(go_writer)
-    after = Claim.take(tmp_path, 7, timeout_s=40.0)
+    after = ProcessLock.take(tmp_path, 7, timeout_s=40.0)
     assert after.had_effect
     after.forget_effects()
     assert not after.had_effect

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from migrated.core.commit_states import State
-from migrated.deputy.process_lock import Claim
+from migrated.deputy.process_lock import ProcessLock
 from migrated.home.dispatch import Dispatcher
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState
@@ -27,7 +27,7 @@ HELLO = Hello("", "")
 
 @pytest.fixture
 def shim(tmp_path: Path) -> Iterator[HomeState]:
-    claim = Claim.take(tmp_path / "away" / str(PID), PID)
+    claim = ProcessLock.take(tmp_path / "away" / str(PID), PID)
     identity = Identity.create(bytes(32), 1)
     spec = HomeSpec(PID, 0, 1, str(tmp_path), str(tmp_path), identity)
     record = Record(PID, 0, "", "", 1, State.AWAY, 1, 2, "", 0, "test")

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from migrated.deputy.create import hollow
-from migrated.inplace.restore_process import Refill
+from migrated.deputy.create import make_deputy
+from migrated.inplace.restore_process import InPlaceRestore
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.ptrace.freezer import Freezer
 
@@ -69,7 +69,7 @@ def _there_and_back(pid: int) -> None:
     pages = list(snapshot.pages())
     freezer.refreeze()
     snapshot.release(kill=False)
-    refill = Refill(pid, hollow(pid, freezer, thaw_on_failure=True), snapshot.state)
+    refill = InPlaceRestore(pid, make_deputy(pid, freezer, thaw_on_failure=True), snapshot.state)
     assert refill.plan() == []
     refill.begin()
     for address, data in pages:

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from migrated.core.errors import RefillFailed
+from migrated.core.errors import InPlaceRestoreFailed
 from migrated.deputy.channel import DeputyChannel
-from migrated.deputy.create import Hollow, hollow
+from migrated.deputy.create import Deputy, make_deputy
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Unmap, layout_steps
-from migrated.inplace.restore_process import Refill
+from migrated.inplace.restore_process import InPlaceRestore
 from migrated.inplace.snapshot import BodySnapshot, decode_state, encode_state
 from migrated.probe.maps import read_mappings, read_status
 from migrated.ptrace.freezer import Freezer
@@ -92,16 +92,16 @@ class Pair:
         state, pages = snapshot.state, list(snapshot.pages())
         freezer.refreeze()
         snapshot.release(kill=False)
-        self.record = hollow(self.pid, freezer, thaw_on_failure=True)
+        self.record = make_deputy(self.pid, freezer, thaw_on_failure=True)
         return state, pages
 
-    def hollow(self) -> Hollow:
+    def hollow(self) -> Deputy:
         freezer = Freezer.create(self.pid, f"{os.environ['OPENMOSIX_TEST_RUN']}-{self.pid}")
         freezer.freeze(20.0)
-        return hollow(self.pid, freezer, thaw_on_failure=True)
+        return make_deputy(self.pid, freezer, thaw_on_failure=True)
 
-    def refill(self, record: Hollow, state: BodyState, pages: Pages) -> None:
-        refill = Refill(self.pid, record, state)
+    def refill(self, record: Deputy, state: BodyState, pages: Pages) -> None:
+        refill = InPlaceRestore(self.pid, record, state)
         assert refill.plan() == []
         refill.begin()
         try:
@@ -267,12 +267,12 @@ def test_an_aborted_restore_leaves_a_deputy(pairs: list[Pair]) -> None:
     before = pair.tell("facts()")
     state, pages = pair.capture()
     record = pair.hollow()
-    refill = Refill(pair.pid, record, state)
+    refill = InPlaceRestore(pair.pid, record, state)
     assert refill.plan() == []
     refill.begin()
     for address, data in pages:
         refill.write_pages(address, data)
-    with pytest.raises(RefillFailed):
+    with pytest.raises(InPlaceRestoreFailed):
         refill.write_pages(record.code, b"x")
     refill.abort()
     channel = DeputyChannel.open(pair.pid, record)
@@ -290,7 +290,7 @@ def test_a_restore_that_fails_late_leaves_a_deputy(pairs: list[Pair]) -> None:
     record = pair.hollow()
     nowhere = OpenFile(200, "/nowhere/at/all", "file", os.O_RDONLY, 0, 200, [])
     state.files.append(nowhere)
-    with pytest.raises(RefillFailed):
+    with pytest.raises(InPlaceRestoreFailed):
         pair.refill(record, state, pages)
     channel = DeputyChannel.open(pair.pid, record)
     assert channel.ping(20.0)
@@ -316,7 +316,7 @@ def test_unread_input_is_put_before_the_original_pipe(pairs: list[Pair]) -> None
     pairs.append(pair)
     state, pages = pair.capture()
     record = pair.hollow()
-    refill = Refill(pair.pid, record, state)
+    refill = InPlaceRestore(pair.pid, record, state)
     assert refill.plan() == []
     refill.begin()
     for address, data in pages:
@@ -359,7 +359,7 @@ def test_a_half_restored_process_dies_with_the_shim(pairs: list[Pair]) -> None:
     shim = os.fork()
     if shim == 0:
         try:
-            refill = Refill(pair.pid, record, state)
+            refill = InPlaceRestore(pair.pid, record, state)
             refill.plan()
             refill.begin()
         finally:
@@ -375,9 +375,9 @@ def test_the_plan_reports_why_a_restore_is_impossible(pairs: list[Pair]) -> None
     pair.tell("os.pipe()")
     state, _ = pair.capture()
     state.vdso_digest = b"another kernel"
-    assert all("pipe" in reason for reason in Refill(pair.pid, record, state).plan())
+    assert all("pipe" in reason for reason in InPlaceRestore(pair.pid, record, state).plan())
     state.vdso = b""  # as an older release sends it
-    reasons = "; ".join(Refill(pair.pid, record, state).plan())
+    reasons = "; ".join(InPlaceRestore(pair.pid, record, state).plan())
     assert "pipe" in reasons
     assert "kernel" in reasons
 

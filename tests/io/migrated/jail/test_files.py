@@ -13,7 +13,7 @@ import pytest
 from migrated.jail.jail import Jail
 from migrated.linux.credentials import Credentials
 from migrated.mfs.protocol.mount import open_device
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from tests.support.guest_lab import LIMIT_S, Guest, release, restore
 from tests.support.mfs_processes import fork_pump, fork_server
 
@@ -43,7 +43,7 @@ class Node:
     def __init__(self, guest: Guest, work: Path, images: Path) -> None:
         credentials = Credentials(guest.uid, guest.uid, (guest.uid, 44)) if guest.uid else None
         home_end, guest_end = socket.socketpair()
-        self.server = fork_server(home_end, View(credentials=credentials))
+        self.server = fork_server(home_end, Export(credentials=credentials))
         home_end.close()
         device = open_device()
         self.jail = Jail.start(guest.spec(work, images, root="mfs"), fuse_fd=device)

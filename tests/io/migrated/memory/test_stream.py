@@ -13,9 +13,17 @@ from collections.abc import Callable
 import pytest
 
 from migrated.images.pagemap import Run
-from migrated.memory.stream import RECORD_BYTES, STREAMS, MemoryCut, MemoryReceiver, batches, keys_of, send_memory
+from migrated.memory.stream import (
+    RECORD_BYTES,
+    STREAMS,
+    MemoryReceiver,
+    StreamBroken,
+    batches,
+    send_memory,
+    stream_keys,
+)
 
-KEYS = keys_of("secret", "1234")
+KEYS = stream_keys("secret", "1234")
 PAGE = mmap.PAGESIZE
 
 
@@ -96,18 +104,18 @@ def test_every_byte_is_written_to_its_address() -> None:
 def test_an_altered_stream_is_refused(change: Callable[[bytes], bytes]) -> None:
     memory = Memory(os.urandom(PAGE))
     first, *others = recorded([(memory.address, PAGE)])
-    with pytest.raises(MemoryCut):
+    with pytest.raises(StreamBroken):
         played([change(first), *others])
 
 
 def test_one_stream_cannot_be_replayed_as_another() -> None:
-    with pytest.raises(MemoryCut):
+    with pytest.raises(StreamBroken):
         played(recorded([])[:1] * STREAMS)
 
 
 def test_another_migration_has_another_key() -> None:
-    with pytest.raises(MemoryCut):
-        played(recorded([]), keys_of("secret", "1235"))
+    with pytest.raises(StreamBroken):
+        played(recorded([]), stream_keys("secret", "1235"))
 
 
 def test_batches_keep_order_and_fit() -> None:

@@ -17,11 +17,11 @@ import pytest
 
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD
-from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, ask_for_attributes, ask_for_name, request
+from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, invalidate_attributes, invalidate_name, request
 from migrated.mfs.server import attr_leases, session
-from migrated.mfs.server.attr_leases import PROMISED_S, Promises
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases
 from migrated.mfs.server.dispatch import Connection
-from migrated.mfs.server.impersonation import Asker
+from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.session import ServerOptions, Session
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, eventually, in_child, in_lab, mounted
@@ -41,7 +41,7 @@ def all_is_settled(monkeypatch: pytest.MonkeyPatch) -> None:
 def promised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Work], None]:
     """Runs a function with a mount whose kernel holds a lease on FILE."""
     for module in (attr_leases, session):
-        monkeypatch.setattr(module, "PROMISED_S", 3600)
+        monkeypatch.setattr(module, "ATTR_LEASE_S", 3600)
 
     def inside(work: Work) -> None:
         AT_HOME.parent.mkdir()
@@ -149,18 +149,18 @@ def test_labels_are_supported_where_home_has_some(tmp_path: Path, label: bytes, 
 
 
 def test_checks_end_with_the_lease_and_leases_are_capped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(attr_leases, "MAX_PROMISES", 2)
+    monkeypatch.setattr(attr_leases, "MAX_ATTR_LEASES", 2)
     nodes = NodeTable(os.open(tmp_path, os.O_PATH))
-    given, found = Promises(nodes, 1.0), {}
+    given, found = AttrLeases(nodes, 1.0), {}
     for name in (b"kept", b"gone", b"third"):
         (tmp_path / name.decode()).touch()
         found[name], status = nodes.lookup(nodes.root, name)
-        assert given.told(found[name], status, (nodes.root.id, name), 0.0) == (name != b"third")
+        assert given.record(found[name], status, (nodes.root.id, name), 0.0) == (name != b"third")
     (tmp_path / "gone").unlink()
-    assert (given.look(0.5), given.wait_s(0.5)) == (b"", 0.5)
-    assert given.look(1.0) == ask_for_name(nodes.root.id, b"gone") + ask_for_attributes(found[b"gone"].id)
-    assert (given.look(PROMISED_S), given.wait_s(PROMISED_S)) == (b"", 1.0)
-    assert (given.look(PROMISED_S + 1), given.wait_s(PROMISED_S + 1)) == (b"", None)
+    assert (given.poll(0.5), given.wait_s(0.5)) == (b"", 0.5)
+    assert given.poll(1.0) == invalidate_name(nodes.root.id, b"gone") + invalidate_attributes(found[b"gone"].id)
+    assert (given.poll(ATTR_LEASE_S), given.wait_s(ATTR_LEASE_S)) == (b"", 1.0)
+    assert (given.poll(ATTR_LEASE_S + 1), given.wait_s(ATTR_LEASE_S + 1)) == (b"", None)
     nodes.close()
 
 
@@ -185,9 +185,9 @@ def test_a_multi_user_server_grants_no_lease_where_groups_decide(
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        connection = Connection(Session(root_fd, ServerOptions(), flush=False, asker=Asker()))
+        connection = Connection(Session(root_fd, ServerOptions(), flush=False, asker=Impersonator()))
         connection.answer(memoryview(request(Opcode.LOOKUP, 1, 1, b"file\0")))
         _, _, name_s, attributes_s, _, _ = ENTRY_HEAD.unpack(connection.take(), REPLY_HEADER_BYTES)
-        assert name_s == attributes_s == (PROMISED_S if is_promised else 1)
+        assert name_s == attributes_s == (ATTR_LEASE_S if is_promised else 1)
 
     in_child(work)

@@ -15,7 +15,7 @@ import pytest
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, OPEN_OUT
-from migrated.mfs.protocol.invalidation_order import NewsOrder
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import attr_leases, dir_lease_grant
 from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_ends import Ends
@@ -149,17 +149,17 @@ def test_no_answer_overtakes_a_change(run: Run, for_everybody: bool, change: str
 def test_shim_messages_wait_for_an_amendment(run: Run, by_the_guest_elsewhere: bool) -> None:
     def work() -> None:
         (HOME / "inner").mkdir()
-        ends, order = busy(Ends(HOME)), NewsOrder(600.0)
+        ends, order = busy(Ends(HOME)), InvalidationOrder(600.0)
         assert ends.session.watch is not None
         ends.session.watch.keep(order)
         inner = ends.look_up("inner").node
         (HOME / "new").touch()
         if by_the_guest_elsewhere:
-            ends.session.watch.look(inner, [b"new"])
+            ends.session.watch.poll(inner, [b"new"])
         else:
-            ends.session.watch.look()
+            ends.session.watch.poll()
         order.server_pid = os.getpid()
-        order.look()
+        order.poll()
         assert order.behind
         ends.hear(ends.connection.late())
         assert ends.look_up("new").error == 0
@@ -182,9 +182,9 @@ def test_an_inotify_overflow_revokes_all_leases(run: Run, for_everybody: bool) -
 def test_a_lease_that_expires_at_home_is_revoked(run: Run, for_everybody: bool) -> None:
     def work() -> None:
         ends = busy(Ends(HOME, for_everybody=for_everybody))
-        assert ends.session.rosters is not None
+        assert ends.session.dir_leases is not None
         known = len(ends.session.nodes)
-        ends.hear(ends.session.rosters.keeper.take(time.monotonic() + 600.0))
+        ends.hear(ends.session.dir_leases.table.take(time.monotonic() + 600.0))
         assert ends.line.is_lazy()
         assert ends.look_up("never").is_homes
         assert not ends.line.is_lazy()
@@ -203,7 +203,7 @@ def test_a_lease_expires_while_home_is_silent(run: Run, monkeypatch: pytest.Monk
     run(work)
 
 
-@pytest.mark.parametrize(("believed_s", "in_all_s"), [(600.0, 600), (10.0, attr_leases.PROMISED_S)])
+@pytest.mark.parametrize(("believed_s", "in_all_s"), [(600.0, 600), (10.0, attr_leases.ATTR_LEASE_S)])
 def test_the_lease_time_is_subtracted_from_the_cache_timeout(run: Run, believed_s: float, in_all_s: int) -> None:
     def work() -> None:
         answer = busy(Ends(HOME, believed_s=believed_s)).look_up("told")
@@ -224,7 +224,7 @@ def test_a_change_through_a_mapping_is_found_by_the_attribute_lease(run: Run, fo
             return (HOME / "told").stat().st_atime_ns != before.st_atime_ns
 
         eventually(shows, "the file's times")
-        ends.hear(ends.session.promises.look(time.monotonic() + 10.0))
+        ends.hear(ends.session.attr_leases.poll(time.monotonic() + 10.0))
         assert ends.look_up("told").is_homes
         assert not ends.look_up("other").is_homes
 

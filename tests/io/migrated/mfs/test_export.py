@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from tests.support.mfs_lab import AWAY, HOME, USER, in_child, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -27,7 +27,7 @@ def test_export_is_what_the_process_sees_without_kernel_file_systems(tmp_path: P
         os.close(ready_write)
         assert os.read(ready_read, 5) == b"ready"
         try:
-            with mounted(view=View(pid=pid)):
+            with mounted(view=Export(pid=pid)):
                 assert sorted(os.listdir(AWAY)) == ["disk", "file", "proc", "sys", "tmp dir"]
                 assert os.listdir(AWAY / "proc") == []
                 assert os.listdir(AWAY / "sys") == []

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import AWAY, HOME, USER, as_user, eventually, in_lab, mounted
 
@@ -274,7 +274,7 @@ def test_full_disk_is_reported_as_at_home(tmp_path: Path) -> None:
         full = HOME / "full"
         full.mkdir()
         fs_syscalls.mount("none", str(full), "tmpfs", 0, "size=64k,mode=777")
-        with mounted(view=View(root=str(HOME))):
+        with mounted(view=Export(root=str(HOME))):
             with open(AWAY / "full" / "file", "wb", buffering=0) as file:
                 error = 0
                 try:
@@ -385,7 +385,7 @@ def test_shared_memory_is_shown_by_name(tmp_path: Path, run_label: str) -> None:
     name = Path("/dev/shm", run_label)
 
     def work() -> None:
-        with mounted(view=View()):
+        with mounted(view=Export()):
             assert (AWAY / "dev/shm" / run_label).read_text() == "shared"
 
     name.write_text("shared")

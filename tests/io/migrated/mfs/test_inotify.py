@@ -9,7 +9,16 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.server.inotify_log import AT_ONCE, ATTRIB, CLOSE_WRITE, CREATE, DELETE, IS_DIRECTORY, MODIFY, MOVED_TO
+from migrated.mfs.server.inotify_log import (
+    ATTRIB,
+    CLOSE_WRITE,
+    CREATE,
+    DELETE,
+    FETCH_MAX,
+    IS_DIRECTORY,
+    MODIFY,
+    MOVED_TO,
+)
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
 from migrated.resources.inotify.replay import Teller
 from tests.support.mfs_lab import AWAY, HOME, in_child, in_lab, mounted
@@ -127,7 +136,7 @@ def test_an_event_is_replayed_even_if_the_guest_has_already_opened_the_file(tmp_
 def test_more_than_is_fetched_at_once(tmp_path: Path) -> None:
     def work() -> None:
         watcher = Watcher(AWAY, CREATE)
-        names = [b"%0255d" % number for number in range(AT_ONCE + 1)]
+        names = [b"%0255d" % number for number in range(FETCH_MAX + 1)]
         for name in names:
             os.mknod(HOME / name.decode())
         assert watcher.events() + watcher.events() == [(CREATE, name) for name in names]

@@ -19,7 +19,7 @@ from migrated.core.file_locks import TO_THE_END
 from migrated.mfs.protocol.fuse_constants import LK_FLOCK, Opcode
 from migrated.mfs.protocol.fuse_structs import LOCK_IN, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import request
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import AWAY, HOME, USER, as_user, eventually, in_lab, mounted
@@ -124,7 +124,7 @@ def test_home_sends_heartbeats_while_a_lock_request_waits(tmp_path: Path) -> Non
     def work() -> None:
         (HOME / "file").touch()
         ours, theirs = socket.socketpair()
-        fork_server(theirs, View(root=str(HOME)), ServerOptions(heartbeat_s=0.05, posix_acl=False), Locks())
+        fork_server(theirs, Export(root=str(HOME)), ServerOptions(heartbeat_s=0.05, posix_acl=False), Locks())
         theirs.close()
         stream = ours.makefile("rwb")
 

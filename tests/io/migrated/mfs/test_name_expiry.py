@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from migrated.mfs.protocol.fuse_constants import InitFlag, Opcode
-from migrated.mfs.protocol.fuse_wire import ask_for_name, request
+from migrated.mfs.protocol.fuse_wire import invalidate_name, request
 from migrated.mfs.server.dispatch import Connection
 from migrated.mfs.server.session import ServerOptions, Session
 from tests.support.mfs_lab import in_child
@@ -29,9 +29,9 @@ def test_a_directory_that_was_renamed_and_renamed_back(tmp_path: Path, has_expir
             (tmp_path / name).rename(tmp_path / f"{name}.old")
         (tmp_path / "back.old").rename(tmp_path / "back")
         assert session.watch is not None
-        session.watch.look()
+        session.watch.poll()
         sent = session.watch.take()
-        assert ask_for_name(session.nodes.root.id, b"gone", expire_only=has_expire_only) in sent
+        assert invalidate_name(session.nodes.root.id, b"gone", expire_only=has_expire_only) in sent
         assert (b"back\0" in sent) == has_expire_only
         session.close()
 

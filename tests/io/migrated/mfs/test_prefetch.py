@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated.mfs.protocol.empty_xattrs import PlainFiles
+from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode, OpenReply
 from migrated.mfs.protocol.fuse_structs import OPEN_OUT
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, notification, request
@@ -137,11 +137,11 @@ def test_an_xattr_request_prefetches_only_for_the_same_directory(tmp_path: Path)
         asked, beside = (nodes.lookup(here, name)[0].id for name in (b"asked", b"beside"))
         other = nodes.lookup(there, b"other")[0].id
         session.listed += other, asked, beside
-        connection, plain = Connection(session), PlainFiles()
+        connection, plain = Connection(session), XattrCache()
         question = memoryview(request(Opcode.LISTXATTR, 1, asked, bytes(8)))
         connection.answer(question)
         replies = connection.take()
-        plain.told(replies[message_length(replies) :], 0.0)
+        plain.record(replies[message_length(replies) :], 0.0)
         known = [node for node in (asked, beside, other) if plain.answer(Opcode.GETXATTR, 1, node, ABOUT_LIST, 0.0)]
         assert (known, list(session.listed)) == ([asked, beside], [other])
         session.close()

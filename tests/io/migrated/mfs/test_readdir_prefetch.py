@@ -12,7 +12,7 @@ from migrated.mfs.protocol.fuse_structs import ATTR, DIRENT_HEAD, ENTRY_HEAD, RE
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent_bytes, request
 from migrated.mfs.server import attr_leases
 from migrated.mfs.server.dispatch import Connection
-from migrated.mfs.server.ops_directories import list_ahead
+from migrated.mfs.server.ops_directories import prefetch_listing
 from migrated.mfs.server.session import ServerOptions, Session
 from tests.support.mfs_lab import eventually, in_child
 
@@ -54,7 +54,7 @@ class Guest:
     def pause(self) -> int:
         """Let the server prefetch, and return how many nodes that added."""
         before = len(self.session.nodes)
-        list_ahead(self.session)
+        prefetch_listing(self.session)
         return len(self.session.nodes) - before
 
 
@@ -152,6 +152,6 @@ def test_prefetch_leaves_an_existing_attribute_lease_alone(tmp_path: Path) -> No
         (tmp_path / "b/f1").rename(tmp_path / "b/f0")
         guest.read(b"a")
         guest.pause()
-        assert guest.session.promises.node_at(slot) == promised
+        assert guest.session.attr_leases.node_at(slot) == promised
 
     walking(tmp_path, work)

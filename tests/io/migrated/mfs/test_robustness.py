@@ -13,16 +13,16 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.client.connection import PumpReason
-from migrated.mfs.client.proxy import pump
-from migrated.mfs.protocol.empty_xattrs import LACKS_LIST, lacks
+from migrated.mfs.client.connection import ProxyEndReason
+from migrated.mfs.client.proxy import run_proxy
+from migrated.mfs.protocol.empty_xattrs import LACKS_ACL, lacks
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode
 from migrated.mfs.protocol.fuse_structs import Header, WireError
-from migrated.mfs.protocol.fuse_wire import NO_ANSWER, error_reply, forget_pages, notification, reply, request
+from migrated.mfs.protocol.fuse_wire import NO_ANSWER, error_reply, invalidate_pages, notification, reply, request
 from migrated.mfs.protocol.mount import detach, detach_stale, mount_fuse, open_device
 from migrated.mfs.server import ops_files, server
 from migrated.mfs.server.dispatch import _OPERATIONS, Connection
-from migrated.mfs.server.export import View
+from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.session import AnsweredLater, ServerOptions, Session
 from migrated.probe.status import state_of
@@ -63,7 +63,7 @@ def test_killed_server_gives_errors_not_hanging_processes(tmp_path: Path) -> Non
         assert (AWAY / "file").read_text() == "x"
         os.kill(lab.server_pid, signal.SIGKILL)
         assert wait_for(lab.server_pid) == -signal.SIGKILL
-        assert pump_reason(wait_for(lab.pump_pid)) is PumpReason.HOME_GONE
+        assert pump_reason(wait_for(lab.pump_pid)) is ProxyEndReason.HOME_GONE
         with pytest.raises(OSError, match="not connected"):
             os.stat(AWAY / "other")
         assert detach_stale(AWAY) == 1
@@ -78,7 +78,7 @@ def test_hung_server_is_given_up_after_the_deadline(tmp_path: Path) -> None:
         lab = Lab(stall_s=0.3)
         os.kill(lab.server_pid, signal.SIGSTOP)
         with waiting_reader(AWAY / "file") as reader:
-            assert pump_reason(wait_for(lab.pump_pid)) is PumpReason.STALLED
+            assert pump_reason(wait_for(lab.pump_pid)) is ProxyEndReason.STALLED
             assert wait_for(reader) > 0
         os.kill(lab.server_pid, signal.SIGCONT)
         assert wait_for(lab.server_pid) == 0
@@ -108,7 +108,7 @@ def test_killing_the_proxy_releases_processes_waiting_for_a_hung_home(tmp_path: 
 def test_the_proxy_releases_a_reader_whose_page_is_being_invalidated(tmp_path: Path) -> None:
     def never(session: Session, body: memoryview, room: memoryview) -> int:
         (file,) = session.files.values()
-        session.asides += forget_pages(file.node.id)
+        session.after_reply += invalidate_pages(file.node.id)
         raise AnsweredLater
 
     def is_blocked(pid: int) -> bool:
@@ -122,7 +122,7 @@ def test_the_proxy_releases_a_reader_whose_page_is_being_invalidated(tmp_path: P
             try:
                 eventually(lambda: is_blocked(lab.pump_pid), "the kernel does not wait for the page")
                 os.kill(lab.server_pid, signal.SIGKILL)
-                assert pump_reason(wait_for(lab.pump_pid)) is PumpReason.HOME_GONE
+                assert pump_reason(wait_for(lab.pump_pid)) is ProxyEndReason.HOME_GONE
                 assert wait_for(reader) > 0
             finally:
                 fs_syscalls.umount(str(AWAY), MNT_FORCE | fs_syscalls.MNT_DETACH)  # or a failure would hang for ever
@@ -132,9 +132,9 @@ def test_the_proxy_releases_a_reader_whose_page_is_being_invalidated(tmp_path: P
 
 
 @pytest.mark.parametrize(
-    ("opcode", "reason"), [(Opcode.LOOKUP, PumpReason.STALLED), (Opcode.FORGET, PumpReason.HOME_GONE)]
+    ("opcode", "reason"), [(Opcode.LOOKUP, ProxyEndReason.STALLED), (Opcode.FORGET, ProxyEndReason.HOME_GONE)]
 )
-def test_only_an_answer_that_is_due_can_be_late(opcode: int, reason: PumpReason) -> None:
+def test_only_an_answer_that_is_due_can_be_late(opcode: int, reason: ProxyEndReason) -> None:
     kernel, fuse_fd = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     home, guest = socket.socketpair()
     message = request(opcode, 5, 1, b"name\0\0\0\0")
@@ -146,12 +146,12 @@ def test_only_an_answer_that_is_due_can_be_late(opcode: int, reason: PumpReason)
         home.settimeout(0.4)
         with contextlib.suppress(TimeoutError):
             home.recv(1)
-        if reason is PumpReason.HOME_GONE:
+        if reason is ProxyEndReason.HOME_GONE:
             home.shutdown(socket.SHUT_RDWR)
 
     thread = threading.Thread(target=at_home)
     thread.start()
-    end = pump(fuse_fd.detach(), guest, stall_s=0.05)
+    end = run_proxy(fuse_fd.detach(), guest, stall_s=0.05)
     thread.join()
     assert end.reason is reason
     assert (end.requests, end.replies) == (1, 0)
@@ -182,11 +182,11 @@ def test_replies_pass_whole_and_unsolicited_messages_do_not() -> None:
     threads = [threading.Thread(target=at_home), threading.Thread(target=at_kernel)]
     for thread in threads:
         thread.start()
-    end = pump(fuse_fd.detach(), guest)
+    end = run_proxy(fuse_fd.detach(), guest)
     for thread in threads:
         thread.join()
     assert found == [answers[0], answers[2]]
-    assert (end.reason, end.requests, end.replies) == (PumpReason.HOME_GONE, 2, 2)
+    assert (end.reason, end.requests, end.replies) == (ProxyEndReason.HOME_GONE, 2, 2)
     for item in (kernel, home, guest):
         item.close()
 
@@ -202,7 +202,7 @@ def test_for_a_file_without_an_access_list_home_is_not_asked() -> None:
         home.settimeout(40)
         kernel.send(request(Opcode.LOOKUP, 1, 1, b"name\0"))
         home.recv(1 << 20)
-        home.sendall(lacks(7, LACKS_LIST, 1000.0) + reply(1, b"an answer"))
+        home.sendall(lacks(7, LACKS_ACL, 1000.0) + reply(1, b"an answer"))
         found.append(kernel.recv(1 << 20))
         kernel.send(request(Opcode.GETXATTR, 2, 7, attribute))
         found.append(kernel.recv(1 << 20))
@@ -213,7 +213,7 @@ def test_for_a_file_without_an_access_list_home_is_not_asked() -> None:
 
     thread = threading.Thread(target=at_kernel)
     thread.start()
-    pump(fuse_fd.detach(), guest)
+    run_proxy(fuse_fd.detach(), guest)
     thread.join()
     assert found == [reply(1, b"an answer"), error_reply(2, errno.ENODATA)]
     for item in (kernel, home, guest):
@@ -229,7 +229,7 @@ def test_a_release_is_answered_at_once_and_goes_home_with_what_follows(opcode: i
         kernel.send(request(opcode, 5, 1, bytes(24)))
         kernel.send(following)
         home.shutdown(socket.SHUT_WR)
-        pump(fuse_fd.detach(), guest)
+        run_proxy(fuse_fd.detach(), guest)
         assert kernel.recv(64) == reply(5)
         assert home.recv(1 << 10) == request(opcode, NO_ANSWER, 1, bytes(24)) + following
 
@@ -237,13 +237,13 @@ def test_a_release_is_answered_at_once_and_goes_home_with_what_follows(opcode: i
 @pytest.mark.parametrize(
     ("last_words", "reason"),
     [
-        (b"\xff" * 64, PumpReason.BROKEN),
-        (b"\x03\0\0\0" + bytes(60), PumpReason.BROKEN),
-        (None, PumpReason.HOME_GONE),
-        (b"stop", PumpReason.STOPPED),
+        (b"\xff" * 64, ProxyEndReason.BROKEN),
+        (b"\x03\0\0\0" + bytes(60), ProxyEndReason.BROKEN),
+        (None, ProxyEndReason.HOME_GONE),
+        (b"stop", ProxyEndReason.STOPPED),
     ],
 )
-def test_reasons_for_the_proxy_to_end(tmp_path: Path, last_words: bytes | None, reason: PumpReason) -> None:
+def test_reasons_for_the_proxy_to_end(tmp_path: Path, last_words: bytes | None, reason: ProxyEndReason) -> None:
     def work() -> None:
         AWAY.mkdir()
         fuse_fd = open_device()
@@ -256,7 +256,7 @@ def test_reasons_for_the_proxy_to_end(tmp_path: Path, last_words: bytes | None, 
             home.sendall(last_words)
         else:
             home.shutdown(socket.SHUT_RDWR)
-        end = pump(fuse_fd, guest, stop_read)
+        end = run_proxy(fuse_fd, guest, stop_read)
         assert end.reason is reason
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.fstat(fuse_fd)
@@ -308,7 +308,7 @@ def test_slow_request_does_not_look_like_a_hung_home(tmp_path: Path) -> None:
 
     def in_server(at_home: socket.socket) -> None:
         _OPERATIONS[Opcode.FSYNC] = slow
-        server.serve(at_home, View(), ServerOptions(heartbeat_s=0.01))
+        server.serve(at_home, Export(), ServerOptions(heartbeat_s=0.01))
 
     def work() -> None:
         at_home, at_guest = socket.socketpair()

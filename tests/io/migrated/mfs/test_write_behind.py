@@ -14,7 +14,7 @@ from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import WRITE_IN
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.write_behind import ANSWERED, CREDIT, SMALL_BYTES, WrittenAhead, done
+from migrated.mfs.protocol.write_behind import ANSWERED, CREDIT, SMALL_BYTES, WriteBehind, done
 from migrated.mfs.server.dispatch import Connection
 from migrated.mfs.server.session import ServerOptions, Session
 from migrated.wire.write_barrier import BehindFiles
@@ -54,15 +54,15 @@ def write(offset: int, data: bytes, flags: int = 0, unique: int = 2) -> memoryvi
     return memoryview(bytearray(request(Opcode.WRITE, unique, 1, body)))
 
 
-def with_credit(order: Order, size: int = 1 << 20) -> WrittenAhead:
-    ahead = WrittenAhead(order)
-    ahead.told(memoryview(notification(CREDIT, struct.pack("=QQ", HANDLE, size))), now=0.0)
+def with_credit(order: Order, size: int = 1 << 20) -> WriteBehind:
+    ahead = WriteBehind(order)
+    ahead.record(memoryview(notification(CREDIT, struct.pack("=QQ", HANDLE, size))), now=0.0)
     return ahead
 
 
 def test_what_home_must_answer() -> None:
     order = Order()
-    assert not WrittenAhead(order).answer(2, write(0, b"data"), 0.0), "no credit"
+    assert not WriteBehind(order).answer(2, write(0, b"data"), 0.0), "no credit"
     assert with_credit(order).answer(2, write(0, b"data"), 0.1)
     assert not with_credit(order).answer(2, write(0, b"data"), 9.0), "an old one"
     assert not with_credit(order, 3).answer(2, write(0, b"data"), 0.1), "more than there is room for"
@@ -76,9 +76,9 @@ def test_what_home_must_answer() -> None:
 
 
 def test_credits_of_old_files_are_forgotten() -> None:
-    ahead = WrittenAhead(Order())
+    ahead = WriteBehind(Order())
     for handle in range(1000):
-        ahead.told(memoryview(notification(CREDIT, struct.pack("=QQ", handle, 1 << 20))), now=handle / 10)
+        ahead.record(memoryview(notification(CREDIT, struct.pack("=QQ", handle, 1 << 20))), now=handle / 10)
     assert len(ahead._credits) < 10
 
 

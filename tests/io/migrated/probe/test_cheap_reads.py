@@ -30,16 +30,16 @@ def in_a_network_of_its_own(work: Callable[[], None]) -> None:
 def test_socket_counts_show_whether_a_namespace_has_a_socket_with_a_port(family: socket.AddressFamily) -> None:
     def look() -> None:
         counts = SocketCounts()
-        assert not counts.are_there_any
+        assert not counts.any_in_use
         with socket.socket(family, socket.SOCK_STREAM) as listener:
             listener.bind(("", 0))
-            assert not counts.are_there_any
+            assert not counts.any_in_use
             listener.listen()
-            assert counts.are_there_any
-        assert not counts.are_there_any
+            assert counts.any_in_use
+        assert not counts.any_in_use
         with socket.socket(family, socket.SOCK_DGRAM) as receiver:
             receiver.bind(("", 0))
-            assert counts.are_there_any
+            assert counts.any_in_use
         counts.close()
 
     in_a_network_of_its_own(look)
@@ -48,16 +48,16 @@ def test_socket_counts_show_whether_a_namespace_has_a_socket_with_a_port(family:
 def test_a_thread_that_has_not_run_since_the_last_poll_is_in_no_new_wait() -> None:
     with program("pass") as pid:
         activity = Activity()
-        wait_for(lambda: activity.has_come_to_rest([pid]), "it to rest")
-        wait_for(lambda: not activity.has_come_to_rest([pid]), "it to be known")
-        assert not activity.has_come_to_rest([pid])
+        wait_for(lambda: activity.may_have_blocked([pid]), "it to rest")
+        wait_for(lambda: not activity.may_have_blocked([pid]), "it to be known")
+        assert not activity.may_have_blocked([pid])
         with program("pass") as other:
-            wait_for(lambda: activity.has_come_to_rest([pid, other]), "the other to rest")
+            wait_for(lambda: activity.may_have_blocked([pid, other]), "the other to rest")
 
 
 def test_a_computing_process_is_not_waiting() -> None:
     with program("child = os.fork()\nwhile child == 0: pass", at_end="os.kill(child, 9); os.wait()") as pid:
-        assert not Activity().has_come_to_rest(children(pid))
+        assert not Activity().may_have_blocked(children(pid))
 
 
 def test_all_pollers_wake_at_the_same_tick() -> None:

@@ -11,7 +11,7 @@ import time
 import pytest
 
 from migrated.probe.status import state_of
-from migrated.probe.timed_waits import Wait, put_down, read_waits
+from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 
 pytestmark = pytest.mark.root
 WAITED_S = 0.5
@@ -57,9 +57,9 @@ def test_time_already_waited_is_subtracted(call: str) -> None:
             time.sleep(WAITED_S)
             second, waited_s = read_waits([process.pid])[0], time.monotonic() - began
             stop(process.pid)
-            assert put_down([first]) == [first]
+            assert write_time_left([first]) == [first]
             before_s = left_s(process.pid, first)
-            put_down([second])
+            write_time_left([second])
             after_s = left_s(process.pid, second)
             assert 0 < before_s <= 100
             assert WAITED_S - SLACK_S <= before_s - after_s <= waited_s + SLACK_S
@@ -100,9 +100,9 @@ libc.qsort(ctypes.create_string_buffer(64), 2, 32, COMPARE(lambda a, b: libc.usl
             stop(process.pid)
             with open(f"/proc/{process.pid}/mem", "rb", buffering=0) as memory:
                 before = os.pread(memory.fileno(), 4096, first.value)
-                assert put_down([first]) == []
+                assert write_time_left([first]) == []
                 assert os.pread(memory.fileno(), 4096, first.value) == before
-            assert put_down([later]) == [later]
+            assert write_time_left([later]) == [later]
         finally:
             process.kill()
 
@@ -148,7 +148,7 @@ for milliseconds in 100_000, 50_000:
                 assert time.monotonic() < deadline
             assert second.place[-2:] == first.place[-2:]
             stop(process.pid)
-            assert put_down([first]) == []
-            assert put_down([second]) == [second]
+            assert write_time_left([first]) == []
+            assert write_time_left([second]) == [second]
         finally:
             process.kill()

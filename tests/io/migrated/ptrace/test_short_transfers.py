@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.short_transfers import finish_transfers, go_on
+from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 
 pytestmark = pytest.mark.root
 
@@ -47,7 +47,7 @@ def test_writes_are_whole_however_often_they_are_interrupted(is_moved: bool) -> 
                     freezer.freeze()
                     if is_moved and finish_transfers([process.pid], freezer):
                         freezer.freeze()
-                    go_on([process.pid], freezer)
+                    thaw_and_resume([process.pid], freezer)
                 finally:
                     freezer.release()
             data = os.read(end, 70_000)
@@ -76,7 +76,7 @@ def test_a_signal_handler_interrupts_a_resumed_write() -> None:
             assert finish_transfers([process.pid], freezer)
             freezer.freeze()
             process.send_signal(signal.SIGALRM)
-            go_on([process.pid], freezer)
+            thaw_and_resume([process.pid], freezer)
             assert process.stderr is not None
             assert select.select([process.stderr], [], [], 20.0)[0]
             assert process.stderr.readline() == b"65536\n"
@@ -106,7 +106,7 @@ def test_a_parent_blocked_in_vfork_continues() -> None:
         freezer = Freezer.create(family, f"cut-{process.pid}")
         try:
             freezer.freeze()
-            go_on(family, freezer)
+            thaw_and_resume(family, freezer)
             assert select.select([process.stdout], [], [], 15.0)[0]
             assert process.stdout.readline() == b"went on\n"
         finally:

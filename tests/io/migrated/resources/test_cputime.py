@@ -11,7 +11,7 @@ import pytest
 
 from migrated.core.cpu_time import Account, Times
 from migrated.probe.maps import read_layout
-from migrated.ptrace.short_transfers import held_unnoticed
+from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
 from migrated.resources.cputime.counters import used_by
 from migrated.resources.cputime.home_side import HomeCpuTime
@@ -64,7 +64,7 @@ def asker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Process]:
 def test_a_process_is_told_its_account_and_is_hooked_once(asker: Process) -> None:
     layouts = []
     for account, told in ((ACCOUNT, "1 2 3 4 -1"), (Account(), "0 0 0 0 -1")):
-        with held_unnoticed(asker.pid) as tracee:
+        with stopped_transparently(asker.pid) as tracee:
             write_account(tracee, asker.pid, account, may_hook=True)
         assert ask(asker) == told
         assert read_account(asker.pid, asker.pid) == account
@@ -73,7 +73,7 @@ def test_a_process_is_told_its_account_and_is_hooked_once(asker: Process) -> Non
 
 
 def test_an_account_that_its_process_has_spoilt_is_none(asker: Process) -> None:
-    with held_unnoticed(asker.pid) as tracee:
+    with stopped_transparently(asker.pid) as tracee:
         write_account(tracee, asker.pid, ACCOUNT, may_hook=True)
         tracee.write(find_account(read_layout(asker.pid), tracee.read) + 16, b"\xff" * 64)
     assert used_by(asker.pid, {})[asker.pid].own.clock_ns < HOUR_NS

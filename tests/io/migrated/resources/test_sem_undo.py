@@ -14,7 +14,7 @@ import pytest
 
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.seize import release_all, seize_all
-from migrated.ptrace.short_transfers import go_on
+from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.sysv.sem_undo import family_undo, give_undo
 
 pytestmark = pytest.mark.root
@@ -98,7 +98,7 @@ def test_who_waits_for_a_semaphore_waits_on_after_a_freezing(semaphores: int) ->
         freezer = Freezer.create(process.pid, f"wait-{process.pid}")
         try:
             freezer.freeze()
-            go_on([process.pid], freezer)
+            thaw_and_resume([process.pid], freezer)
         finally:
             freezer.release()
         _libc.semctl(semaphores, 0, 16, 6)

@@ -199,9 +199,9 @@ def test_a_family_is_seen_as_a_whole() -> None:
         assert found.reasons == []
         assert sorted([*found.zombies, *(one.facts.pid for one in found.members)]) == children(pid)
         assert len(found.zombies) == 1
-        assert len(found.inner_pipes) == 1
+        assert len(found.internal_pipes) == 1
         alone = survey(children(pid)[-1])
-        assert (alone.reasons, alone.inner_pipes, len(alone.parted_pipes)) == ([], set(), 1)
+        assert (alone.reasons, alone.internal_pipes, len(alone.parted_pipes)) == ([], set(), 1)
     with program("reader, writer = os.pipe2(os.O_NONBLOCK)\n" + FORK, at_end=END_OF_CHILD) as pid:
         assert survey(children(pid)[-1]).reasons == ["holds both ends of a pipe that others hold too"]
     with program(FORK.replace("signal.pause", "os.open('/dev/fuse', 2); signal.pause"), at_end=END_OF_CHILD) as pid:

@@ -15,15 +15,15 @@ from migrated.core.ip_packets import (
     TCP,
     UDP,
     Address,
-    agreement,
-    complete,
     datagram,
+    fin_ack,
+    finish_checksum,
     group_of,
     is_loopback_6,
     on_ethernet,
     parse,
     payload,
-    refusal,
+    reset_for,
     unreachable,
 )
 
@@ -62,7 +62,7 @@ def test_a_reset_goes_to_the_sender_and_acknowledges_the_syn(source: Address, ta
     packet = parse(frame)
     assert packet is not None
     assert packet.opens
-    answer = refusal(packet, frame)
+    answer = reset_for(packet, frame)
     back = parse(answer)
     assert back is not None
     assert (back.origin, back.destination, back.flags) == (target, source, 4 | 16)
@@ -94,7 +94,7 @@ def test_a_fragment_is_left_out() -> None:
 @pytest.mark.parametrize(("source", "target"), PAIRS)
 def test_a_finished_datagram_has_a_valid_checksum(source: Address, target: Address) -> None:
     frame = datagram(source, target, b"hello!")
-    packet = complete(frame)
+    packet = finish_checksum(frame)
     start = 20 if "." in source[0] else 40
     addresses = packet[12:20] if start == 20 else packet[8:40]
     segment = packet[start:]
@@ -130,7 +130,7 @@ def test_a_fin_is_acknowledged(source: Address, target: Address) -> None:
     said = said[:-7] + bytes([FIN]) + said[-6:] + b"last words"
     packet = parse(said)
     assert packet is not None
-    answer = agreement(packet, said)
+    answer = fin_ack(packet, said)
     back = parse(answer)
     assert back is not None
     assert (back.origin, back.destination, back.flags & FIN) == (target, source, FIN)

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from migrated.core.lease import GuestLease, HomeLease, Standing, renew_after_s
+from migrated.core.lease import GuestLease, HomeLease, LeaseAction, renew_after_s
 
 
 def test_the_body_runs_then_is_frozen_then_killed() -> None:
     lease = GuestLease(100.0, lease_s=10.0, grace_s=60.0)
-    assert lease.standing(109.9) is Standing.RUN
-    assert lease.standing(110.0) is Standing.HOLD
-    assert lease.standing(169.9) is Standing.HOLD
-    assert lease.standing(170.0) is Standing.KILL
+    assert lease.standing(109.9) is LeaseAction.RUN
+    assert lease.standing(110.0) is LeaseAction.HOLD
+    assert lease.standing(169.9) is LeaseAction.HOLD
+    assert lease.standing(170.0) is LeaseAction.KILL
 
 
 def test_the_lease_counts_from_the_request_and_never_backwards() -> None:
     lease = GuestLease(0.0, lease_s=10.0, grace_s=60.0)
     lease.granted(5.0)
     lease.granted(3.0)
-    assert lease.standing(14.9) is Standing.RUN
-    assert lease.standing(15.0) is Standing.HOLD
+    assert lease.standing(14.9) is LeaseAction.RUN
+    assert lease.standing(15.0) is LeaseAction.HOLD
 
 
 def test_home_waits_longer_than_the_guest() -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import signal
 
-from migrated.core.stop_state import Halt
+from migrated.core.stop_state import StopState
 
 
 def test_the_deputy_stops_with_its_body() -> None:
-    halt = Halt()
+    halt = StopState()
     assert halt.body(stopped=True)
     assert halt.seen(stopped=False) == signal.SIGTSTP  # the deputy was sent a stop, but still runs
     assert halt.seen(stopped=True) == 0
@@ -18,24 +18,24 @@ def test_the_deputy_stops_with_its_body() -> None:
 
 
 def test_the_body_stops_with_its_deputy() -> None:
-    halt = Halt()
+    halt = StopState()
     assert halt.seen(stopped=True) == signal.SIGSTOP
     assert not halt.body(stopped=True)
     assert halt.seen(stopped=True) == 0
-    halt.goes_on()
+    halt.continued()
     assert halt.seen(stopped=False) == 0
     assert halt.body(stopped=True)
 
 
 def test_a_deputy_stopped_at_home_does_not_continue_with_its_body() -> None:
-    halt = Halt()
+    halt = StopState()
     assert halt.seen(stopped=True) == signal.SIGSTOP
     assert not halt.body(stopped=False)
     assert halt.seen(stopped=True) == 0
 
 
 def test_the_deputy_continues_with_a_body_that_stopped_after_it() -> None:
-    halt = Halt()
+    halt = StopState()
     assert halt.seen(stopped=True) == signal.SIGSTOP
     assert not halt.body(stopped=True)
     assert not halt.body(stopped=False)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from migrated.images import codec, posix_timers
-from migrated.images.clocks import go_on
+from migrated.images import posix_timers, processes
+from migrated.images.clocks import advance_clocks
 from migrated.images.external_tty import forget_terminal_session
-from migrated.images.ghost_files import number_ghosts
+from migrated.images.ghost_files import randomize_ghost_ids
 from migrated.images.image import read
 from migrated.images.messages import (
     CoreEntry,
@@ -26,13 +26,13 @@ from migrated.images.messages import (
     TtyInfoEntry,
     TtyType,
 )
-from migrated.images.pending_sigcont import take_continues
+from migrated.images.pending_sigcont import take_pending_sigcont
 from migrated.images.pty import make_masters
 from migrated.images.seccomp import forget_filter
-from migrated.images.syscall_restart import begin_calls_again, interrupt_calls
+from migrated.images.syscall_restart import interrupt_calls, restart_calls
 from migrated.images.tcp import correct_windows
-from migrated.images.timerfd import keep_descriptors_ticking
-from migrated.images.zombie_status import call_instead, status_of_caller
+from migrated.images.timerfd import rearm_timerfds
+from migrated.images.zombie_status import mark_high_statuses, marked_status
 from tests.support.images import image_bytes, signal_queue, task, write_image
 
 
@@ -42,26 +42,26 @@ def test_the_tree_of_tasks(tmp_path: Path) -> None:
         PstreeEntry(pid=10, ppid=0, pgid=10, sid=5, threads=[10, 11]),
         PstreeEntry(pid=12, ppid=10, pgid=10, sid=5, threads=[12, 300]),
     )
-    assert codec.tasks(str(tmp_path)) == [
-        codec.Task(10, 0, 10, 5, (10, 11)),
-        codec.Task(12, 10, 10, 5, (12, 300)),
+    assert processes.tasks(str(tmp_path)) == [
+        processes.Task(10, 0, 10, 5, (10, 11)),
+        processes.Task(12, 10, 10, 5, (12, 300)),
     ]
-    assert codec.taken_ids(str(tmp_path)) == {5, 10, 11, 12, 300}
+    assert processes.taken_ids(str(tmp_path)) == {5, 10, 11, 12, 300}
 
 
 def test_pending_signals_in_order(tmp_path: Path) -> None:
     core = CoreEntry(tc={"signals_s": signal_queue(10, 40, 40)}, thread_core={"signals_p": signal_queue(12)})
     write_image(tmp_path / "core-7.img", core)
-    pending = codec.pending_signals(str(tmp_path), 7)
-    assert [codec.signal_number(info) for info in pending] == [10, 40, 40, 12]
+    pending = processes.pending_signals(str(tmp_path), 7)
+    assert [processes.signal_number(info) for info in pending] == [10, 40, 40, 12]
 
 
 def test_only_sigcont_is_taken_out(tmp_path: Path) -> None:
     write_image(tmp_path / "pstree.img", PstreeEntry(pid=7, threads=[7, 8]))
     write_image(tmp_path / "core-7.img", CoreEntry(tc={"signals_s": signal_queue(10)}))
     write_image(tmp_path / "core-8.img", CoreEntry(thread_core={"signals_p": signal_queue(12, signal.SIGCONT, 40)}))
-    taken = take_continues(str(tmp_path))
-    assert {pid: codec.signal_number(info) for pid, info in taken.items()} == {7: signal.SIGCONT}
+    taken = take_pending_sigcont(str(tmp_path))
+    assert {pid: processes.signal_number(info) for pid, info in taken.items()} == {7: signal.SIGCONT}
     assert read(tmp_path / "core-7.img") == [CoreEntry(tc={"signals_s": signal_queue(10)})]
     assert read(tmp_path / "core-8.img") == [CoreEntry(thread_core={"signals_p": signal_queue(12, 40)})]
 
@@ -91,11 +91,11 @@ def test_a_handler_interrupts_a_call(tmp_path: Path, call: int, flags: int, fail
 def test_an_interrupted_sleep_is_begun_again(tmp_path: Path, call: int, result: int, begun_again: bool) -> None:
     waiting, blocked = {"signals_s": signal_queue(10)}, {"blk_sigset": 1 << 9}
     write_image(tmp_path / "core-7.img", thread(result, call, 1000, tc=waiting))
-    assert begin_calls_again(str(tmp_path)) == 0, "a handler that is to run may rely on EINTR"
+    assert restart_calls(str(tmp_path)) == 0, "a handler that is to run may rely on EINTR"
     write_image(tmp_path / "core-7.img", thread(result, call, 1000, tc=waiting, thread_core=blocked))
-    assert begin_calls_again(str(tmp_path)) == int(begun_again), "a signal for a signalfd interrupts nothing"
+    assert restart_calls(str(tmp_path)) == int(begun_again), "a signal for a signalfd interrupts nothing"
     write_image(tmp_path / "core-7.img", thread(result, call, 1000))
-    assert begin_calls_again(str(tmp_path)) == int(begun_again)
+    assert restart_calls(str(tmp_path)) == int(begun_again)
     assert read(tmp_path / "core-7.img") == [thread(call, call, 998) if begun_again else thread(result, call, 1000)]
     assert [path.name for path in tmp_path.iterdir()] == ["core-7.img"]
 
@@ -156,14 +156,14 @@ def test_a_timer_behind_a_descriptor_goes_on(tmp_path: Path, timer: tuple[int, .
         return FileEntry(tfd=dict(zip(names, values, strict=True)))
 
     write_image(tmp_path / "files.img", entry(timer))
-    keep_descriptors_ticking(str(tmp_path))
+    rearm_timerfds(str(tmp_path))
     assert read(tmp_path / "files.img") == [entry(expected)]
 
 
 def test_the_sender_of_a_plain_kill() -> None:
     info = struct.pack("=iiiiiI", 10, 0, 0, 0, 77, 1000).ljust(128, b"\0")
-    assert codec.sender_uid(info) == 1000
-    assert codec.sender_uid(struct.pack("=iiiiiI", 2, 0, 0x80, 0, 77, 1000).ljust(128, b"\0")) == 0
+    assert processes.sender_uid(info) == 1000
+    assert processes.sender_uid(struct.pack("=iiiiiI", 2, 0, 0x80, 0, 77, 1000).ljust(128, b"\0")) == 0
 
 
 def test_terminals_forget_their_session(tmp_path: Path) -> None:
@@ -219,10 +219,10 @@ def test_a_high_status_is_asked_for(tmp_path: Path, code: int, status: int | Non
 
     write_image(tmp_path / "pstree.img", task(5))
     write_image(tmp_path / "core-5.img", core(code))
-    assert call_instead(str(tmp_path)) == ({5} if status else set())
-    assert status_of_caller(str(tmp_path), 5) == status
+    assert mark_high_statuses(str(tmp_path)) == ({5} if status else set())
+    assert marked_status(str(tmp_path), 5) == status
     assert read(tmp_path / "core-5.img") == [core(code | 9 if status else code)]
-    assert status_of_caller(str(tmp_path), 6) is None
+    assert marked_status(str(tmp_path), 6) is None
 
 
 SECOND_NS = 10**9
@@ -246,7 +246,7 @@ def test_clocks_go_on_as_at_home(
 
     monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: 100 * SECOND_NS + 7)
     write_image(tmp_path / "timens-0.img", both(then_s, 7))
-    go_on(str(tmp_path), (ahead_s * SECOND_NS, ahead_s * SECOND_NS))
+    advance_clocks(str(tmp_path), (ahead_s * SECOND_NS, ahead_s * SECOND_NS))
     assert read(tmp_path / "timens-0.img") == [both(expected_s, 7)]
 
 
@@ -284,7 +284,7 @@ def test_deleted_files_get_numbers_of_their_own(tmp_path: Path) -> None:
     write_image(tmp_path / "remap-fpath.img", linked, *ghosts)
     for number in (1, 2):
         (tmp_path / f"ghost-file-{number}.img").write_text(str(number))
-    number_ghosts(str(tmp_path))
+    randomize_ghost_ids(str(tmp_path))
     found = read(tmp_path / "remap-fpath.img")
     assert found[0] == linked
     for number, entry in zip((1, 2, 1), found[1:], strict=True):

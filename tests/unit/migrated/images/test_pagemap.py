@@ -10,7 +10,7 @@ from migrated.images.messages import (
     PagemapEntry,
     PagemapHead,
 )
-from migrated.images.pagemap import PAGE_BYTES, take_memory_left, without
+from migrated.images.pagemap import PAGE_BYTES, take_lazy_pages, without
 from tests.support.images import write_image
 
 LAZY, PRESENT = 2, 4
@@ -40,13 +40,13 @@ def runs(*pages: tuple[int, int]) -> list[tuple[int, int]]:
 
 def test_what_is_to_come_leaves_the_page_map(tmp_path: Path) -> None:
     dumped(tmp_path, (10, 2, LAZY), (12, 3, LAZY), (20, 1, PRESENT), (30, 1, LAZY))
-    assert take_memory_left(str(tmp_path), 7) == runs((10, 5), (30, 1))
+    assert take_lazy_pages(str(tmp_path), 7) == runs((10, 5), (30, 1))
     assert left(tmp_path) == ([(20, 1)], [20])
 
 
 def test_changed_pages_of_files_leave_the_images(tmp_path: Path) -> None:
     dumped(tmp_path, (10, 6, PRESENT), (16, 1, LAZY), (20, 2, PRESENT), (30, 3, PRESENT))
-    taken = take_memory_left(str(tmp_path), 7, runs((5, 2), (11, 2), (14, 4), (30, 3)))
+    taken = take_lazy_pages(str(tmp_path), 7, runs((5, 2), (11, 2), (14, 4), (30, 3)))
     assert taken == runs((11, 2), (14, 3), (30, 3))
     assert left(tmp_path) == ([(10, 1), (13, 1), (20, 2)], [10, 13, 20, 21])
 
@@ -57,7 +57,7 @@ def test_the_page_map_of_criu_4_1_has_only_the_old_count(tmp_path: Path) -> None
 
     write_image(tmp_path / "pagemap-7.img", PagemapHead(pages_id=3), entry(10, 3))
     (tmp_path / "pages-3.img").write_bytes(bytes(3 * PAGE_BYTES))
-    assert take_memory_left(str(tmp_path), 7, runs((10, 1))) == runs((10, 1))
+    assert take_lazy_pages(str(tmp_path), 7, runs((10, 1))) == runs((10, 1))
     assert read(tmp_path / "pagemap-7.img")[1:] == [entry(11, 2)]
 
 

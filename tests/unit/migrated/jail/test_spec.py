@@ -64,6 +64,6 @@ def test_helpers_fit_into_the_only_gap() -> None:
 
 
 def test_pids_for_children_forked_on_the_host_are_unused_at_home() -> None:
-    unused = fork_with_pid.unused_here()
+    unused = fork_with_pid.unused_pid_range()
     assert len(unused) >= fork_with_pid.HELPER_RUN
     assert not [pid for pid in unused if Path(f"/proc/{pid}").exists()]

@@ -22,7 +22,7 @@ from migrated.linux.seccomp_notify import (
     SEMGET,
     STAT,
     filter_program,
-    is_jails,
+    is_jail_filter,
 )
 from omprotocol.at_home import MARKER_PID
 
@@ -53,7 +53,7 @@ def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86
 @pytest.mark.parametrize("stats", [False, True])
 def test_which_calls_are_intercepted(members: list[int], stats: bool) -> None:
     program = filter_program(members, range(1000, 2000), stats=stats)
-    assert is_jails(program)
+    assert is_jail_filter(program)
     assert [verdict(program, number, 40) for number in (QUEUE, FSTATFS, BIND, LISTEN)] == [NOTIFY] * 4
     assert verdict(program, STAT) == (NOTIFY if stats else ALLOW)
     assert verdict(program, WRITE) == ALLOW

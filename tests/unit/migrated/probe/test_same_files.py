@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from migrated.core.devices import told_apart
+from migrated.core.devices import mix_in_device
 from migrated.probe.same_files import OpenedFile, is_same_file
 
 USER = 1000
@@ -25,8 +25,8 @@ STATUS = OpenedFile(b"/proc/5/status", 9, stat.S_IFREG | 0o444, USER, USER)
     [
         (OWN, {"path": b"/home/u/renamed"}),
         (OWN, {"mode": stat.S_IFREG, "is_served": True}),
-        (DIRECTORY, {"inode": told_apart(6, 0x802), "is_served": True}),
-        (replace(DIRECTORY, inode=told_apart(6, 0x802), is_served=True), {"inode": 6, "is_served": False}),
+        (DIRECTORY, {"inode": mix_in_device(6, 0x802), "is_served": True}),
+        (replace(DIRECTORY, inode=mix_in_device(6, 0x802), is_served=True), {"inode": 6, "is_served": False}),
         (LIBRARY, {"inode": 99, "is_hosts": True}),
         (replace(LIBRARY, is_hosts=True), {"inode": 99, "is_hosts": False}),
         (DELETED, {"inode": 99}),
@@ -43,8 +43,8 @@ def test_accepted(original: OpenedFile, changes: dict[str, Any]) -> None:
     [
         (OWN, {"inode": 99}),
         (OWN, {"inode": 99, "is_served": True}),
-        (DIRECTORY, {"inode": told_apart(99, 0x802), "is_served": True}),
-        (DIRECTORY, {"inode": told_apart(6, 0x802)}),
+        (DIRECTORY, {"inode": mix_in_device(99, 0x802), "is_served": True}),
+        (DIRECTORY, {"inode": mix_in_device(6, 0x802)}),
         (OWN, {"path": b"/other/file-system", "uid": 0}),
         (OWN, {"inode": 99, "path": b"/usr/other", "is_hosts": True}),
         (OWN, {"inode": 99, "uid": 0, "is_hosts": True}),

@@ -9,7 +9,7 @@ from typing import cast
 
 import pytest
 
-from migrated.deputy.create import Hollow
+from migrated.deputy.create import Deputy
 from migrated.resources.signals.home_side import HomeSignals, may_signal
 from migrated.resources.signals.messages import SignalAnswered, SignalSent
 from migrated.wire.messages import Message
@@ -41,7 +41,7 @@ def test_a_body_that_has_given_up_rights_has_no_more_by_its_original(
 def test_a_process_is_not_taken_for_a_child_that_was_born_away_and_has_ended(sign: int) -> None:
     answers: list[Message] = []
     with subprocess.Popen(["sleep", "60"], process_group=0) as somebody:
-        deputies = {1: cast(Hollow, object())}
+        deputies = {1: cast(Deputy, object())}
         signals = HomeSignals(lambda: deputies, range(somebody.pid, somebody.pid + 10))
         signals.handle(SignalSent(1, 1, (0, 0), sign * somebody.pid, signal.SIGTERM), answers.append)
         assert answers == [SignalAnswered(1, errno.ESRCH)]
