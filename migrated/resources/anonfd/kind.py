@@ -1,4 +1,4 @@
-"""Descriptors that lead to no file: events, timers, signals, watches, processes.  Reads only."""
+"""The resource kind for anonymous inodes: eventfd, epoll, timerfd, signalfd, inotify and pidfd."""
 
 from __future__ import annotations
 
@@ -10,43 +10,44 @@ from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessVanished, children, parent_of, read_facts
 from migrated.resources.interface import Check, Resource
 
-_COUNTER, _PROCESS = "[eventfd]", "[pidfd]"
-_MOVABLE = frozenset({_COUNTER, "[eventpoll]", "[timerfd]", "[signalfd]", "inotify"})
+_EVENTFD, _PIDFD = "[eventfd]", "[pidfd]"
+_MOVABLE = frozenset({_EVENTFD, "[eventpoll]", "[timerfd]", "[signalfd]", "inotify"})
 _ENDED = -1
 
 
 def anonymous_reasons(pid: int, fd: int, target: str, family: set[int]) -> list[str]:
-    """Why descriptor `fd` of `pid`, whose link reads `target`, cannot be made anew at the other node; `family`: who
-    goes along.
+    """Why descriptor `fd` of `pid`, whose /proc link reads `target`, cannot be recreated on another node.
+
+    `family` holds the PIDs of the moving process tree.
     """
     name = target.removeprefix("anon_inode:")
-    if name == _PROCESS:
+    if name == _PIDFD:
         other = int(_fields(pid, fd).get("Pid", _ENDED))
         outside = other != _ENDED and other not in family and not _is_ended_child(other, family)
         return [f"descriptor {fd} is the pidfd of process {other}, which stays"] if outside else []
-    if name == _COUNTER and (other := _sharer(pid, _fields(pid, fd), family)):
+    if name == _EVENTFD and (other := _other_holder(pid, _fields(pid, fd), family)):
         return [f"descriptor {fd} is an eventfd that process {other}, which stays, has as well"]
-    return [] if name in _MOVABLE else [_of_its_kind(fd, name)]
+    return [] if name in _MOVABLE else [_unsupported(fd, name)]
 
 
 def acquired_kinds(pid: int) -> list[str]:
-    """As `anonymous_reasons`, for all descriptors of a guest, whose family is alone in its jail."""
+    """Like `anonymous_reasons`, for all descriptors of a guest.  Its tree is alone in the jail, so shares none."""
     reasons = []
     with contextlib.suppress(OSError):  # it has ended
         for fd in os.listdir(f"/proc/{pid}/fd"):
             with contextlib.suppress(OSError):  # closed meanwhile
                 kind, _, name = os.readlink(f"/proc/{pid}/fd/{fd}").partition(":")
-                if kind == "anon_inode" and name not in {*_MOVABLE, _PROCESS}:
-                    reasons.append(_of_its_kind(int(fd), name))
+                if kind == "anon_inode" and name not in {*_MOVABLE, _PIDFD}:
+                    reasons.append(_unsupported(int(fd), name))
     return reasons
 
 
-def _of_its_kind(fd: int, name: str) -> str:
+def _unsupported(fd: int, name: str) -> str:
     return f"descriptor {fd} is {name.strip('[]')}"
 
 
 def _is_ended_child(pid: int, family: set[int]) -> bool:
-    """Whether it is a zombie that one of the family has yet to wait for."""
+    """Whether `pid` is gone, or is a zombie that a process of the tree has yet to reap."""
     try:
         facts = read_facts(pid)
     except ProcessVanished:
@@ -54,10 +55,10 @@ def _is_ended_child(pid: int, family: set[int]) -> bool:
     return facts.state == "Z" and facts.ppid in family
 
 
-def _sharer(pid: int, counter: dict[str, str], family: set[int]) -> int:
-    """Who of its parent and siblings has this eventfd, too, by which they often wake each other; 0: nobody.
+def _other_holder(pid: int, counter: dict[str, str], family: set[int]) -> int:
+    """The PID of a parent or sibling outside the tree that holds the same eventfd, or 0.
 
-    Each would have a counter of its own after a move.
+    Related processes often wake each other through one.  After a move, each would have a separate counter.
     """
     with contextlib.suppress(ProcessVanished):
         parent = parent_of(pid)
@@ -65,8 +66,8 @@ def _sharer(pid: int, counter: dict[str, str], family: set[int]) -> int:
             with contextlib.suppress(OSError):  # it has ended
                 for fd in map(int, os.listdir(f"/proc/{other}/fd")):
                     with contextlib.suppress(OSError):
-                        is_counter = os.readlink(f"/proc/{other}/fd/{fd}").endswith(_COUNTER)
-                        if is_counter and _fields(other, fd).get("eventfd-id") == counter.get("eventfd-id"):
+                        is_eventfd = os.readlink(f"/proc/{other}/fd/{fd}").endswith(_EVENTFD)
+                        if is_eventfd and _fields(other, fd).get("eventfd-id") == counter.get("eventfd-id"):
                             return other
     return 0
 

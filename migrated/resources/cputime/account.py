@@ -1,6 +1,7 @@
-"""An account in the memory of its process, laid out as amend.c reads it.
+"""Reads and writes a process's CPU time account, which lies in its own memory in the layout that amend.c expects.
 
-The process can write there, so nothing that is read is trusted further than to be its own CPU time.
+The account holds what must be added to the local kernel's counters.  The process can overwrite it, so its contents are
+used only as that process's CPU time.
 """
 
 from __future__ import annotations
@@ -18,26 +19,26 @@ from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.hooks import ACCOUNT_BYTES, find_account, hook
 
 _log = logging.getLogger(__name__)
-_HEAD: Final = struct.Struct("=4Q6q")
+_HEADER: Final = struct.Struct("=4Q6q")
 _ENTRY: Final = struct.Struct("=4q")
-_ENTRIES_MAX: Final = (ACCOUNT_BYTES - _HEAD.size) // _ENTRY.size
-"""Of children and threads together; further threads begin at nought at every place."""
+_ENTRIES_MAX: Final = (ACCOUNT_BYTES - _HEADER.size) // _ENTRY.size
+"""The limit for children and threads together.  Further threads start from zero after every move."""
 
 
 def read_account(pid: int, own_pid: int) -> Account | None:
-    """The account of a process that stands still and calls itself `own_pid`; None when it has none that can be read.
+    """The account of a stopped process, or None if it has no readable one.
 
-    Raises ProcessGone.
+    `own_pid` is its PID in its own namespace.  Raises ProcessGone.
     """
     try:
         with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
             address = find_account(read_layout(pid), lambda at, size: os.pread(memory.fileno(), size, at))
             if address is None:
                 return None
-            _, whose, threads, owed, *times = _HEAD.unpack(os.pread(memory.fileno(), _HEAD.size, address))
-            if whose != own_pid or threads + owed > _ENTRIES_MAX:
+            _, owner, threads, owed, *times = _HEADER.unpack(os.pread(memory.fileno(), _HEADER.size, address))
+            if owner != own_pid or threads + owed > _ENTRIES_MAX:
                 return None
-            raw = os.pread(memory.fileno(), (threads + owed) * _ENTRY.size, address + _HEAD.size)
+            raw = os.pread(memory.fileno(), (threads + owed) * _ENTRY.size, address + _HEADER.size)
             entries = [(number, Times.within_range(values)) for number, *values in _ENTRY.iter_unpack(raw)]
     except (OSError, struct.error):
         return None
@@ -48,9 +49,9 @@ def read_account(pid: int, own_pid: int) -> Account | None:
 
 
 def write_account(tracee: Tracee, own_pid: int, account: Account, *, may_hook: bool) -> None:
-    """Give a held process its account; one that has no room for it gets that if we `may_hook` it (see `hook`).
+    """Write the account into a ptrace-stopped process.  With `may_hook`, install the hooks first if it has none.
 
-    A failure is logged and not raised: no move depends on this, the process is told its kernel's figures then.
+    A failure is only logged: no move depends on it, and the process then sees the local kernel's counters.
     """
     owed = list(account.owed.items())[:_ENTRIES_MAX]
     threads = list(account.threads.items())[: _ENTRIES_MAX - len(owed)]
@@ -63,6 +64,6 @@ def write_account(tracee: Tracee, own_pid: int, account: Account, *, may_hook: b
             address = hook(tracee, mappings)
         if address is not None:
             generation = (int.from_bytes(tracee.read(address, 8), "little") + 1) & WORD
-            tracee.write(address, _HEAD.pack(generation, own_pid, len(threads), len(owed), *times_ns) + entries)
+            tracee.write(address, _HEADER.pack(generation, own_pid, len(threads), len(owed), *times_ns) + entries)
     except (OSError, ProcessGone) as error:
         _log.warning("cpu_time.not_carried", extra={"pid": own_pid, "why": str(error)})

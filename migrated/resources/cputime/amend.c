@@ -1,9 +1,9 @@
-/* What runs in a process when it asks for CPU time: adds its account to the kernel's answer.
+/* Runs inside a process that queries its CPU time, and adds the process's account to the kernel's result.
  *
- * Freestanding and position independent; hooks.py leads here, account.py writes the account, which lies in the pages
- * behind this one. Takes no lock and keeps every register that a system call keeps, so it may run in any thread and in
- * a handler. The process may be moved between any two instructions: an answer counts only if the account has the same
- * generation before the kernel is asked and after the sum is made.
+ * Freestanding and position independent. hooks.py redirects the queries here; account.py writes the account, in the
+ * pages that follow this one. The code takes no lock and preserves the registers that a system call preserves, so it may
+ * run in any thread and in a signal handler. The process may move between any two instructions, so a query is repeated
+ * unless the account's generation is the same before the system call and after the addition.
  */
 enum { GETPID = 39, WAIT4 = 61, GETRUSAGE = 98, TIMES = 100, GETTID = 186, CLOCK_GETTIME = 228, WAITID = 247 };
 enum { RUSAGE_CHILDREN = -1, RUSAGE_SELF, RUSAGE_THREAD };
@@ -17,7 +17,7 @@ struct entry { long id; struct times times; };
 struct account {
     long generation, pid, threads, owed;
     struct times own, children;
-    struct entry entries[]; /* threads, then children; the id of one that has been waited for is 0 */
+    struct entry entries[]; /* threads, then children; a reaped child has id 0 */
 };
 struct registers { long rax, rdi, rsi, rdx, r10, r8, r9; };
 
@@ -31,7 +31,7 @@ static long call(long number, long first, long second, long fourth) {
     return number;
 }
 
-/* A forked child has a copy of its parent's account, and begins at nought. */
+/* A forked child has a copy of its parent's account, but must start from zero. */
 static int is_ours(void) { return account.pid == call(GETPID, 0, 0, 0); }
 
 static struct times find(long id, long first, long count) {
@@ -42,7 +42,7 @@ static struct times find(long id, long first, long count) {
 
 static struct times of_thread(long tid) { return find(tid ? tid : call(GETTID, 0, 0, 0), 0, account.threads); }
 
-/* Of those that have been waited for, by whatever call. Their numbers are forgotten: later children may get them. */
+/* The sum for all reaped children, whichever call reaped them. Clears their PIDs, which may be reused. */
 static struct times of_children(void) {
     struct times sum = account.children;
     for (long at = account.threads; at < account.threads + account.owed; at++) {
@@ -55,7 +55,7 @@ static struct times of_children(void) {
     return sum;
 }
 
-/* To a timespec (unit 1) or a timeval (unit 1000). */
+/* Add to a timespec (unit 1) or a timeval (unit 1000). */
 static void add(long *time, long more_ns, long unit_ns) {
     long ns = time[1] * unit_ns + more_ns;
     time[0] += ns / SECOND_NS, time[1] = ns % SECOND_NS / unit_ns;
@@ -75,7 +75,7 @@ static void get_usage(int who, long *usage) {
     } while (generation != account.generation);
 }
 
-/* By way of getrusage: two parts that are each rounded down to ticks would lose one. */
+/* Uses getrusage: adding two values that are each rounded down to ticks could lose a tick. */
 static void get_ticks(int who, long *ticks) {
     long usage[18];
     get_usage(who, usage);
@@ -113,7 +113,7 @@ __attribute__((noinline)) static int get_cpu_clock(int clock, long *time, int is
     return 0;
 }
 
-/* Stands in for clock_gettime of the vdso. */
+/* Replaces the vDSO's clock_gettime. */
 int get_clock(int clock, long *time) {
     if (clock == PROCESS_CLOCK || clock == THREAD_CLOCK) return get_cpu_clock(clock, time, clock == THREAD_CLOCK, 0);
     if (clock < 0 && (clock & CLOCK_KIND) == CLOCK_RUN_TIME) return get_cpu_clock(clock, time, clock & CLOCK_OF_THREAD, ~(clock >> 3));

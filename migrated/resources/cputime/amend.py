@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-# Offsets of the two entries in the page.
+# Offsets of the two entry points in the page.
 AFTER_CALL_OFFSET = 0x462
 GET_CLOCK_OFFSET = 0x484
 

@@ -1,7 +1,7 @@
-"""What this kernel has counted for a family that stands still, and what follows from that when it leaves or arrives.
+"""Reads the kernel's CPU time counters of a stopped process tree, and derives totals and accounts from them.
 
-Only reads.  From outside the CPU clock can be had to the nanosecond, its parts in ticks only: they are rounded up where
-a process leaves and down where it arrives, so that it never sees one of them go back.
+From outside a process, its CPU clock is readable in nanoseconds, but user and system time only in ticks.  These are
+rounded up on departure and down on arrival, so that the process never sees them decrease.
 Sources: proc_pid_stat(5), clock_getcpuclockid(3), Documentation/scheduler/sched-stats.rst.
 """
 
@@ -24,17 +24,17 @@ _TICK_NS: Final = 10**9 // os.sysconf("SC_CLK_TCK")
 _STATE, _PARENT, _FAULTS_OF_CHILDREN, _OWN, _CHILDREN = 0, 1, 8, slice(11, 13), slice(13, 15)
 _RUN_TIME_CLOCK: Final = 2
 _GONE: Final = (ProcessGone, ProcessVanished, OSError)
-"""Who is killed meanwhile is left out; that is noticed by those who move him."""
+"""A process that is killed meanwhile is skipped.  The move notices its death elsewhere."""
 
 
 def used_by(head: int, given: Mapping[int, Account]) -> dict[int, CpuUsage]:
-    """What `head` and each of its descendants have used in all, by their own numbers.
+    """The total CPU usage of the root `head` and of each descendant, by PID in their own namespace.
 
-    `given`: their accounts when they came here, for those who have none in them, as after an execve(2).
+    `given` holds their accounts on arrival.  It is used for processes that have none in memory, as after execve(2).
     """
     used: dict[int, CpuUsage] = {}
     owed: dict[int, Times] = {}
-    for pid, (number, children) in _family(head).items():
+    for pid, (number, children) in _tree_pids(head).items():
         with contextlib.suppress(*_GONE):
             if read_stat(pid)[_STATE] == "Z":
                 account = Account(own=owed.get(number, NO_TIME))
@@ -46,9 +46,12 @@ def used_by(head: int, given: Mapping[int, Account]) -> dict[int, CpuUsage]:
 
 
 def accounts_for(head: int, used: Mapping[int, CpuUsage]) -> dict[int, Account]:
-    """The accounts here of those of `head` and its descendants who have `used` something, by their own numbers."""
+    """The accounts that bring this kernel's counters up to `used`, for the root `head` and its descendants.
+
+    Both mappings are keyed by PID in the processes' own namespace.
+    """
     accounts: dict[int, Account] = {}
-    for pid, (number, children) in reversed(_family(head).items()):
+    for pid, (number, children) in reversed(_tree_pids(head).items()):
         if number in used:
             owed = {child: accounts[child].total for child in children if child in accounts}
             with contextlib.suppress(*_GONE):
@@ -56,16 +59,16 @@ def accounts_for(head: int, used: Mapping[int, CpuUsage]) -> dict[int, Account]:
     return accounts
 
 
-def _family(head: int) -> dict[int, tuple[int, set[int]]]:
-    """By PID here, parents before their children: the own number of each, and those of its children."""
-    family: dict[int, tuple[int, set[int]]] = {}
+def _tree_pids(head: int) -> dict[int, tuple[int, set[int]]]:
+    """PID on this machine -> the namespace PIDs of the process and of its children.  Parents come first."""
+    tree: dict[int, tuple[int, set[int]]] = {}
     with contextlib.suppress(*_GONE):
         for pid in (head, *descendants(head)):
             with contextlib.suppress(*_GONE):
-                family[pid] = (number := innermost_tid(f"/proc/{pid}")), set()
-                if (parent := family.get(int(read_stat(pid)[_PARENT]))) is not None:
+                tree[pid] = (number := innermost_tid(f"/proc/{pid}")), set()
+                if (parent := tree.get(int(read_stat(pid)[_PARENT]))) is not None:
                     parent[1].add(number)
-    return family
+    return tree
 
 
 def _counted(pid: int, *, rounded_up: bool) -> CpuUsage:
@@ -81,6 +84,6 @@ def _counted(pid: int, *, rounded_up: bool) -> CpuUsage:
             threads[innermost_tid(f"/proc/{tid}")] = times(read_stat(pid, tid)[_OWN], clock_ns)
     fields = read_stat(pid)
     own = times(fields[_OWN], time.clock_gettime_ns(~pid << 3 | _RUN_TIME_CLOCK))
-    # Children have no clock.  Every one that has run has had a page fault.
+    # Reaped children have no CPU clock.  Any child that has run has had a page fault.
     most_ns = (sum(map(int, fields[_CHILDREN])) + bool(int(fields[_FAULTS_OF_CHILDREN]))) * _TICK_NS
     return CpuUsage(own, times(fields[_CHILDREN], most_ns), threads)

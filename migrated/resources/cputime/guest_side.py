@@ -1,4 +1,4 @@
-"""CPU time as a guest's node sees to it: the accounts of those who arrive, and what they have used when they go."""
+"""CPU time in the guest shim: writes the accounts on arrival, and reports the usage on departure and exit."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ from migrated.wire.messages import BodyEnded
 class GuestCpuTime(GuestSide):
     def __init__(self, guest: Guest) -> None:
         super().__init__(guest)
-        self._given: dict[int, Account] = {}
+        self._accounts: dict[int, Account] = {}
 
     def prepare(self, arrival: Arrival) -> None:
         if arrival.prepare.section(UsedTime).used:
             arrival.needs_adjusting()
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
-        self._given = accounts_for(self.guest.body, arrival.prepare.section(UsedTime).used)
+        self._accounts = accounts_for(self.guest.body, arrival.prepare.section(UsedTime).used)
         for pid, tracees in held.items():
-            if (number := innermost_tid(f"/proc/{pid}")) in self._given and tracees[0].is_64_bit:
-                write_account(tracees[0], number, self._given[number], may_hook=not is_confined)
+            if (number := innermost_tid(f"/proc/{pid}")) in self._accounts and tracees[0].is_64_bit:
+                write_account(tracees[0], number, self._accounts[number], may_hook=not is_confined)
 
     async def save(self, departure: Departure) -> None:
-        if self._given:
-            departure.answer.add(UsedTime(used_by(self.guest.body, self._given)))
+        if self._accounts:
+            departure.answer.add(UsedTime(used_by(self.guest.body, self._accounts)))
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
         here = Times(*(round(seconds * 1e9) for seconds in cpu_s))
-        ended.add(TotalTime(here + self._given.get(self.guest.spec.pid, Account()).total))
+        ended.add(TotalTime(here + self._accounts.get(self.guest.spec.pid, Account()).total))

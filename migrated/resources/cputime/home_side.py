@@ -1,8 +1,8 @@
-"""CPU time as home sees to it: what sets out, what comes back, and what those who wait for the process are told.
+"""CPU time in the home shim: sends the usage out, writes the accounts on return, and credits the ancestors.
 
-`time` is answered in a process that has never moved: a shell, or make below it.  Such ancestors get an account as well,
-which stops each for a moment.  Only those of the same user and session are touched, with one thread, without a seccomp
-filter or a tracer, and never init.
+`time` runs in a process that has never moved, such as a shell or make.  These ancestors therefore get an account too,
+which stops each for a moment.  Only single-threaded ancestors of the same user and session are changed, if they have no
+seccomp filter and no tracer.  Init never is.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 LEAST_NS: Final = 100_000_000
-"""For less, no ancestor is disturbed."""
-_CLAIM_TIMEOUT_S: Final = scaled(1.0)
-"""The shims of its other children have an ancestor for a millisecond each."""
+"""Less CPU time than this is not worth stopping an ancestor."""
+_LOCK_TIMEOUT_S: Final = scaled(1.0)
+"""The wait for an ancestor's process lock, which the shims of its other children hold for a millisecond each."""
 
 
 class HomeCpuTime(HomeSide):
@@ -42,51 +42,51 @@ class HomeCpuTime(HomeSide):
         self._pid = home.pid
         self._away_dir = home.work_dir.parent
         self._is_carried = home.carries_cpu_time
-        self._told = NO_TIME
+        self._credited = NO_TIME
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.dumped is not None:
             prepare.add(move.dumped.section(UsedTime))
             return
         used = used_by(self._pid, {}) if self._is_carried else {}
-        self._told = accounts_for(self._pid, used).get(self._pid, Account()).total  # at its earlier returns
+        self._credited = accounts_for(self._pid, used).get(self._pid, Account()).total  # credited at earlier returns
         prepare.add(UsedTime(used))
 
     def returning(self, back: Return) -> ReturnSide:
         return _Returning(self, back)
 
     def write_accounts(self, used: Mapping[int, CpuUsage], restore: TreeRestore) -> None:
-        """The deputies have the memory of bodies that have `used` so much.  An exec has cost a process its hooks."""
+        """Write the totals `used` into the deputies being restored.  A process that has called exec is hooked again."""
         accounts = accounts_for(self._pid, used) if self._is_carried else {}
         for pid in accounts.keys() & restore.held.keys():
             write_account(restore.held[pid], pid, accounts[pid], may_hook=pid in restore.other_programs)
-        self._tell_ancestors(accounts.get(self._pid, Account()).total)
+        self._credit_ancestors(accounts.get(self._pid, Account()).total)
 
     def exited(self, ended: BodyEnded) -> None:
         if self._is_carried and (counted := used_by(self._pid, {}).get(self._pid)) is not None:
-            self._tell_ancestors(ended.section(TotalTime).used - counted.own - counted.children)
+            self._credit_ancestors(ended.section(TotalTime).used - counted.own - counted.children)
 
-    def _tell_ancestors(self, lacking: Times) -> None:
-        more = lacking - self._told
+    def _credit_ancestors(self, uncounted: Times) -> None:
+        more = uncounted - self._credited
         if more.user_ns + more.system_ns < LEAST_NS:
             return
-        self._told += more
-        for child, parent in itertools.pairwise(_line(self._pid)):
+        self._credited += more
+        for child, parent in itertools.pairwise(_lineage(self._pid)):
             try:
                 self._credit(parent, child, more)
             except (MosixError, OSError) as error:
                 _log.info("cpu_time.ancestor_not_told", extra={"pid": self._pid, "ancestor": parent, "why": str(error)})
 
     def _credit(self, pid: int, child: int, more: Times) -> None:
-        claim = ProcessLock.take(self._away_dir / str(pid), pid, _CLAIM_TIMEOUT_S)
+        lock = ProcessLock.take(self._away_dir / str(pid), pid, _LOCK_TIMEOUT_S)
         try:
-            if _may_be_touched(pid):
+            if _may_be_hooked(pid):
                 with stopped_transparently(pid) as tracee:
                     if child in (present := children(pid)):
                         account = (read_account(pid, pid) or Account()).settled(present)
                         write_account(tracee, pid, account.credited(child, more), may_hook=True)
         finally:
-            claim.release()
+            lock.release()
 
 
 class _Returning(ReturnSide):
@@ -98,8 +98,8 @@ class _Returning(ReturnSide):
         self._side.write_accounts(self.back.captured.section(UsedTime).used, restore)
 
 
-def _line(pid: int) -> Iterator[int]:
-    """The process, its parent and so on, as long as they have its user and its session."""
+def _lineage(pid: int) -> Iterator[int]:
+    """The process and its ancestors, as far as they have the same user and session."""
     with contextlib.suppress(ProcessVanished):
         first = facts = read_facts(pid)
         while facts.pid > 1 and (facts.uids, facts.sid) == (first.uids, first.sid):
@@ -107,7 +107,7 @@ def _line(pid: int) -> Iterator[int]:
             facts = read_facts(facts.ppid)
 
 
-def _may_be_touched(pid: int) -> bool:
+def _may_be_hooked(pid: int) -> bool:
     status = read_status(pid)
     is_plain = (status["Threads"], status["TracerPid"], status.get("Seccomp", "0")) == ("1", "0", "0")
     return is_plain and status["State"][0] in "RS"

@@ -14,7 +14,7 @@ class UsedTime(Section):
 
 
 class TotalTime(Section):
-    """What the root has used in its whole life, with its children."""
+    """The CPU time that the root and its children have used on all nodes together."""
 
     carriers = (BodyEnded,)
     used: Times = NO_TIME

@@ -1,7 +1,8 @@
-"""Which of a family's deleted files stay at home, as those do that others have, too (see migrated.mfs.server.shared_descriptions).
+"""Chooses which of a tree's deleted files stay at home, instead of travelling as CRIU's ghost files.
 
-A copy has another inode number, no other name and no lock.  But the guest finds a file that stays only by what /proc
-calls it, in the directory that it was in: of the rest CRIU makes copies.
+A ghost file is a copy: it has a new inode number, no other name and no lock.  A file that stays is served like a shared
+one (see migrated.mfs.server.shared_descriptions).  The guest can find it only by its name in /proc, in its former
+directory, so this is not possible for every file.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ _NAME_BYTES_MAX = 255
 def staying(
     links: Mapping[Key, str], locked: Container[Key], taken: Iterable[str], user: Credentials, local: Iterable[str]
 ) -> list[Key]:
-    """Those of the files that these `links` in /proc lead to.
+    """The keys of the files that stay at home, among those that the /proc `links` lead to.
 
-    `taken`: paths of those that stay anyway; `local`: directories that a guest may have from its host.
+    `taken` lists the paths of files that stay anyway; `local` lists directories that a host may supply itself (DFSA).
     """
     needed: dict[Key, str] = {}
     wanted: dict[str, Key] = {}
@@ -32,7 +33,7 @@ def staying(
         with contextlib.suppress(OSError):  # closed meanwhile
             path, status = os.readlink(link), os.stat(link)
             is_own = status.st_uid == user.uid
-            if (is_own and is_tmpfile(link)) or _is_more_than_contents(link, is_locked=key in locked):
+            if (is_own and is_tmpfile(link)) or _cannot_be_copied(link, is_locked=key in locked):
                 needed[key] = path
             elif (
                 is_own and not status.st_nlink and not path.startswith(elsewhere) and _can_be_found(path, status, user)
@@ -42,15 +43,18 @@ def staying(
     return [*needed, *(key for name, key in wanted.items() if name not in names)]
 
 
-def _is_more_than_contents(link: str, *, is_locked: bool) -> bool:
-    """One that has another name beside the lost one is opened by that: see migrated.images.hard_links."""
+def _cannot_be_copied(link: str, *, is_locked: bool) -> bool:
+    """Whether a copy would not do: the file is locked, or still has a name, but not in its former directory.
+
+    A file with another name in that directory is opened by that name; see migrated.images.hard_links.
+    """
     if not os.stat(link).st_nlink:
         return is_locked
     return has_lost_name(link) and name_in(os.path.dirname(os.readlink(link)), link) is None
 
 
 def _can_be_found(path: str, status: os.stat_result, user: Credentials) -> bool:
-    """Raises OSError where its directory is gone, or closed to the user."""
+    """Whether a guest could look the file up.  Raises OSError if its directory is gone or closed to the user."""
     directory, name = os.path.split(os.fsencode(path))
     if len(name) > _NAME_BYTES_MAX or not owner_may_use(status):
         return False

@@ -1,8 +1,8 @@
-"""Deleted files and memory without a name that a family has open, or mapped, on their way home.
+"""Reopens the deleted files and memfds that a returning tree has open or mapped.
 
-The copies that were made for the move, and what the family has deleted while away, lie at home already, in the hands of
-its file server.  From there the originals get them, as files of their own mounts: CRIU must find those.  Memory has
-come with what was captured.
+Ghost files and files deleted while away are already at home, held open by the tree's file server.  They are reopened
+from there through the deputies' own mounts, which CRIU must be able to find at the next dump.  The contents of memfds
+arrive with the captured state.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ from migrated.resources.files.messages import OwnMemory
 
 
 class NamelessFiles:
-    """Those of the family of `pid` whose file server is `server`; close them when it has them."""
+    """The deleted files and memfds of the tree of `pid`.  `server` is the PID of its file server.
+
+    Call `close` once the descriptors have been injected.
+    """
 
     def __init__(
         self, pid: int, server: int | None, states: Iterable[BodyState], memories: Iterable[OwnMemory]
@@ -43,7 +46,7 @@ class NamelessFiles:
             self._held.callback(os.close, memory)
 
     def end_of(self, file: OpenFile) -> int | None:
-        """Our descriptor for what the body has as `file`, at its offset; None when it is no such file."""
+        """The shim's descriptor for the body's `file`, at the same offset; None unless it is deleted or a memfd."""
         if file.kind != "file" or not file.link.endswith(DELETED):
             return None
         ours = self._open(file.link, file.inode, file.flags & ~PATH_ONLY_FLAGS, file.shared or file.twin)
@@ -52,7 +55,7 @@ class NamelessFiles:
         return ours
 
     def rename(self, state: BodyState) -> tuple[list[Mapping], dict[str, int]]:
-        """Its mappings, but those of such files by names that tell them apart; and our descriptor for each."""
+        """The process's mappings, with unique names for deleted files, and the shim's descriptor for each such name."""
         renamed, files = [], {}
         for one in state.mappings:
             if one.name.endswith(DELETED) and not one.is_shared_anonymous:
@@ -65,12 +68,13 @@ class NamelessFiles:
         return renamed, files
 
     def close(self) -> None:
-        """Drop our own descriptors."""
+        """Close the shim's descriptors."""
         self._held.close()
 
     def _open(self, name: str, inode: int, flags: int, description: Hashable = None) -> int | None:
-        """What is called `name`, opened once for each `description`.  Numbers of inodes are those of a file system
-        only, which its directory tells.
+        """Open the file `name`, once per open file `description`.
+
+        Inode numbers are unique only within a file system, which is identified by the file's former directory.
         """
         directory = "" if name.startswith(PREFIX) else self._root + os.path.dirname(name)
         with contextlib.suppress(OSError):
@@ -86,8 +90,10 @@ class NamelessFiles:
         return None
 
     def _open_memory(self, inode: int, flags: int, description: Hashable) -> int | None:
-        """The open file that memfd_create(2) returns does not count as a writer for execve(2), unlike one opened
-        through /proc.  So it serves for mappings, and for the first description that is open for reading and writing.
+        """Open a recreated memfd.
+
+        The open file from memfd_create(2) does not count as a writer for execve(2), unlike one opened through /proc.
+        It is therefore used for mappings, and for the first description that is open for reading and writing.
         """
         if inode not in self._memories:
             return None

@@ -1,4 +1,4 @@
-"""The offsets of the original's files, which both the body and others at home may move while it is away."""
+"""Reconciles file offsets that both the body and other processes at home may have changed."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from migrated.resources.files.shared_files import SharedFiles
 
 
 def rightful_offset(agreed: int, home: int, body: int) -> int:
-    """The offset of a file that home and the body may both have moved since they `agreed` on it.
+    """The offset of a file that home and the body may both have moved since they last `agreed` on it.
 
-    The side that moved it is right; where both did, the later place counts, so that nothing is overwritten.
+    The side that moved it wins.  If both did, the higher offset wins, so that nothing is overwritten.
     """
     if body == agreed:
         return home
@@ -21,7 +21,7 @@ def rightful_offset(agreed: int, home: int, body: int) -> int:
 
 
 def put_offsets(tree: Survey, files: SharedFiles, offsets: dict[str, int]) -> None:
-    """Set the offsets of the original's files, which others at home may share, to where they belong now."""
+    """Apply the body's final `offsets` to the deputy's files, which other processes at home may share."""
     moved = {
         entry.fd: (agreed, offsets[str(entry.fd)])
         for entry in tree.files
@@ -32,14 +32,14 @@ def put_offsets(tree: Survey, files: SharedFiles, offsets: dict[str, int]) -> No
     for number, fd in copies_of(tree.facts.pid, list(moved)).items():
         try:
             (agreed, body), home = moved[number], os.lseek(fd, 0, os.SEEK_CUR)
-            if (offset := rightful_offset(agreed, home, body)) != home:  # else it may be further by now
+            if (offset := rightful_offset(agreed, home, body)) != home:  # a needless seek could undo a newer write
                 os.lseek(fd, offset, os.SEEK_SET)
         finally:
             os.close(fd)
 
 
 def copies_of(pid: int, numbers: list[int]) -> dict[int, int]:
-    """Our descriptors for the descriptions behind `numbers` of `pid`; those that are gone are left out."""
+    """Duplicate the descriptors `numbers` of `pid` into this process, skipping those that are gone."""
     copies: dict[int, int] = {}
     try:
         pidfd = os.pidfd_open(pid)

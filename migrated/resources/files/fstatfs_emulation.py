@@ -1,7 +1,7 @@
-"""fstatfs(2) of home's files tells the kind of file system that they are on at home, not that they come over FUSE.
+"""Emulates fstatfs(2) so that home's files report their file system type at home instead of FUSE.
 
-Programs act on it: `tail -F` gives up a file that it takes for a remote one.  The names of kinds come from home, the
-numbers from linux/magic.h.
+Programs act on the type: `tail -F` gives up on a file that it considers remote.  Home sends the type names; the magic
+numbers are from linux/magic.h.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ MAGIC: Final = {
     "xfs": 0x58465342,
     "zfs": 0x2FC12FC1,
 }
-"""The kinds on which a file is as near to the programs at home as files get; others are told as they are."""
+"""The magic numbers of local file systems.  Files on any other type keep reporting FUSE."""
 
 
 class ToldFileSystems(ToldCalls):
-    """For one guest.  `kinds`: the name of the kind by mount point, as home says."""
+    """Answers fstatfs(2) for one guest.  `kinds` maps home's mount points to their file system types."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -36,7 +36,7 @@ class GuestFiles(GuestSide):
         plan, devices = arrival.prepare.section(FilePlan), arrival.prepare.section(SeenDevices).devices
         self._file_systems.kinds = plan.file_systems
         arrival.options |= {"track": plan.tracked, "stats": devices is not None}
-        if devices is not None:  # in this machine's own directories it would find other device numbers
+        if devices is not None:  # the host's own copies of directories (DFSA) would show other device numbers
             arrival.prepare.jail["identical"] = {}
 
     async def before_restore(self, arrival: Arrival) -> None:
@@ -84,7 +84,10 @@ class GuestFiles(GuestSide):
 
 
 def _open_tmpfiles(root: str) -> None:
-    """Make the kernel know them as tmpfiles, so that they can be linked: in this directory home serves one by one."""
+    """Register the tree's O_TMPFILE files with the host's kernel, so that they can still be linked.
+
+    In this special directory, the file server answers each O_TMPFILE open with the next of these files.
+    """
     directory = os.open(f"{root}/{DIRECTORY.decode()}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         with contextlib.suppress(FileNotFoundError):

@@ -79,7 +79,7 @@ class HomeFiles(HomeSide):
 
     def close_session(self, session: Session) -> None:
         for directory in reversed(self._ghosts.pop(session, [])):
-            # Only a restore that was cut off leaves one.  Its path may come from another node.
+            # Only an interrupted restore leaves one behind.  Act as the user: another node may have chosen the path.
             with contextlib.suppress(OSError), acting_as(self.home.user):
                 os.rmdir(directory)
 

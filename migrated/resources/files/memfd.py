@@ -1,4 +1,4 @@
-"""Memory behind descriptors (memfd_create(2)) that a family has, on its way home: made anew there, with all in it."""
+"""Reads the memfds of a returning tree on the host, and recreates them at home with their contents."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ PREFIX = "/memfd:"
 
 
 def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnMemory]:
-    """Those of a stopped family, whose states are told by PID, up to the first that does not fit into
-    `most_bytes`.
+    """Read the memfds of a stopped tree, up to the first that exceeds the total of `most_bytes`.
+
+    `states` is keyed by PID on this machine.
     """
     links: dict[int, tuple[str, str]] = {}
     for pid, state in states.items():
@@ -49,14 +50,14 @@ def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnM
 
 
 def made_memory(own: OwnMemory) -> int:
-    """A descriptor for the same at this place.  Raises OSError."""
+    """Create a memfd with the same contents, owner, mode and seals, and return its descriptor.  Raises OSError."""
     memory = os.memfd_create(own.name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:
         os.ftruncate(memory, own.size_bytes)
         for offset, data in own.parts:
             os.pwrite(memory, data, offset)
         os.fchown(memory, own.uid, own.gid)
-        os.fchmod(memory, own.mode)  # before the seals, of which F_SEAL_EXEC forbids it
+        os.fchmod(memory, own.mode)  # before sealing: F_SEAL_EXEC would forbid it
         fcntl.fcntl(memory, fcntl.F_ADD_SEALS, own.seals)
     except BaseException:
         os.close(memory)

@@ -9,7 +9,10 @@ from migrated.wire.messages import Captured, Dumped, Message, Prepare, Section
 
 
 class OffsetMoved(Message, tag="OffsetMoved"):
-    """The file that was descriptor `fd` at departure has this offset here; `as_told`: since the other side said so."""
+    """The sender's offset of the file that was descriptor `fd` at departure.
+
+    `as_told` marks an acknowledgement: the sender has applied the offset that the other side reported.
+    """
 
     holds_packets = True
     fd: int
@@ -18,7 +21,7 @@ class OffsetMoved(Message, tag="OffsetMoved"):
 
 
 class OwnMemory(msgspec.Struct):
-    """A memfd: inode number, name, size, seals (F_GET_SEALS), what is in it by offset, permissions and owner."""
+    """A memfd: inode number, name, size, seals (F_GET_SEALS), data by offset, permissions and owner."""
 
     inode: int
     name: str
@@ -31,8 +34,10 @@ class OwnMemory(msgspec.Struct):
 
 
 class FilePlan(Section):
-    """`tracked`: the root's descriptors whose last offset home needs; `followed`: see shared_offsets;
-    `file_systems`: the type of home's file systems, by mount point.
+    """What the guest shim needs to know about the tree's files.
+
+    `tracked`: the root's descriptors whose final offset home needs.  `followed`: inode and offset of the descriptors
+    that shared_offsets.py synchronizes.  `file_systems`: the types of home's file systems, by mount point.
     """
 
     carriers = (Prepare,)

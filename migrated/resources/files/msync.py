@@ -1,6 +1,6 @@
-"""What frozen processes wrote into files they have mapped, brought home before anybody goes on elsewhere.
+"""Flushes a frozen tree's dirty shared file mappings to home before the tree moves.
 
-A guest's kernel writes such pages back in its own time; late ones would overwrite what is written after the move.
+The host's kernel writes such pages back lazily.  A late write-back would overwrite data written after the move.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from migrated.probe.file_users import shared_for_writing
 
 
 def write_back(pids: Iterable[int]) -> None:
-    """Return when home has every page that these processes (PIDs on this machine) changed in shared mappings of files.
+    """Write back all pages that these processes (PIDs on this machine) have changed in shared file mappings.
 
-    Blocks for as long as home takes.  Raises OSError when home could not take them, as on a full disk.
+    Blocks until home has them.  Raises OSError if home cannot store them, as on a full disk.
     """
     done: set[tuple[int, int]] = set()
     for pid in pids:
@@ -30,7 +30,7 @@ def write_back(pids: Iterable[int]) -> None:
 def _flush(path: Path) -> None:
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
-    except PermissionError:  # its user may no longer write it, and still has it open
+    except PermissionError:  # the user has lost write permission since opening the file
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         os.fsync(descriptor)
-    os.close(descriptor)  # FUSE writes back and waits for that whenever a descriptor for writing is closed
+    os.close(descriptor)  # FUSE writes back synchronously whenever a writable descriptor is closed

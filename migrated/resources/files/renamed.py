@@ -1,7 +1,7 @@
-"""Open and mapped files that others at home have renamed, replaced or deleted: a move must not take their namesakes.
+"""Handles open or mapped files that other processes at home have renamed, replaced or deleted.
 
-Every move opens files by their paths.  The kernel at a guest's node knows these as they were when it last asked, and a
-dump as they were then; home's kernel knows them as they are.
+Every move reopens files by path, and must not get a different file of the same name.  The host's kernel, and so a dump
+made there, knows the paths as of its last lookup.  Only home's kernel knows the current ones.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _BY_PATH = ("file", "deleted", "directory")
 
 
 def names_held(pids: Iterable[int]) -> Names:
-    """What these processes of this node have open or mapped, or stand in; those that have ended have nothing."""
+    """The open files, mapped files and working directories of these local processes.  Ended ones are skipped."""
     names: Names = set()
     for pid in pids:
         with contextlib.suppress(MosixError, FileNotFoundError, ProcessLookupError):
@@ -40,12 +40,12 @@ def names_held(pids: Iterable[int]) -> Names:
 
 
 def names_served(server: int) -> Names:
-    """The same of a family that is away, with this file server.  Raises OSError."""
+    """The files that the file server with PID `server` holds for a tree that is away.  Raises OSError."""
     return {(inode, use.path) for (_, inode), uses in served_files(server).items() for use in uses}
 
 
 def check_names(pid: int, changed: Names, images: dict[str, bytes]) -> None:
-    """Raise MosixError unless the `images` of the family of `pid` were made after these files had got these names."""
+    """Raise MosixError if the `images` of the tree of `pid` predate one of the `changed` names."""
     if changed:
         paths, copied = {one.path for one in regular_files(images).values()}, ghost_inodes(images)
         for inode, path in sorted(changed):
@@ -55,16 +55,16 @@ def check_names(pid: int, changed: Names, images: dict[str, bytes]) -> None:
 
 
 def follow_names(pid: int, server: int, states: Sequence[BodyState]) -> None:
-    """Give what the bodies of the family of `pid` have from this file server the paths it has now.  Raises OSError."""
+    """Update the paths in `states` to those that the file server's files have at home now.  Raises OSError."""
     root = os.readlink(f"/proc/{pid}/root").rstrip("/")
-    told = {(file.inode, file.link) for state in states for file in state.files if file.kind == "file"}
-    told |= {(one.inode, one.name) for state in states for one in state.mappings if one.is_file}
+    reported = {(file.inode, file.link) for state in states for file in state.files if file.kind == "file"}
+    reported |= {(one.inode, one.name) for state in states for one in state.mappings if one.is_file}
     served = {(inode, path.removeprefix(root)) for inode, path in names_served(server) if path.startswith(f"{root}/")}
-    # Files of the host's own disk have numbers of their own, and nothing that is served is left over for them.
-    paths = dict(served - told)
+    # Files on the host's own disk have unrelated inode numbers, which no unmatched served file has.
+    paths = dict(served - reported)
     new = {
         (inode, path): paths[inode]
-        for inode, path in told - served
+        for inode, path in reported - served
         if inode in paths
         and not (path.endswith(DELETED) and paths[inode].endswith(DELETED))
         and identity(root + path)[1] != inode

@@ -47,7 +47,7 @@ class ReturningFiles(ReturnSide):
             self._nameless.close()
 
     def _keep_home_offsets(self, process: ProcessReturn) -> None:
-        """Where processes at home share an offset with the tree, theirs counts unless the body has moved it."""
+        """For an offset shared with processes at home, keep home's value unless the body has moved it."""
         departed = {entry.fd: entry for entry in process.original.files}
         here = {entry.fd: entry for entry in process.present}
         for file in process.state.files:

@@ -1,7 +1,8 @@
-"""The open files that a family has in common with others at home (see migrated.mfs.server.shared_descriptions), from move to move.
+"""Tracks, across moves, the open files that a tree shares with other processes at home.
 
-Away it has them through its file server.  At home it gets them themselves: in place they stay or are gifts, behind its
-deputy CRIU hands them in.
+While away, the tree uses them through its file server (see migrated.mfs.server.shared_descriptions).  At home it gets
+the open files themselves.  In a restore in place they stay in the deputy or are injected; a local guest inherits them
+through CRIU.
 """
 
 from __future__ import annotations
@@ -34,13 +35,16 @@ from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 from omprotocol.errors import MosixError
 
 Images = dict[str, bytes]
-_MADE_AWAY = "//"
-"""Behind its directory, for a tmpfile that was made through FUSE."""
+_FUSE_TMPFILE_SUFFIX = "//"
+"""Follows the directory in the path of an O_TMPFILE file that was created through FUSE."""
 _OUTPUTS = (1, 2)
 
 
 class SharedFiles(SharedDescriptions):
-    """Those of the family of `pid`.  All methods raise OSError, those with images ValueError as well."""
+    """The shared open files of the tree of `pid`, and its deleted files that stay at home.
+
+    All methods may raise OSError; those that take images may also raise ValueError.
+    """
 
     def __init__(self, pid: int, run_dir: Path) -> None:
         super().__init__()
@@ -48,35 +52,37 @@ class SharedFiles(SharedDescriptions):
         self._run_dir = run_dir
         self._handed: list[int] = []
         self._taken = 0
-        self._lost_away: dict[Key, str] = {}
+        self._deleted_away: dict[Key, str] = {}
         self.offsets = HomeOffsets()
         self.tracked: dict[str, int] = {}
-        """Descriptors whose last offset others need.  No more: the jail keeps these open, and with them their locks."""
+        """Descriptors whose final offset other processes need.  Only those: the jail keeps them, and their locks."""
 
     def take(self, found: Survey, user: Credentials) -> None:
-        """Find those of a frozen family.  Raises MosixError when they are too many."""
+        """Find the shared files of a frozen tree.  Raises MosixError if there are too many."""
         files = [(one.facts.pid, entry) for one in found.all_processes for entry in one.descriptors]
         wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
         family = {one.facts.pid for one in found.all_processes}
-        others = _others(family, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
+        others = _other_holders(family, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
 
         def is_shared(pid: int, entry: Descriptor) -> bool:
             return any(is_same_open_file((pid, entry.fd), other) for other in others.get(entry.target, ()))
 
         self.tracked = {str(entry.fd): entry.fd for entry in found.files if is_shared(self._pid, entry)}
-        # Deleted files of one name may be as many files as processes: each of an MPI job has /dev/shm/open_mpi.0000.
+        # Compare inodes, not names: every rank of an MPI job has its own deleted /dev/shm/open_mpi.0000.
         theirs = {identity(_link(fd, pid)) for descriptors in others.values() for pid, fd in descriptors}
-        wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # of each file the last descriptor counts
-        common = {key: (pid, entry) for pid, entry in wanted if (key := (entry.device, entry.inode)) in theirs}
-        if len(common) > FILES_MAX:
+        wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # the last descriptor of each file wins
+        shared_by_key = {key: (pid, entry) for pid, entry in wanted if (key := (entry.device, entry.inode)) in theirs}
+        if len(shared_by_key) > FILES_MAX:
             raise self._refusal(f"more than {FILES_MAX} files")
         deleted = {(one.device, one.inode): _link(one.fd, pid) for pid, one in wanted if one.kind == "deleted"}
-        locks = {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if common or deleted else set()
-        for pid, entry in common.values():
+        locks = (
+            {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if shared_by_key or deleted else set()
+        )
+        for pid, entry in shared_by_key.values():
             if _is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
                 file = self.add(copy_descriptor(pid, entry.fd))
                 file.next_offset = entry.position if file.is_at_end() else None
-            else:  # a copy would keep its locks when the family has closed it
+            else:  # a duplicate would keep the locks after the tree has closed the file
                 self.add(os.open(_link(entry.fd, pid), os.O_PATH))
         self._taken = len(self._files)
         for key in self._staying(deleted, {identity(_link(fd, pid)) for pid, fd in locks}, user):
@@ -85,13 +91,13 @@ class SharedFiles(SharedDescriptions):
         self.offsets.take(self._pid, [entry for entry in shared if self._log_of(entry) is None])
 
     def take_anew(self, server: int, user: Credentials) -> None:
-        """Choose again among the deleted files that only the family has, which is away with this file server."""
+        """Choose again which unshared deleted files stay at home.  `server` is the PID of the tree's file server."""
         served = served_files(server)
         locked = {identity(_link(lock.fd, pid)) for pid in (server, self._pid) for lock in read_file_locks(pid)}
         ours = {file.key: os.dup(file.fd) for file in self._files[self._taken :] if file.key in served}
         try:
             self._close_all_but(self._taken)
-            self._lost_away.clear()
+            self._deleted_away.clear()
             links = {key: _link(fd) for key, fd in ours.items()}
             links |= {key: uses[0].link for key, uses in served.items() if key not in ours}
             for key in self._staying(links, locked, user):
@@ -101,7 +107,7 @@ class SharedFiles(SharedDescriptions):
                 with contextlib.suppress(OSError):  # then it travels as a copy
                     use = served[key][0]
                     self.add(open_in_mount_of(os.path.dirname(use.path), use.link, os.O_PATH))
-                    self._lost_away[key] = use.path  # ours may have another of its names
+                    self._deleted_away[key] = use.path  # the shim's descriptor may show another hard link
         finally:
             for fd in ours.values():
                 os.close(fd)
@@ -114,17 +120,17 @@ class SharedFiles(SharedDescriptions):
 
     @property
     def has_tmpfiles(self) -> bool:
-        """Whether one of them is such."""
+        """Whether any of the files was created with O_TMPFILE."""
         return any(file.is_tmpfile for file in self)
 
     def close(self) -> None:
-        """As in CommonFiles."""
+        """Close all descriptors that the shim holds for these files."""
         super().close()
         self.offsets.close()
         self._close_handed()
 
     def departs(self, images: Images) -> Images:
-        """As `goes_on`, from home."""
+        """Like `rewrite_paths`, for a tree that leaves home."""
         if not self._files:
             return images
         images = self.goes_on(images)
@@ -134,14 +140,14 @@ class SharedFiles(SharedDescriptions):
         return images
 
     def goes_on(self, images: Images) -> Images:
-        """The images, in which each has the path by which a file server knows it.
+        """The images, with each of these files under the path by which a file server knows it.
 
-        Raises MosixError when that could not tell two of them apart.
+        Raises MosixError if a file server could not tell two of them apart.
         """
         if not self._files:
             return images
         opened = _by_path(images)
-        lost = {file.key: _path(file) for file in self if file.is_nameless()} | self._lost_away
+        lost = {file.key: _path(file) for file in self if file.is_nameless()} | self._deleted_away
         if len(set(map(os.path.basename, lost.values()))) < len(lost):
             raise self._refusal("two deleted files of one name")
         for file in self:
@@ -149,7 +155,7 @@ class SharedFiles(SharedDescriptions):
             images = _follow_log(images, file, handed)
             descriptions = {entry.description for entry in handed}
             if file.key in lost:
-                paths = lost[file.key].removesuffix(DELETED), os.path.dirname(lost[file.key]) + _MADE_AWAY
+                paths = lost[file.key].removesuffix(DELETED), os.path.dirname(lost[file.key]) + _FUSE_TMPFILE_SUFFIX
                 alike = {entry.description for path in paths for entry in opened[path]}
                 images, copied = without_ghost(images, alike, file.key[1])
                 descriptions |= copied
@@ -157,7 +163,7 @@ class SharedFiles(SharedDescriptions):
         return images
 
     def hand_in(self, images: Images) -> tuple[Images, list[RelaySpec]]:
-        """For the way home behind the deputy: the images of `goes_on`, and what the guest shim is to take from us."""
+        """For a local guest: adapt the result of `rewrite_paths`, and list the descriptors that it is to inherit."""
         self._close_handed()
         opened = _by_path(images)
         with_descriptor = {entry.description for entries in opened_files(images).values() for entry in entries}
@@ -166,7 +172,7 @@ class SharedFiles(SharedDescriptions):
                 if file.is_log_with(entry.flags) and entry.position == file.next_offset:
                     self._handed.append(os.dup(file.fd))
                 elif file.is_nameless():
-                    # Of one that is only mapped the images do not say whether it is written to.
+                    # The images do not say whether a file that is only mapped is written to.
                     flags = entry.flags & ~PATH_ONLY_FLAGS if entry.description in with_descriptor else os.O_RDWR
                     self._handed.append(os.open(_link(file.fd), flags))
                     if entry.position:
@@ -178,13 +184,13 @@ class SharedFiles(SharedDescriptions):
         return images, specs
 
     def gifts(self, files: Iterable[OpenFile]) -> dict[int, int]:
-        """For the way home in place: the body's number of each log that it writes on -> our descriptor."""
+        """For a restore in place: the body's descriptor of each shared log -> the shim's descriptor to inject."""
         ours = {(_path(file), file.key[1]): file for file in self}
         pairs = [(theirs, ours.get((theirs.link, theirs.inode))) for theirs in files]
-        return {theirs.fd: file.fd for theirs, file in pairs if file is not None and self._writes_on(file, theirs)}
+        return {theirs.fd: file.fd for theirs, file in pairs if file is not None and self._continues_log(file, theirs)}
 
     def agreed_offset(self, entry: Descriptor) -> int:
-        """The offset of a file of the survey as far as home knows what the body has done with it."""
+        """The offset of a surveyed file, including the body's changes as far as home knows them."""
         log = self._log_of(entry)
         return self.offsets.agreed(entry) if log is None else log.next_offset or 0
 
@@ -192,8 +198,11 @@ class SharedFiles(SharedDescriptions):
         key = entry.device, entry.inode
         return next((file for file in self if file.key == key and file.is_log_with(entry.flags)), None)
 
-    def _writes_on(self, file: SharedDescription, theirs: OpenFile) -> bool:
-        """Behind its deputy the body has the common open file itself, whose offset has gone on since it got that."""
+    def _continues_log(self, file: SharedDescription, theirs: OpenFile) -> bool:
+        """Whether the body's descriptor is still at the position where it continues the shared log.
+
+        A local guest holds the shared open file itself, so its offset may have advanced since it was handed over.
+        """
         if file.next_offset is None or not file.is_log_with(theirs.flags):
             return False
         is_handed = any(is_same_open_file((os.getpid(), fd), (os.getpid(), file.fd)) for fd in self._handed)
@@ -208,8 +217,8 @@ class SharedFiles(SharedDescriptions):
         return MosixError("unmovable", f"Process #{self._pid} is unmovable: it has {what} in common with others.", 255)
 
 
-def _others(family: set[int], paths: set[str]) -> dict[str, list[tuple[int, int]]]:
-    """PID and number of the descriptors that others have for these files."""
+def _other_holders(family: set[int], paths: set[str]) -> dict[str, list[tuple[int, int]]]:
+    """Path -> PID and descriptor number, for every process outside the tree that has one of these files open."""
     found: dict[str, list[tuple[int, int]]] = {}
     for path, descriptor in descriptors_elsewhere(family, paths) if paths else ():
         found.setdefault(path, []).append(descriptor)
@@ -217,21 +226,23 @@ def _others(family: set[int], paths: set[str]) -> dict[str, list[tuple[int, int]
 
 
 def _may_change(pid: int, entry: Descriptor, uid: int) -> bool:
-    """Whether it is a file that the family writes to, or a deleted one of its user's."""
+    """Whether the file is open for writing, or is a deleted file that the user owns."""
     if entry.kind not in ("file", "deleted") or entry.target.startswith(PREFIX) or entry.flags & os.O_PATH:
         return False
     return entry.access != os.O_RDONLY or (entry.kind == "deleted" and os.stat(_link(entry.fd, pid)).st_uid == uid)
 
 
 def _is_like_a_log(entry: Descriptor) -> bool:
-    """Who can read a file as well is likely to write at places of his choice, unless it is his output."""
+    """Whether the file is probably written sequentially: it is write-only, or is standard output or error."""
     mode = entry.flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT)
     return mode == os.O_WRONLY or (mode == os.O_RDWR and entry.fd in _OUTPUTS)
 
 
 def _is_plain(pid: int, entry: Descriptor, files: list[tuple[int, Descriptor]], locks: set[tuple[int, int]]) -> bool:
-    """Whether the family, which has `files` and `locks` by PID, has no lock on it, which a gift would end, and has not
-    opened it twice alike, which a file server could not tell apart.
+    """Whether the tree has neither locked the file nor opened it twice with the same access mode.
+
+    Injecting a descriptor would release a lock, and a file server could not tell two such open files apart.  `files`
+    and `locks` are those of the whole tree, each with its PID.
     """
     same = {(holder, one.fd): one.access for holder, one in files if one.target == entry.target}
     alike = [other for other, access in same.items() if access == entry.access]
@@ -254,7 +265,10 @@ def _by_path(images: Images) -> defaultdict[str, list[DumpedFile]]:
 
 
 def _follow_log(images: Images, file: SharedDescription, entries: list[DumpedFile]) -> Images:
-    """The family was dumped with the common open file itself, as these `entries`, and others have written meanwhile."""
+    """Record the offset at which a shared log was dumped, and merge its `entries` into one open file.
+
+    The entries can differ because other processes kept writing during the dump.
+    """
     alike = [entry for entry in entries if file.is_log_with(entry.flags)]
     if alike:
         file.next_offset = alike[0].position

@@ -1,8 +1,8 @@
-"""File offsets that a process away and others at home move in turns, as parent and child do after a fork.
+"""Synchronizes file offsets that a body and processes at home use in turns, as parent and child do after a fork.
 
-Each kernel has one of its own.  Whoever takes turns tells the other somehow, by a pipe, a socket or a signal: a new
-offset goes ahead of that.  Once both sides have moved one without a word between, each keeps its own; they may be
-seeking under a lock, in the middle of which nobody must seek for them.  For logs see
+Each kernel has its own offset.  Processes that take turns must notify each other, by a pipe, a socket or a signal, so a
+changed offset is sent ahead of every such message.  If both sides move an offset with no message in between, it is no
+longer synchronized: they may be seeking under a lock, and a seek by the shim would disturb that.  For logs, see
 migrated.mfs.server.shared_descriptions.
 """
 
@@ -21,13 +21,13 @@ from migrated.probe.fds import Descriptor
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.files.messages import OffsetMoved
 
-_FOLLOWED_MAX = 16
-"""Each costs some 15 microseconds for every word between the nodes."""
+_SYNCED_MAX = 16
+"""Each synchronized offset adds about 15 microseconds to every observable message."""
 
 
 @dataclass
-class _Followed:
-    """`fd`: ours for the open file on this side; `told`: its offset as the other side has heard of it."""
+class _SyncedOffset:
+    """One synchronized offset.  `fd` is the shim's duplicate; `told` is the last offset known to the other side."""
 
     fd: int
     told: int
@@ -35,13 +35,13 @@ class _Followed:
     is_seeking: bool = False
 
     def offset(self) -> int:
-        """Not by lseek(2), which waits for a read in progress."""
+        """The current offset, from /proc: lseek(2) would wait for a read in progress."""
         return file_position("self", self.fd)
 
     def follow(self, offset: int) -> bool:
-        """Seek, unless this side has moved it as well; whether that was done."""
+        """Seek to the other side's offset, unless this side has moved too.  Returns whether it did."""
         if not self.is_contested and self.offset() == self.told:
-            with contextlib.suppress(OSError, OverflowError):  # no such place
+            with contextlib.suppress(OSError, OverflowError):  # invalid offset
                 self.told = os.lseek(self.fd, offset, os.SEEK_SET)
                 return True
         self.is_contested = True
@@ -50,70 +50,70 @@ class _Followed:
 
 class _Offsets:
     def __init__(self) -> None:
-        self._files: dict[int, _Followed] = {}
+        self._files: dict[int, _SyncedOffset] = {}
 
     def changes(self) -> Iterator[OffsetMoved]:
-        """What is to be said before a word of this side."""
+        """The changed offsets, to be sent before this side's next observable message."""
         for number, file in self._files.items():
             if not (file.is_contested or file.is_seeking) and (offset := file.offset()) != file.told:
                 file.told = offset
                 yield OffsetMoved(number, offset)
 
     def close(self) -> None:
-        """Follow none any more.  Idempotent."""
+        """Stop synchronizing and close the duplicates.  Idempotent."""
         while self._files:
-            with contextlib.suppress(OSError):  # its file system has ended
+            with contextlib.suppress(OSError):  # its file system is gone
                 os.close(self._files.popitem()[1].fd)
 
 
 class HomeOffsets(_Offsets):
-    """Those of an original, each by the first of its descriptors."""
+    """Home's side.  Each open file is identified by the first of the root's descriptors for it."""
 
     def __init__(self) -> None:
         super().__init__()
         self._first: dict[int, int] = {}
-        self._bodys: dict[int, int] = {}
+        self._body_offsets: dict[int, int] = {}
 
     def take(self, pid: int, shared: list[Descriptor]) -> None:
-        """Follow these descriptors of a frozen process.  Raises OSError."""
-        self._first, self._bodys = {}, {}
+        """Start synchronizing these descriptors of a frozen process.  Raises OSError."""
+        self._first, self._body_offsets = {}, {}
         for entry in shared:
             twins = (number for number in self._files if is_same_open_file((pid, number), (pid, entry.fd)))
             self._first[entry.fd] = next(twins, entry.fd)
-            if self._first[entry.fd] == entry.fd and len(self._files) < _FOLLOWED_MAX:
-                self._files[entry.fd] = _Followed(copy_descriptor(pid, entry.fd), entry.position)
-                self._bodys[entry.fd] = entry.position
+            if self._first[entry.fd] == entry.fd and len(self._files) < _SYNCED_MAX:
+                self._files[entry.fd] = _SyncedOffset(copy_descriptor(pid, entry.fd), entry.position)
+                self._body_offsets[entry.fd] = entry.position
 
     @property
     def followed(self) -> dict[int, tuple[int, int]]:
         """For a guest shim: inode and agreed offset by descriptor."""
-        return {number: (os.stat(file.fd).st_ino, self._bodys[number]) for number, file in self._files.items()}
+        return {number: (os.stat(file.fd).st_ino, self._body_offsets[number]) for number, file in self._files.items()}
 
     def agreed(self, entry: Descriptor) -> int:
-        """The last offset that original and body both had."""
-        return self._bodys.get(self._first.get(entry.fd, -1), entry.position)
+        """The last offset that home and the body both had."""
+        return self._body_offsets.get(self._first.get(entry.fd, -1), entry.position)
 
     def hear(self, moved: OffsetMoved) -> None:
-        """Take a word of the guest."""
+        """Apply an offset that the guest shim has reported."""
         if (file := self._files.get(moved.fd)) is None:
             return
-        file.is_contested |= not moved.as_told and file.told != self._bodys[moved.fd]  # it has crossed ours
+        file.is_contested |= not moved.as_told and file.told != self._body_offsets[moved.fd]  # the two reports crossed
         if moved.as_told or file.follow(moved.offset):
-            self._bodys[moved.fd] = moved.offset
+            self._body_offsets[moved.fd] = moved.offset
 
 
 class GuestOffsets(_Offsets):
-    """Those of a body.  To be closed only when its files have ended: that waits for home otherwise."""
+    """The host's side.  Close it only after the guest's MFS mount has ended, or closing waits for home."""
 
     def take(self, pid: int, followed: Mapping[int, tuple[int, int]]) -> None:
-        """Follow what the body, which has not run yet, still has of these.  Raises OSError."""
+        """Start synchronizing those of `followed` that the restored body still has open.  Raises OSError."""
         for number, (inode, agreed) in followed.items():
             with contextlib.suppress(FileNotFoundError):
                 if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == inode:
-                    self._files[number] = _Followed(copy_descriptor(pid, number), agreed)
+                    self._files[number] = _SyncedOffset(copy_descriptor(pid, number), agreed)
 
     async def hear(self, moved: OffsetMoved, post: Callable[[OffsetMoved], None]) -> None:
-        """Take a word of home, and answer when the body has that offset now."""
+        """Apply an offset that home has reported, and acknowledge it if the seek was done."""
         if (file := self._files.get(moved.fd)) is None:
             return
         file.is_seeking = True

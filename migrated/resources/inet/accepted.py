@@ -1,7 +1,7 @@
-"""Calls to a body away that home has accepted for it: each becomes one in the world, until the body's machine has it.
+"""Forwards connections that home has accepted to the body, by connecting to it from the proxy namespace.
 
-A call that the body has not accepted when it is stopped does not travel with it.  It is made once more where the body
-goes on, with all that the caller has said.
+A connection that the body has not accepted when it is frozen does not move with it.  It is opened again after the move,
+with all the data that the client has sent.
 """
 
 from __future__ import annotations
@@ -19,8 +19,10 @@ from migrated.resources.inet.splice import break_off
 
 @dataclass
 class Call:
-    """One of them.  `place`: where home has accepted it, which takes no other call before this one has arrived; None
-    when it is made once more.  `front`: as for a Stream.
+    """A connection from the client `caller`, which home has accepted as `outer`.
+
+    `place` is the port that accepted it, and accepts no more until this one has reached the body; it is None for a
+    connection that is opened again.  For `front`, see SplicedConnection.
     """
 
     outer: socket.socket
@@ -30,7 +32,11 @@ class Call:
 
 
 class IncomingCalls:
-    """Those of one process.  `on_joined` gets the two ends of each that has arrived, `on_over` its place."""
+    """The connections on their way to one body.
+
+    `on_joined` gets each established connection with its socket in the proxy namespace.  `on_over` gets the accepting
+    port when an attempt has ended, successfully or not.
+    """
 
     def __init__(
         self,
@@ -38,57 +44,57 @@ class IncomingCalls:
         on_joined: Callable[[socket.socket, Call], None],
         on_over: Callable[[BoundSocket], None],
     ) -> None:
-        self._world = world
+        self._namespace = world
         self._on_joined = on_joined
         self._on_over = on_over
-        self._under_way: dict[socket.socket, Call] = {}
+        self._connecting: dict[socket.socket, Call] = {}
         self._waiting: list[Call] = []
 
     @property
     def are_settled(self) -> bool:
-        """None is under way."""
-        return not self._under_way
+        """Whether no connection attempt is in progress."""
+        return not self._connecting
 
     def make(self, call: Call) -> None:
-        """Call the body.  Owns its socket."""
+        """Start connecting to the body.  Takes ownership of the client's socket."""
         call.outer.setblocking(False)
         try:
-            inner = self._world().call(call.caller, plain(call.outer.getsockname()))
+            inner = self._namespace().call(call.caller, plain(call.outer.getsockname()))
         except OSError:
-            call.outer.close()  # the caller has an address that nobody can have, or is gone
-            self._is_over(call)
+            call.outer.close()  # the client is gone, or its address cannot be bound
+            self._release_port(call)
             return
-        self._under_way[inner] = call
-        asyncio.get_running_loop().add_writer(inner.fileno(), self._taken, inner)
+        self._connecting[inner] = call
+        asyncio.get_running_loop().add_writer(inner.fileno(), self._connect_finished, inner)
 
     def wait(self, call: Call) -> None:
-        """Call the body at the next `resume`.  Owns its socket."""
+        """Connect to the body at the next `resume`.  Takes ownership of the client's socket."""
         self._waiting.append(call)
 
     def withdraw(self) -> None:
-        """The body is stopped: what is still under way is to be made again."""
-        for inner, call in list(self._under_way.items()):
+        """The body is stopped: abort the attempts in progress, and queue them for `resume`."""
+        for inner, call in list(self._connecting.items()):
             self._forget(inner)
             break_off(inner)
             inner.close()
             self._waiting.append(call)
 
     def resume(self) -> None:
-        """The body runs: make the calls that wait."""
+        """The body runs: start the queued connections."""
         waiting, self._waiting = self._waiting, []
         for call in waiting:
             self.make(call)
 
     def close(self) -> None:
-        """End them all."""
+        """Close all pending connections."""
         self.withdraw()
         for call in self._waiting:
             call.outer.close()
         self._waiting.clear()
 
-    def _taken(self, inner: socket.socket) -> None:
+    def _connect_finished(self, inner: socket.socket) -> None:
         call = self._forget(inner)
-        self._is_over(call)
+        self._release_port(call)
         if inner.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             break_off(call.outer)
             inner.close()
@@ -98,8 +104,8 @@ class IncomingCalls:
 
     def _forget(self, inner: socket.socket) -> Call:
         asyncio.get_running_loop().remove_writer(inner.fileno())
-        return self._under_way.pop(inner)
+        return self._connecting.pop(inner)
 
-    def _is_over(self, call: Call) -> None:
+    def _release_port(self, call: Call) -> None:
         if call.place is not None:
             self._on_over(call.place)

@@ -1,7 +1,8 @@
-"""The ports that the body gets by bind(2) are free at home: for port 0 home chooses, and of any other it is asked.
+"""Emulates bind(2) so that the body gets only ports that are free at home.
 
-Its own kernel would give it one at which another program listens at home, too, and that would get its callers.  Nothing
-is kept at home for the port: who only wants to know a free one must be able to pass it on.
+Home chooses the port for port 0, and checks any other.  The host's kernel alone could grant a port on which another
+program listens at home, and that program would get the body's clients.  Home does not reserve the port: a process that
+binds only to find a free port must be able to pass it on.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.user_sockets import BIND_ADDRESS_NO_PORT, SHARING
 from omprotocol.errors import MosixError
 
-_START: Final = struct.Struct("=HH")  # family, port in the order of the network
+_START: Final = struct.Struct("=HH")  # family, port in network byte order
 _LAYOUTS: Final[dict[int, struct.Struct]] = {
     socket.AF_INET: struct.Struct("=4x4s8x"),
     socket.AF_INET6: struct.Struct("=8x16sI"),  # with the scope
@@ -33,27 +34,27 @@ _TRIES: Final = 20
 
 
 class ToldPorts(OpenAnswers):
-    """Those of one guest."""
+    """Answers bind(2) on TCP and UDP sockets for one guest."""
 
     def __init__(self, network: GuestNetwork) -> None:
         super().__init__()
         self._network = network
 
     def take(self, listener: int, call: InterceptedCall, family: Collection[int]) -> bool:
-        """See that a heard bind(2) is answered if it is such a one; whether it is.  Raises ProcessGone."""
+        """Take over an intercepted bind(2) if it binds a TCP or UDP port, and return whether.  Raises ProcessGone."""
         pid = int(read_status(call.tid)["Tgid"])
         if pid not in family:
-            return False  # CRIU, which restores it
+            return False  # the caller is CRIU, during the restore
         try:
             wanted = _address(call)
             if wanted is None:
                 return False
             sock = copy_socket(pid, call.integer(0))
         except (OSError, OverflowError):
-            return False  # the kernel says what is wrong
+            return False  # the kernel will report the error
         kind, host, port, scope = wanted
-        is_such = sock.family == kind and sock.proto in (TCP, UDP) and sock.type != socket.SOCK_RAW
-        if not is_such or (not port and sock.getsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT)):
+        is_tcp_or_udp = sock.family == kind and sock.proto in (TCP, UDP) and sock.type != socket.SOCK_RAW
+        if not is_tcp_or_udp or (not port and sock.getsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT)):
             sock.close()
             return False
         outcome = partial(self._try, sock, (host, port)) if port else partial(self._choose, sock, host, scope)
@@ -69,7 +70,7 @@ class ToldPorts(OpenAnswers):
         is_6 = sock.family == socket.AF_INET6
         for _ in range(_TRIES):
             port = await self._network.free_port(sock.proto, is_6=is_6)
-            if _bind_alone(sock, (host, port, 0, scope) if is_6 else (host, port)):
+            if _bind_exclusively(sock, (host, port, 0, scope) if is_6 else (host, port)):
                 return 0
         return None
 
@@ -77,10 +78,10 @@ class ToldPorts(OpenAnswers):
 async def _answer_with(
     listener: int, call: InterceptedCall, sock: socket.socket, outcome: Callable[[], Awaitable[int | None]]
 ) -> None:
-    """`outcome` gives the errno, or None when the kernel is to do it.  Closes `sock`."""
+    """Answer the call with the errno from `outcome`, or let the kernel run it if that is None.  Closes `sock`."""
     error = None
     try:
-        with sock, contextlib.suppress(OSError, MosixError):  # the kernel says what is wrong; without home it ends
+        with sock, contextlib.suppress(OSError, MosixError):  # then the kernel runs the call
             error = await outcome()
     finally:
         answer(listener, call, error)
@@ -99,8 +100,11 @@ def _address(call: InterceptedCall) -> tuple[int, str, int, int] | None:
     return family, socket.inet_ntop(family, host), socket.ntohs(port), scope[0] if scope else 0
 
 
-def _bind_alone(sock: socket.socket, address: tuple[str, int] | tuple[str, int, int, int]) -> bool:
-    """False when the body has the port already, which home need not know; it is not shared.  Raises OSError."""
+def _bind_exclusively(sock: socket.socket, address: tuple[str, int] | tuple[str, int, int, int]) -> bool:
+    """Bind with address reuse switched off.  Raises OSError.
+
+    Returns False if the body already uses the port, which home may not know yet.
+    """
     shares = [option for option in _REUSE if sock.getsockopt(socket.SOL_SOCKET, option)]
     for option in shares:
         sock.setsockopt(socket.SOL_SOCKET, option, 0)

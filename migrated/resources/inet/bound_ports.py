@@ -1,6 +1,7 @@
-"""Where a body away can be reached: its listening TCP sockets and its UDP sockets, as home has them.
+"""Home's counterparts of a body's listening TCP sockets and UDP sockets.
 
-Each is a socket of home with the same address, opened with the rights of the process's user, or the original's own.
+Each is a socket at home with the same address: either inherited from the original process, or opened with its user's
+rights.
 """
 
 from __future__ import annotations
@@ -41,51 +42,55 @@ _Key = tuple[int, str, int]
 
 
 @dataclass
-class _Place:
-    """One of them; `is_taking`: a call is on its way to the body, the next one waits.
+class _Port:
+    """One bound address at home.
 
-    `said_to`: from which address the body has sent datagrams, by target, the latest last; `beside`: more of the
-    original's sockets with this address (SO_REUSEPORT), to which home's kernel gives their share.
+    `is_taking`: a connection is on its way to the body, and the next must wait.  `source_by_target`: the source address
+    of the body's datagrams to each target, most recent last.  `beside`: further inherited sockets with this address
+    (SO_REUSEPORT), which get their share of the traffic from home's kernel.
     """
 
     sock: socket.socket
     kept: KeptSocket | None = None
     is_taking: bool = False
-    said_to: dict[Address, Address] = field(default_factory=dict)
+    source_by_target: dict[Address, Address] = field(default_factory=dict)
     beside: list[KeptSocket] = field(default_factory=list)
 
     @property
     def all_kept(self) -> list[KeptSocket]:
-        """The original's own."""
+        """The inherited sockets with this address."""
         return [] if self.kept is None else [self.kept, *self.beside]
 
     @property
     def socks(self) -> list[socket.socket]:
-        """All at which something comes in."""
+        """All sockets that receive on this address."""
         return [self.sock, *(one.sock for one in self.beside)]
 
     def stop(self) -> None:
-        """Take nothing."""
+        """Stop accepting and receiving."""
         for sock in self.socks:
             asyncio.get_running_loop().remove_reader(sock.fileno())
 
     def send(self, packet: Packet, data: bytes) -> None:
-        """Send a datagram of the body's.  Raises OSError."""
-        self.said_to.pop(packet.destination, None)
-        self.said_to[packet.destination] = packet.origin
-        if len(self.said_to) > _TARGETS_MAX:
-            del self.said_to[next(iter(self.said_to))]
+        """Send a datagram for the body.  Raises OSError."""
+        self.source_by_target.pop(packet.destination, None)
+        self.source_by_target[packet.destination] = packet.origin
+        if len(self.source_by_target) > _TARGETS_MAX:
+            del self.source_by_target[next(iter(self.source_by_target))]
         try:
             self.sock.sendto(data, socket.MSG_DONTWAIT, packet.destination)
         except OSError as error:
             if error.errno not in _UNREACHABLE:
                 raise
-            self.sock.sendto(data, socket.MSG_DONTWAIT, packet.destination)  # that was about an earlier one
+            self.sock.sendto(data, socket.MSG_DONTWAIT, packet.destination)  # the error was for an earlier one
 
 
 class Places:
-    """All places of one process.  `on_call` gets each connection; the next comes after `accept_again`.  `tell`:
-    somebody calls where others at home listen, too; he is accepted for the body when it waits for that.
+    """All bound ports of one process tree.
+
+    `on_call` gets each accepted connection; the port accepts the next after `accept_again`.  `say` sends a frame to the
+    body.  `tell` announces a client on a listener that is shared with processes at home; that client is accepted only
+    when the body waits for it.
     """
 
     def __init__(
@@ -96,132 +101,133 @@ class Places:
     ) -> None:
         self.user = Credentials(0, 0)
         self._on_call = on_call
-        self._say = say
-        self._tell = tell
-        self._places: dict[_Key, _Place] = {}
+        self._send_frame = say
+        self._announce = tell
+        self._ports: dict[_Key, _Port] = {}
         self._is_paused = True
 
     @property
     def kept(self) -> list[KeptSocket]:
-        """The original's own among them."""
-        return [kept for place in self._places.values() for kept in place.all_kept]
+        """The inherited sockets that are in use as bound ports."""
+        return [kept for bound in self._ports.values() for kept in bound.all_kept]
 
     def keep(self, kept: KeptSocket) -> None:
-        """This socket of the original's is such a place."""
+        """Serve the port of this inherited socket."""
         key = (kept.found.protocol, *kept.found.local)
-        place = self._places.setdefault(key, _Place(kept.sock, kept))
-        if place.kept is None or (kept.was_used and kept in place.all_kept):
+        bound = self._ports.setdefault(key, _Port(kept.sock, kept))
+        if bound.kept is None or (kept.was_used and kept in bound.all_kept):
             return
-        if place.kept is not kept:
-            place.beside.append(kept)
+        if bound.kept is not kept:
+            bound.beside.append(kept)
         if kept.found.protocol == UDP:
             kept.told_arrivals = tell_arrivals(kept.sock, wanted=True)
             kept.told_errors = tell_errors(kept.sock, wanted=True)
 
     def update(self, sockets: list[BoundSocket]) -> None:
-        """The body can be reached exactly here."""
+        """Open and close ports so that they match the body's `sockets`."""
         wanted = {(each.protocol, each.host, each.port): each for each in sockets[:PLACES_MAX]}
-        for key in self._places.keys() - wanted.keys():
-            all_kept = self._places[key].all_kept
-            self._leave(key)
+        for key in self._ports.keys() - wanted.keys():
+            all_kept = self._ports[key].all_kept
+            self._release(key)
             for kept in (one for one in all_kept if key[0] == TCP and not one.is_shared):
-                with contextlib.suppress(OSError):  # the original closes it soon, but whoever calls now is refused
+                with contextlib.suppress(OSError):  # refuse clients now; the deputy closes it later
                     kept.sock.shutdown(socket.SHUT_RDWR)
-        for key in wanted.keys() - self._places.keys():
-            place = wanted[key]
+        for key in wanted.keys() - self._ports.keys():
+            bound = wanted[key]
             try:
-                opened = listening if place.protocol == TCP else receiving
-                self._places[key] = _Place(opened(self.user, place.address, place.backlog))
+                opened = listening if bound.protocol == TCP else receiving
+                self._ports[key] = _Port(opened(self.user, bound.address, bound.backlog))
             except OSError as error:
-                _log.warning("network.not_bound", extra={"address": place.address, "why": str(error)})
+                _log.warning("network.not_bound", extra={"address": bound.address, "why": str(error)})
                 continue
             self._watch(key)
 
     def opened(self, protocol: int, local: Address) -> socket.socket | None:
-        """The socket at a place that the body has found for itself.  It stays ours."""
-        place = self._places.get((protocol, *local))
-        return place.sock if place is not None and place.kept is None else None
+        """Home's socket for an address that the body bound while away, if any.  The caller must not close it."""
+        bound = self._ports.get((protocol, *local))
+        return bound.sock if bound is not None and bound.kept is None else None
 
     def has_port(self, protocol: int, port: int) -> bool:
-        """Whether one of them has, at any address."""
-        return any((key[0], key[2]) == (protocol, port) for key in self._places)
+        """Whether this port is bound for the body, on any address."""
+        return any((key[0], key[2]) == (protocol, port) for key in self._ports)
 
     def pause(self) -> None:
-        """Take nothing from anybody."""
+        """Stop accepting connections and receiving datagrams."""
         self._is_paused = True
-        for place in self._places.values():
-            place.stop()
+        for bound in self._ports.values():
+            bound.stop()
 
     def resume(self) -> None:
-        """Take what comes."""
+        """Accept connections and receive datagrams."""
         self._is_paused = False
-        for key in self._places:
+        for key in self._ports:
             self._watch(key)
 
     def accept_again(self, at: BoundSocket) -> None:
-        """The last call has reached the body, or never will."""
+        """Accept on this port again: the previous connection has reached the body, or has failed."""
         key = (at.protocol, at.host, at.port)
-        if key in self._places:
-            self._places[key].is_taking = False
+        if key in self._ports:
+            self._ports[key].is_taking = False
             self._watch(key)
 
     def send(self, packet: Packet, data: bytes) -> None:
-        """A datagram of the body's, from the socket that has its address here."""
+        """Send a datagram for the body, from home's socket with its source address."""
         host, port = packet.origin
-        place = next((self._places[key] for at in (host, *_ANY) if (key := (UDP, at, port)) in self._places), None)
+        bound = next((self._ports[key] for at in (host, *_ANY) if (key := (UDP, at, port)) in self._ports), None)
         with contextlib.suppress(OSError):  # lost, as datagrams may be
-            if place is not None:
-                place.send(packet, data)
+            if bound is not None:
+                bound.send(packet, data)
                 return
-            with acting_as(self.user):  # the body has closed its own since
+            with acting_as(self.user):  # the body has closed its socket since
                 with socket.socket(family_of(packet.origin), socket.SOCK_DGRAM) as once:
                     once.sendto(data, socket.MSG_DONTWAIT, packet.destination)
 
     def close(self) -> None:
-        """Be nowhere."""
-        for key in list(self._places):
-            self._leave(key)
+        """Release all ports.  Inherited sockets stay open."""
+        for key in list(self._ports):
+            self._release(key)
 
-    def _leave(self, key: _Key) -> None:
-        place = self._places.pop(key)
-        place.stop()
-        if place.kept is None:
-            place.sock.close()
-        for kept in place.all_kept if key[0] == UDP else ():
+    def _release(self, key: _Key) -> None:
+        bound = self._ports.pop(key)
+        bound.stop()
+        if bound.kept is None:
+            bound.sock.close()
+        for kept in bound.all_kept if key[0] == UDP else ():
             tell_arrivals(kept.sock, wanted=kept.told_arrivals)
             tell_errors(kept.sock, wanted=kept.told_errors)
 
     def _watch(self, key: _Key) -> None:
-        place = self._places[key]
-        if self._is_paused or place.is_taking:
+        bound = self._ports[key]
+        if self._is_paused or bound.is_taking:
             return
-        for sock, is_shared in [(one.sock, one.is_shared) for one in place.all_kept] or [(place.sock, False)]:
-            # Others at home are there to take datagrams; and calls, where accept(2) would wait when they are faster.
+        for sock, is_shared in [(one.sock, one.is_shared) for one in bound.all_kept] or [(bound.sock, False)]:
+            # A shared socket is left to the processes at home if it is UDP, or if it is blocking: accept(2) would hang
+            # whenever they are faster.
             if not (is_shared and (key[0] == UDP or os.get_blocking(sock.fileno()))):
-                action = self._receive if key[0] == UDP else self._called if is_shared else self._accept
+                action = self._receive if key[0] == UDP else self._announce_client if is_shared else self._accept
                 asyncio.get_running_loop().add_reader(sock.fileno(), action, key, sock)
 
     def accept_wanted(self, local: Address) -> None:
-        """The body waits for a call here, where others listen, too."""
+        """Accept one client, if any, on a shared listener on which the body waits."""
         key = (TCP, *local)
-        if key in self._places and not self._is_paused:
-            for sock in readable(self._places[key].socks, 0)[:1]:
+        if key in self._ports and not self._is_paused:
+            for sock in readable(self._ports[key].socks, 0)[:1]:
                 self._accept(key, sock)
             self._watch(key)
 
-    def _called(self, key: _Key, _sock: socket.socket) -> None:
-        self._places[key].stop()
-        self._tell((key[1], key[2]))
+    def _announce_client(self, key: _Key, _sock: socket.socket) -> None:
+        self._ports[key].stop()
+        self._announce((key[1], key[2]))
 
     def _accept(self, key: _Key, sock: socket.socket) -> None:
-        """One at a time, so that the others wait in home's queue as they would."""
-        place = self._places[key]
+        """Accept a single connection, so that further clients wait in the listen backlog as usual."""
+        bound = self._ports[key]
         try:
             outer, address = sock.accept()
         except OSError:
             return
-        place.is_taking = True
-        place.stop()
+        bound.is_taking = True
+        bound.stop()
         self._on_call(BoundSocket(*key), outer, plain(address))
 
     def _receive(self, key: _Key, sock: socket.socket) -> None:
@@ -231,17 +237,17 @@ class Places:
             except BlockingIOError:
                 break
             except OSError:
-                continue  # about a datagram that did not arrive
+                continue  # an error report for an earlier datagram
             host = arrived_at(ancillary) or key[1]
             with contextlib.suppress(ValueError):
-                self._say(datagram(plain(address), plain((host, key[2])), data))
-        self._tell_failures(self._places[key])
+                self._send_frame(datagram(plain(address), plain((host, key[2])), data))
+        self._report_failures(self._ports[key])
 
-    def _tell_failures(self, place: _Place) -> None:
-        for target, data, error in failed_datagrams(place.sock):
-            source, code = place.said_to.get(target), _UNREACHABLE.get(error)
+    def _report_failures(self, bound: _Port) -> None:
+        for target, data, error in failed_datagrams(bound.sock):
+            source, code = bound.source_by_target.get(target), _UNREACHABLE.get(error)
             if source is not None and code is not None:
                 frame = datagram(source, target, data)
                 packet = parse(frame)
                 assert packet is not None
-                self._say(unreachable(packet, frame, code))
+                self._send_frame(unreachable(packet, frame, code))

@@ -1,7 +1,7 @@
-"""Connections of a body that have ended on both sides, as it may not know.
+"""Answers for TCP connections that both sides have closed, although the body may not know that yet.
 
-Where it goes on, it says once more that it has said all.  The world has forgotten the connection by then and would
-break it off, and what the body has not read yet would end in an error.
+After a move, the body retransmits its FIN.  The proxy namespace has forgotten the connection by then and would reset
+it, so that reading the remaining data would end in an error.
 """
 
 from __future__ import annotations
@@ -13,29 +13,29 @@ _Ends = tuple[Address, Address]
 
 
 class Finished:
-    """Those of one process, each by the address of the peer and that of the body."""
+    """The recently closed connections of one process tree, keyed by the peer's address and the body's."""
 
     def __init__(self) -> None:
         self._known: dict[_Ends, bool] = {}
 
     def add(self, ends: _Ends) -> None:
-        """This connection has ended; the world may still have to bring its last words."""
+        """Record a closed connection.  The proxy namespace may still be delivering its last data."""
         self._known.pop(ends, None)
         self._known[ends] = False
         if len(self._known) > _REMEMBERED_MAX:
             del self._known[next(iter(self._known))]
 
     def take_over(self, ends: _Ends) -> None:
-        """There is nobody: the body was given this peer for one that had said all (see `migrated.images.tcp`)."""
+        """Answer for this connection from now on: its peer is a placeholder for a closed one (migrated.images.tcp)."""
         self.add(ends)
         self._known[ends] = True
 
     def forget(self, ends: _Ends) -> None:
-        """There is another connection between the same two."""
+        """Forget a connection whose pair of addresses has been reused."""
         self._known.pop(ends, None)
 
     def breaks_off(self, frame: bytes) -> bool:
-        """Whether with this frame the world breaks off such a connection: from now on it is dealt with here."""
+        """Whether this frame from the proxy namespace resets a closed connection.  If so, `answer` takes that over."""
         packet = parse(frame)
         if packet is None or not packet.flags & RST or (packet.origin, packet.destination) not in self._known:
             return False
@@ -43,7 +43,7 @@ class Finished:
         return True
 
     def answer(self, packet: Packet, frame: bytes) -> bytes | None:
-        """What the body is told instead of what the world would say: nothing at all is b""; None: ask the world."""
+        """The reply to a packet of the body: a frame, b"" to drop the packet, or None to pass it to the proxy."""
         if packet.protocol != TCP or not self._known.get((packet.destination, packet.origin), False):
             return None
         return fin_ack(packet, frame) if packet.flags & FIN else b""

@@ -70,7 +70,7 @@ class GuestInet(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number == BIND:
             return self._ports.take(listener, call, self.guest.jail.pids())
-        # Home listens before the call returns, so that a client that is told of the port can connect.
+        # Listen at home before the call returns, so that a client that learns the port can connect at once.
         if (found := socket_of_call(call, self.guest.jail.pids())) is not None:
             with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
                 if sock.family != socket.AF_UNIX:
@@ -89,7 +89,7 @@ class GuestInet(GuestSide):
         await self._network.said()
         if self._network.calls_itself or has_pending_self_connect(
             pids, self._network.asking
-        ):  # home cannot make those again
+        ):  # home cannot reopen those
             return "it does not accept, or read, a connection that it has made with itself"
         return ""
 
@@ -113,13 +113,13 @@ class GuestInet(GuestSide):
             departure.answer.add(InternalConnections(self._network.inside))
             return
         waiting = self._network.waiting_calls() + has_pending_connections(departure.pids, self._network.asking)
-        quiet, options = QuietSockets(calls=waiting), SocketOptions()
+        idle, options = QuietSockets(calls=waiting), SocketOptions()
         for pid, files in departure.files.items():
-            quiet.sockets |= idle_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
+            idle.sockets |= idle_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
             for link, number in socket_links(pid).items():
                 with copy_socket(pid, number) as sock:
                     options.options[link] = read_options(sock)
-        departure.answer.add(quiet)
+        departure.answer.add(idle)
         departure.answer.add(options)
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:

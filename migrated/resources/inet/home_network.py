@@ -1,9 +1,9 @@
-"""The network of a process away, as home has it: a real socket here for every one the body has over there.
+"""Home's network proxy: one real socket at home for each TCP or UDP socket of the body.
 
-A connection that the body opens is first opened here, and only when the other side has accepted does the body's
-first segment reach the world that answers it; so a refusal is a refusal.  Where the body listens or has a UDP socket
-there is one here with the same address (`places`).  What was open at the departure is the original's own socket.
-Everything else is done with the rights of the process's user.
+When the body connects, home first connects to the real peer.  Only if that succeeds is the body's SYN passed to the
+proxy namespace, so the body sees a refusal as a refusal.  Where the body listens or has a UDP socket, home binds the
+same address (bound_ports.py).  Sockets that were open at departure are inherited from the original process.  All others
+are opened with the rights of its user.
 """
 
 from __future__ import annotations
@@ -45,38 +45,43 @@ from omprotocol.timeouts import scaled
 
 STREAMS_MAX = 4096
 _HANDSHAKE_S = scaled(10.0)
-_LAST_WORDS_S = scaled(60.0)
+_DRAIN_TIMEOUT_S = scaled(60.0)
 _POLL_S = 0.01
 _SETTLING_S = 1.0
-_NOBODY: Address = ("", 0)
+_NO_PEER: Address = ("", 0)
 _TYPES = {TCP: socket.SOCK_STREAM, UDP: socket.SOCK_DGRAM}
 _UNREACHABLE = {errno.ENETUNREACH: 0, errno.EHOSTUNREACH: 1}
 
 
 @dataclass
-class _Door:
-    """Somebody whom the body calls; `expected`: its address -> the connection that was opened for it here."""
+class _ProxyListener:
+    """A listener in the proxy namespace with the address of a peer to which the body connects.
+
+    `expected` maps the body's source address to the real connection that home has opened for it.
+    """
 
     listener: socket.socket
     expected: dict[Address, socket.socket] = field(default_factory=dict)
 
 
 class HomeNetwork:
-    """One per process away."""
+    """The network proxy of one process tree."""
 
     def __init__(self) -> None:
         self._user = Credentials(0, 0)
         self._link: Link | None = None
-        self._world: World | None = None
-        self._calls: dict[tuple[Address, Address], socket.socket] = {}
-        self._doors: dict[Address, _Door] = {}
+        self._namespace: World | None = None
+        self._connecting: dict[tuple[Address, Address], socket.socket] = {}
+        self._listeners: dict[Address, _ProxyListener] = {}
         self._streams: set[Stream] = set()
-        self._incoming = IncomingCalls(self._the_world, self._arrived, lambda place: self._places.accept_again(place))
-        self._places = Places(self._accepted, self._say, lambda local: self._tell(local, _NOBODY))
+        self._incoming = IncomingCalls(
+            self._ensure_namespace, self._arrived, lambda place: self._ports.accept_again(place)
+        )
+        self._ports = Places(self._accepted, self._send_frame, lambda local: self._announce_input(local, _NO_PEER))
         self._unread: list[bytes] = []
-        self._finished = Finished()
-        self._kept: list[KeptSocket] = []
-        self._kept_between: dict[tuple[int, Address, Address], list[KeptSocket]] = {}
+        self._closed = Finished()
+        self._inherited: list[KeptSocket] = []
+        self._inherited_by_ends: dict[tuple[int, Address, Address], list[KeptSocket]] = {}
         self._fresh: list[socket.socket] = []
         self._is_held = True
 
@@ -85,63 +90,63 @@ class HomeNetwork:
         return asyncio.get_running_loop()
 
     def keep(self, sockets: list[KeptSocket]) -> None:
-        """These were open at the departure; they are owned from here on."""
-        self._kept = sockets
-        self._kept_between.clear()
+        """Take ownership of the sockets that were open at departure."""
+        self._inherited = sockets
+        self._inherited_by_ends.clear()
         for kept in sockets:
             ends = kept.found.protocol, kept.found.local, kept.found.remote
-            self._kept_between.setdefault(ends, []).append(kept)
+            self._inherited_by_ends.setdefault(ends, []).append(kept)
 
     @property
     def shared(self) -> list[tuple[int, str, int]]:
-        """Where it can be reached with others: protocol, host and port."""
-        return [(kept.found.protocol, *plain(kept.found.local)) for kept in self._kept if kept.is_shared]
+        """Protocol, host and port of the inherited sockets that processes at home share."""
+        return [(kept.found.protocol, *plain(kept.found.local)) for kept in self._inherited if kept.is_shared]
 
     def attach(self, user: Credentials, link: Link) -> None:
-        """The body of this user is at the other end of `link`; it hears nothing before `resume`.  Raises OSError."""
+        """Serve the body at the other end of `link` as `user`.  It gets no input before `resume`.  Raises OSError."""
         self._user = user
         self._link = link
-        self._places.user = user
-        for kept in self._kept:
+        self._ports.user = user
+        for kept in self._inherited:
             if kept.found.protocol == TCP and kept.found.remote[1]:
                 if kept.found.state != CLOSED and not kept.was_used:
                     ends = plain(kept.found.local), plain(kept.found.remote)
-                    inner = self._the_world().adopt(ends[1], ends[0])
-                    tell = partial(self._tell, *ends) if kept.is_shared else None
+                    inner = self._ensure_namespace().adopt(ends[1], ends[0])
+                    tell = partial(self._announce_input, *ends) if kept.is_shared else None
                     self._add(Stream(inner, kept.sock, self._ended, kept=kept, tell=tell))
                     kept.was_used = True
             elif kept.found.local[1] and (kept.found.protocol != TCP or kept.found.state == LISTENING):
-                self._places.keep(kept)
+                self._ports.keep(kept)
                 kept.was_used = True
 
     def hold(self) -> None:
-        """The body stands still: what is said to it waits, in the sockets and on the way."""
+        """The body is frozen: leave its input queued, in the real sockets and in the proxy namespace."""
         self._is_held = True
         self.pause_input()
-        if self._world is not None:
-            self._world.pause()
+        if self._namespace is not None:
+            self._namespace.pause()
 
     def pause_input(self) -> None:
-        """Take nothing more for the body from anybody; what is on its way goes on."""
-        self._places.pause()
+        """Stop reading from the peers.  Data already read is still delivered."""
+        self._ports.pause()
         for stream in self._streams:
             stream.pause_input()
 
     def resume(self) -> None:
-        """The body runs."""
+        """The body runs: deliver its queued input and resume forwarding."""
         self._is_held = False
         unread, self._unread = self._unread, []
         for frame in unread:
-            self._say(frame)
+            self._send_frame(frame)
         self._incoming.resume()
-        self._places.resume()
+        self._ports.resume()
         for stream in self._streams:
             stream.resume()
-        if self._world is not None:
-            self._world.resume()
+        if self._namespace is not None:
+            self._namespace.resume()
 
     def frame(self, frame: bytes) -> None:
-        """Take a packet of the body's; what is not understood is dropped."""
+        """Handle a packet from the body.  One that cannot be parsed is dropped."""
         packet = parse(frame)
         if packet is None or self._link is None:
             return
@@ -151,46 +156,46 @@ class HomeNetwork:
             ends = packet.destination, packet.origin
             if (
                 is_for_closed_peer(packet)
-                and ends[0] not in self._doors
+                and ends[0] not in self._listeners
                 and all(one.ends != ends for one in self._streams)
             ):
-                self._finished.take_over(ends)
-            if answer := self._finished.answer(packet, frame):
-                self._say(answer)
-            elif answer is None and self._world is not None:
-                self._world.say(frame)
+                self._closed.take_over(ends)
+            if answer := self._closed.answer(packet, frame):
+                self._send_frame(answer)
+            elif answer is None and self._namespace is not None:
+                self._namespace.say(frame)
         else:
-            self._places.send(packet, payload(packet, frame))
+            self._ports.send(packet, payload(packet, frame))
 
     def bound(self, sockets: list[BoundSocket]) -> None:
-        """The body listens, and has UDP sockets, exactly at these addresses."""
-        self._places.update(sockets)
+        """Make home's bound ports match the body's listening and UDP `sockets`."""
+        self._ports.update(sockets)
 
     def is_taken(self, protocol: int, address: Address, options: list[tuple[int, int]]) -> bool:
-        """Whether another program has this address.  Of a port that we hold for the body, its own kernel knows best."""
-        kept = {(one.found.protocol, one.found.local[1]) for one in self._kept}
-        is_ours = self._places.has_port(protocol, address[1]) or (protocol, address[1]) in kept
+        """Whether another program has this address.  Ports held for the body are left to the host's kernel to judge."""
+        kept = {(one.found.protocol, one.found.local[1]) for one in self._inherited}
+        is_ours = self._ports.has_port(protocol, address[1]) or (protocol, address[1]) in kept
         return not is_ours and is_in_use(self._user, protocol, address, options)
 
     def free_ports(self) -> None:
-        """The body has ended: listen nowhere for it.  Connections stay until they have passed on what it has said."""
-        self._places.close()
+        """The body has ended: release its ports.  Connections stay open until they have forwarded its output."""
+        self._ports.close()
         self._incoming.close()
         streaming = {id(stream.kept) for stream in self._streams}
-        for kept in self._kept:
+        for kept in self._inherited:
             if id(kept) not in streaming:
                 kept.sock.close()
-        self.keep([kept for kept in self._kept if id(kept) in streaming])
+        self.keep([kept for kept in self._inherited if id(kept) in streaming])
 
     async def written(self) -> None:
-        """Wait until the peers have taken all that the body, which has ended, had said; not for ever."""
+        """Wait, with a timeout, until all output of the ended body has been forwarded to the peers."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_LAST_WORDS_S):
+            async with asyncio.timeout(_DRAIN_TIMEOUT_S):
                 while any(not stream.has_passed_on for stream in self._streams):
                     await asyncio.sleep(_POLL_S)
 
     async def settled(self) -> None:
-        """Wait until what was taken from the peers has reached the body's machine, unless it has no room for that."""
+        """Wait until the data read from the peers has reached the host.  Times out if the body's buffers are full."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_SETTLING_S):
                 while not (self._incoming.are_settled and all(stream.has_arrived for stream in self._streams)):
@@ -198,19 +203,19 @@ class HomeNetwork:
         self._incoming.withdraw()
 
     def wanted(self, asked: InputAsked) -> None:
-        """The body waits for what it was told of."""
+        """Accept or read on a shared socket, because the body waits for the announced input."""
         if not asked.remote[1]:
-            self._places.accept_wanted(asked.local)
+            self._ports.accept_wanted(asked.local)
         for stream in self._streams:
             if stream.ends == (asked.remote, asked.local):
                 stream.want(asked.count)
 
-    def _tell(self, local: Address, remote: Address) -> None:
+    def _announce_input(self, local: Address, remote: Address) -> None:
         if self._link is not None:
             self._link.post(InputThere(local=local, remote=remote))
 
     def call_again(self, call: UnacceptedConnection) -> None:
-        """The body, which is stopped, has not accepted this one: it is made once more when it runs."""
+        """Queue a connection that the stopped body has not accepted, to be opened again when it runs."""
         ends = call.remote, call.local
         stream = next((stream for stream in self._streams if stream.ends == ends), None)
         if stream is not None:
@@ -219,14 +224,15 @@ class HomeNetwork:
             self._incoming.wait(Call(outer, call.remote, front=(call.data + data, has_ended or call.has_ended)))
 
     def deliver_again(self, datagrams: list[bytes]) -> None:
-        """The body has not read these: they come first when it runs elsewhere."""
+        """Queue the body's unread datagrams, to be delivered first at the next `resume`."""
         self._unread = datagrams
 
     def original_of(self, found: OpenSocket, pid: int, file: OpenFile) -> tuple[KeptSocket, int] | None:
-        """What the original `pid` has for a socket of its body, a quiet one, and its descriptor for that; None when the
-        body opened it while away.
+        """The inherited socket behind an idle socket of the body, and its descriptor in the deputy `pid`.
+
+        Returns None if the body opened the socket while away, or if its output has not been forwarded yet.
         """
-        alike = self._kept_between.get((found.protocol, found.local, found.remote), [])
+        alike = self._inherited_by_ends.get((found.protocol, found.local, found.remote), [])
         for kept in sorted(alike, key=lambda one: file.fd not in one.numbers.get(pid, [])):
             numbers = kept.numbers.get(pid, [])
             if numbers and (found.local[1] or file.fd in numbers):
@@ -240,14 +246,15 @@ class HomeNetwork:
         return None
 
     def opened_away(self, found: OpenSocket) -> socket.socket | None:
-        """What there is here for a quiet socket that the body has opened while away, and is to have at home; None when
-        that would be another one.  It stays ours, and in use, until the body is at home.
+        """Home's socket to inject for an idle socket that the body opened while away; None if none is equivalent.
+
+        The proxy still owns and uses it until the return is complete.
         """
         local, remote = plain(found.local), plain(found.remote)
         sock: socket.socket | None = None
         if found.protocol not in (TCP, UDP):
             return None
-        if not local[1] or found.state == REFUSED:  # then its port is one that the kernel has chosen
+        if not local[1] or found.state == REFUSED:  # its port, if any, was chosen by the kernel
             with acting_as(self._user):
                 self._fresh.append(sock := socket.socket(found.family, _TYPES[found.protocol]))
         elif found.protocol == TCP and remote[1]:
@@ -261,15 +268,15 @@ class HomeNetwork:
             ):
                 sock = stream.outer
         else:
-            sock = self._places.opened(found.protocol, local)
+            sock = self._ports.opened(found.protocol, local)
         return sock if sock is not None and sock.family == found.family else None
 
     def take_closed(self) -> list[KeptSocket]:
-        """Sockets that the body has closed since the last time, so that the original should."""
-        in_use = {id(stream.kept) for stream in self._streams} | {id(kept) for kept in self._places.kept}
+        """Remove and return the inherited sockets that the body has closed, so that the deputies can close them too."""
+        in_use = {id(stream.kept) for stream in self._streams} | {id(kept) for kept in self._ports.kept}
         stays: list[KeptSocket] = []
         closed: list[KeptSocket] = []
-        for kept in self._kept:
+        for kept in self._inherited:
             (closed if kept.was_used and id(kept) not in in_use else stays).append(kept)
         if closed:
             self.keep(stays)
@@ -278,115 +285,117 @@ class HomeNetwork:
         return closed
 
     def close(self) -> None:
-        """End everything that is open, but for what is the original's own."""
+        """Close all of the shim's sockets.  Inherited ones stay open in the deputies."""
         self._link = None
-        self._places.close()
+        self._ports.close()
         for stream in list(self._streams):
             stream.close()
         self._incoming.close()
-        for outer in self._calls.values():
+        for outer in self._connecting.values():
             self._loop.remove_writer(outer.fileno())
             outer.close()
-        for target in list(self._doors):
-            self._shut(target)
-        for sock in (*self._fresh, *(kept.sock for kept in self._kept)):
+        for target in list(self._listeners):
+            self._close_listener(target)
+        for sock in (*self._fresh, *(kept.sock for kept in self._inherited)):
             sock.close()
-        self._calls.clear()
+        self._connecting.clear()
         self._streams.clear()
-        self._kept = []
-        if self._world is not None:
-            self._world.close()
-            self._world = None
+        self._inherited = []
+        if self._namespace is not None:
+            self._namespace.close()
+            self._namespace = None
 
-    def _say(self, frame: bytes) -> None:
+    def _send_frame(self, frame: bytes) -> None:
         if self._link is not None:
             self._link.post(Frame(data=frame))
 
-    def _say_for_world(self, frame: bytes) -> None:
-        if not self._finished.breaks_off(frame):
-            self._say(frame)
+    def _send_proxy_frame(self, frame: bytes) -> None:
+        if not self._closed.breaks_off(frame):
+            self._send_frame(frame)
 
-    def _the_world(self) -> World:
-        if self._world is None:
-            self._world = World(self._say_for_world, lambda: self._link is not None and self._link.is_full)
+    def _ensure_namespace(self) -> World:
+        if self._namespace is None:
+            self._namespace = World(self._send_proxy_frame, lambda: self._link is not None and self._link.is_full)
             if not self._is_held:
-                self._world.resume()
-        return self._world
+                self._namespace.resume()
+        return self._namespace
 
     def _open(self, packet: Packet, frame: bytes) -> None:
-        """The body calls somebody: call them from here."""
+        """Handle a SYN from the body: connect to the real peer."""
         origin, target = packet.origin, packet.destination
-        if (origin, target) in self._calls or (target in self._doors and origin in self._doors[target].expected):
-            return  # said again, since nobody has answered yet
-        if len(self._calls) + len(self._streams) >= STREAMS_MAX:
+        if (origin, target) in self._connecting or (
+            target in self._listeners and origin in self._listeners[target].expected
+        ):
+            return  # a retransmitted SYN
+        if len(self._connecting) + len(self._streams) >= STREAMS_MAX:
             return
         try:
             outer = calling(self._user, origin, target)
         except OSError as error:
             self._refuse(packet, frame, error.errno or 0)
             return
-        self._calls[origin, target] = outer
-        self._loop.add_writer(outer.fileno(), self._answered, packet, frame, outer)
+        self._connecting[origin, target] = outer
+        self._loop.add_writer(outer.fileno(), self._connect_finished, packet, frame, outer)
 
-    def _answered(self, packet: Packet, frame: bytes, outer: socket.socket) -> None:
+    def _connect_finished(self, packet: Packet, frame: bytes, outer: socket.socket) -> None:
         origin, target = packet.origin, packet.destination
         self._loop.remove_writer(outer.fileno())
-        del self._calls[origin, target]
+        del self._connecting[origin, target]
         if error := outer.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             outer.close()
             self._refuse(packet, frame, error)
             return
         try:
-            world = self._the_world()
-            door = self._doors.get(target) or _Door(world.listen(target))
+            namespace = self._ensure_namespace()
+            proxy = self._listeners.get(target) or _ProxyListener(namespace.listen(target))
         except OSError as failure:
             outer.close()
             self._refuse(packet, frame, failure.errno or 0)
             return
-        if target not in self._doors:
-            self._doors[target] = door
-            self._loop.add_reader(door.listener.fileno(), self._entered, target, door)
-        door.expected[origin] = outer
-        self._loop.call_later(_HANDSHAKE_S, self._give_up, target, origin, outer)
-        world.say(frame)
+        if target not in self._listeners:
+            self._listeners[target] = proxy
+            self._loop.add_reader(proxy.listener.fileno(), self._body_connected, target, proxy)
+        proxy.expected[origin] = outer
+        self._loop.call_later(_HANDSHAKE_S, self._handshake_timed_out, target, origin, outer)
+        namespace.say(frame)
 
-    def _entered(self, target: Address, door: _Door) -> None:
+    def _body_connected(self, target: Address, proxy: _ProxyListener) -> None:
         try:
-            inner, address = door.listener.accept()
+            inner, address = proxy.listener.accept()
         except OSError:
-            return  # the body has thought better of it
-        outer = door.expected.pop(plain(address), None)
-        if not door.expected:
-            self._shut(target)
+            return  # the body has aborted the connection
+        outer = proxy.expected.pop(plain(address), None)
+        if not proxy.expected:
+            self._close_listener(target)
         if outer is None:
             inner.close()
         else:
             self._join(inner, outer)
 
-    def _give_up(self, target: Address, origin: Address, outer: socket.socket) -> None:
-        """The body has not gone on with a connection that was accepted."""
-        door = self._doors.get(target)
-        if door is not None and door.expected.get(origin) is outer:
-            del door.expected[origin]
+    def _handshake_timed_out(self, target: Address, origin: Address, outer: socket.socket) -> None:
+        """Drop the real connection if the body has not completed its handshake in time."""
+        proxy = self._listeners.get(target)
+        if proxy is not None and proxy.expected.get(origin) is outer:
+            del proxy.expected[origin]
             outer.close()
-            if not door.expected:
-                self._shut(target)
+            if not proxy.expected:
+                self._close_listener(target)
 
-    def _shut(self, target: Address) -> None:
-        door = self._doors.pop(target)
-        self._loop.remove_reader(door.listener.fileno())
-        door.listener.close()
-        for outer in door.expected.values():
+    def _close_listener(self, target: Address) -> None:
+        proxy = self._listeners.pop(target)
+        self._loop.remove_reader(proxy.listener.fileno())
+        proxy.listener.close()
+        for outer in proxy.expected.values():
             outer.close()
 
     def _refuse(self, packet: Packet, frame: bytes, error: int) -> None:
         if error in _UNREACHABLE:
-            self._say(unreachable(packet, frame, _UNREACHABLE[error]))
+            self._send_frame(unreachable(packet, frame, _UNREACHABLE[error]))
         elif error != errno.ETIMEDOUT:
-            self._say(reset_for(packet, frame))
+            self._send_frame(reset_for(packet, frame))
 
     def _accepted(self, place: BoundSocket, outer: socket.socket, address: Address) -> None:
-        """Somebody calls the body."""
+        """Forward a client's connection to the body."""
         self._incoming.make(Call(outer, address, place))
 
     def _arrived(self, inner: socket.socket, call: Call) -> None:
@@ -402,9 +411,9 @@ class HomeNetwork:
     def _add(self, stream: Stream) -> None:
         self._streams.add(stream)
         if stream.ends is not None:
-            self._finished.forget(stream.ends)
+            self._closed.forget(stream.ends)
 
     def _ended(self, stream: Stream) -> None:
         self._streams.discard(stream)
         if stream.is_finished and stream.ends is not None:
-            self._finished.add(stream.ends)
+            self._closed.add(stream.ends)

@@ -1,4 +1,4 @@
-"""Sockets a process had open when it left: they stay with its deputy at home, and here are our copies of them."""
+"""The sockets that a tree had open when it left home.  The deputies keep them, and the shim holds duplicates."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ from migrated.resources.inet.user_sockets import what_is_told
 
 @dataclass
 class KeptSocket:
-    """One description.  `numbers`: the descriptors for it of each process of the family at home, by PID; `is_shared`:
-    processes that stayed at home have it too, so that what comes in may be for them; `options`: at the departure.
+    """The shim's duplicate of one such socket.
+
+    `numbers`: its descriptors in each process of the tree, by PID.  `is_shared`: processes outside the tree have it
+    too, so its input may be for them.  `options`: its options at departure.  `told_arrivals`, `told_errors`: the
+    process's own settings of IP_PKTINFO and IP_RECVERR, which the proxy overrides.
     """
 
     found: OpenSocket
@@ -30,14 +33,14 @@ class KeptSocket:
     options: list[Option] = field(default_factory=list)
 
     def set_like(self, options: list[Option]) -> None:
-        """Give it those of the body's options that were changed away.  Raises OSError."""
+        """Apply those of the body's `options` that it has changed while away.  Raises OSError."""
         set_options(self.sock, options, before=self.options)
         if self.found.protocol == UDP:
             self.told_arrivals, self.told_errors = what_is_told(self.sock.family, options)
 
 
 def take_sockets(found: Survey) -> list[KeptSocket]:
-    """Copy the TCP and UDP sockets of a (frozen) family.  Raises OSError when a process is gone."""
+    """Duplicate the TCP and UDP sockets of a frozen tree.  Raises OSError if a process is gone."""
     taken: dict[int, KeptSocket] = {}
     others: set[int] = set()
     for one in found.all_processes:

@@ -33,7 +33,7 @@ class InetCheck(Check):
 
 
 def _refresh_images(images_dir: str, pids: Sequence[int]) -> None:
-    """Peers have closed, refused or accepted connections since the freeze."""
+    """Correct the images for connections that peers have closed, refused or accepted since the freeze."""
     replay_closed_connections(images_dir, last_words(pids))
     close_refused(images_dir, refused_sockets(pids))
     complete_connects(images_dir, connected_threads(pids))

@@ -1,4 +1,4 @@
-"""What the two shims say about the body's network."""
+"""The messages and sections of TCP and UDP.  Pure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare,
 
 
 class Bound(Message, tag="Bound"):
-    """All places where the body listens now."""
+    """Guest to home: the complete list of the body's listening TCP sockets and UDP sockets."""
 
     sockets: list[BoundSocket]
 
 
 class Frame(Message, tag="Frame"):
-    """A packet of the body's network, either way (`migrated.core.ip_packets`)."""
+    """An IP packet from or for the body; see migrated.core.ip_packets."""
 
     delivery = Delivery.PACKET
     is_observable = True
@@ -24,15 +24,16 @@ class Frame(Message, tag="Frame"):
 
 
 class NotAccepted(Message, tag="NotAccepted"):
-    """A call that the body, which is about to go on elsewhere, has not accepted."""
+    """Guest to home: a connection that the body has not accepted before a move."""
 
     is_effect = False
     call: UnacceptedConnection
 
 
 class InputThere(Message, tag="InputThere"):
-    """Home: there is something for a connection (TCP), or a call for a server (`remote` has port 0), that processes at
-    home have as well.  It is not taken before it is wanted.
+    """Home to guest: a TCP socket shared with processes at home has data, or a client if `remote` has port 0.
+
+    Home reads or accepts only after a SocketInputWanted.
     """
 
     delivery = Delivery.URGENT
@@ -41,7 +42,7 @@ class InputThere(Message, tag="InputThere"):
 
 
 class InputAsked(Message, tag="InputAsked"):
-    """The guest: somebody waits for so many bytes of it, or for a call."""
+    """Guest to home: the body waits for `count` bytes of the announced data, or for the announced client."""
 
     is_effect = False
     local: Address
@@ -50,7 +51,7 @@ class InputAsked(Message, tag="InputAsked"):
 
 
 class PortAsked(Message, tag="PortAsked"):
-    """The guest: which port is free at home, for TCP (6) or UDP (17)?  `number`: made up by the guest."""
+    """Guest to home: choose a free port for TCP (6) or UDP (17).  `number` identifies the request."""
 
     is_effect = False
     number: int
@@ -59,7 +60,7 @@ class PortAsked(Message, tag="PortAsked"):
 
 
 class PortTried(Message, tag="PortTried"):
-    """The guest: has another program this address?  `options`: those of `user.SHARING` that the body's socket has."""
+    """Guest to home: is this address free?  `options` lists those of `user_sockets.SHARING` that the socket has."""
 
     is_effect = False
     number: int
@@ -69,7 +70,7 @@ class PortTried(Message, tag="PortTried"):
 
 
 class PortFound(Message, tag="PortFound"):
-    """Home, to either: this one is free; 0 when it has none."""
+    """Home to guest: the answer to ChoosePort or CheckPort.  `port` is free; 0 means that none is."""
 
     delivery = Delivery.URGENT
     number: int
@@ -84,7 +85,7 @@ class NetworkPlan(Section):
 
 
 class SocketStates(Section):
-    """What CRIU's images lack of the tree's sockets."""
+    """The state of the tree's sockets that CRIU's images lack."""
 
     carriers = (Prepare, Dumped)
     socket_states: list[SocketState] = []

@@ -1,7 +1,8 @@
-"""Multicast groups of a body: its sockets joined them at home, where the real ones are members still.
+"""Joins multicast groups in the body's network namespace.
 
-What they receive there is for the group, too, when it reaches the body's namespace, which takes it for its sockets only
-when somebody there is a member.  The kernel gives it to every socket that has the port (IP_MULTICAST_ALL).
+The body's sockets joined their groups at home, where the real sockets are still members.  A forwarded datagram keeps
+its group address, and the namespace accepts it only if some socket there is a member.  The kernel then delivers it to
+every socket bound to the port (IP_MULTICAST_ALL).
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _GROUPS_MAX = 20
 
 
 class Groups:
-    """The memberships of the present namespace at one device."""
+    """The multicast memberships of the current namespace on one device."""
 
     def __init__(self, device: str) -> None:
         """Raises OSError."""
@@ -30,7 +31,7 @@ class Groups:
         self._joined: set[bytes] = set()
 
     def join_for(self, frame: bytes) -> None:
-        """Be a member of the group that this frame is for, if it is for one."""
+        """Join the frame's destination group, if it is a multicast frame."""
         group = group_of(frame)
         if group is None or group in self._joined or len(self._joined) >= _GROUPS_MAX:
             return
@@ -44,6 +45,6 @@ class Groups:
                 self._members[socket.AF_INET6].setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, member)
 
     def close(self) -> None:
-        """Leave them."""
+        """Leave all groups."""
         for sock in self._members.values():
             sock.close()

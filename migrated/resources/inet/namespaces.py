@@ -1,8 +1,8 @@
-"""The two network namespaces of a process away, and the TUN device that leads out of each.
+"""Sets up the two network namespaces of a migrated process, each with a TUN device as its only way out.
 
-The *body's* is at its host: it has the names and addresses of home's interfaces, and everything sent there, also to
-an address of its own, leaves by the TUN device.  The *world's* is at home: every address is its own, so that a socket
-in it can be anybody the body talks with.  Neither has another way out.  Nothing here touches the machine's network.
+The body's namespace is on the host.  It has the names and addresses of home's interfaces, and routes all packets to the
+TUN device, even those for its own addresses.  The proxy namespace is at home.  It treats every address as local, so a
+socket in it can act as any peer of the body.  The machine's own network is not changed.
 """
 
 from __future__ import annotations
@@ -35,25 +35,27 @@ _TUN, _NO_PACKET_INFO, _VIRTIO_HEADER = 1, 0x1000, 0x4000
 _CHECKSUMS, _LARGE_SEGMENTS, _LARGE_SEGMENTS_6 = 1, 2, 4
 _TIMEOUT_S = scaled(10.0)
 _ADDRESS = struct.Struct("=BBBBI")  # ifaddrmsg: family, length of the prefix, flags, scope, interface
-_GET_ADDRESSES, _EVERYWHERE = 22, 0
+_GET_ADDRESSES, _GLOBAL_SCOPE = 22, 0
 _FIRST_ADDRESS, _OWN_ADDRESS = 1, 2
-"""IFA_ADDRESS, which is the far one's on a line between two, and IFA_LOCAL, which IPv6 does not tell."""
-# Packets whose source is an address of the namespace itself, or of a loopback network, are right here.
+"""IFA_ADDRESS, which is the peer's on a point-to-point link, and IFA_LOCAL, which IPv6 omits."""
+# Accept packets whose source is a local or loopback address.
 _SETTINGS = {"accept_local": "1", "route_localnet": "1", "rp_filter": "0"}
 _UNREAD_BYTES = f"4096 131072 {2 << 20}"
-"""How much a connection may hold unread: all of it travels at each move."""
+"""The value of tcp_rmem.  It limits a connection's unread data, all of which is copied at each move."""
 _OUTGOING = "rule add pref 10 iif lo lookup 10\nrule add pref 100 lookup local\nrule del pref 0"
 _INCOMING = "rule add pref 10 iif world lookup 10\nrule add pref 100 lookup local\nrule del pref 0"
 OWN_KERNEL = "127.255.255.254"
-"""What a body sends there does not leave its namespace: the kernel answers."""
-_TO_KERNEL = [f"rule add pref 5 {way} {OWN_KERNEL} lookup local" for way in ("from", "to")]
+"""Packets for this address do not enter the tunnel: the host's kernel answers them."""
+_TO_KERNEL = [f"rule add pref 5 {side} {OWN_KERNEL} lookup local" for side in ("from", "to")]
 _LOOPBACK_6 = "route add local ::1 dev lo table 10"
 
 
 class BodyNetwork(msgspec.Struct):
-    """What leads into a body's namespace: its TUN device, and a socket for `inet_sockets`; `counts` tells whether
-    that has anything to say; `others` hold the interfaces that have a name and addresses only, `loopback` is for
-    packets to ::1, `groups` for those to many.
+    """The shim's handles on a body's network namespace.
+
+    `tunnel`: its TUN device.  `others`: the devices that only provide an interface's name and addresses.  `diag`: a
+    socket for `inet_sockets`.  `counts`: shows whether there are any sockets to list.  `loopback` delivers packets for
+    ::1, and `groups` admits multicast packets.
     """
 
     tunnel: int
@@ -68,13 +70,13 @@ def home_addresses() -> Addresses:
     """The addresses of this network namespace.  Raises OSError."""
     names = dict(socket.if_nameindex())
     found: dict[str, list[str]] = {name: [] for name in names.values() if name != "lo"}
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as asking:
-        asking.settimeout(_TIMEOUT_S)
-        for payload in dump(asking, _ADDRESS.pack(0, 0, 0, 0, 0), _GET_ADDRESSES):
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as sock:
+        sock.settimeout(_TIMEOUT_S)
+        for payload in dump(sock, _ADDRESS.pack(0, 0, 0, 0, 0), _GET_ADDRESSES):
             family, length, _, scope, link = _ADDRESS.unpack_from(payload)
-            told = attributes(payload[_ADDRESS.size :])
-            if scope == _EVERYWHERE and names.get(link) in found:
-                own = told.get(_OWN_ADDRESS) or told[_FIRST_ADDRESS]
+            fields = attributes(payload[_ADDRESS.size :])
+            if scope == _GLOBAL_SCOPE and names.get(link) in found:
+                own = fields.get(_OWN_ADDRESS) or fields[_FIRST_ADDRESS]
                 found[names[link]].append(f"{socket.inet_ntop(family, own)}/{length}")
     outside = {
         name: address
@@ -86,25 +88,25 @@ def home_addresses() -> Addresses:
 
 
 def furnish(namespace: int, addresses: Addresses) -> BodyNetwork:
-    """Make the network of a body in its (new) namespace.  Blocks for some 10 ms.  Raises OSError."""
+    """Configure the body's new network namespace.  Blocks for about 10 ms.  Raises OSError."""
     names = list(addresses.interfaces) or ["eth0"]
-    way = f"dev {names[0]} table 10"
+    route = f"dev {names[0]} table 10"
     with inside(namespace):
         names = _make_room(names, addresses)
         up = [line for name in names for line in _up(name)]
         devices = [_open_tunnel(name) for name in names]
-        _settle(names)
-        loopback = f"route add 127.0.0.0/8 {way} src 127.0.0.1"
-        _ip("-4", ["link set lo up", *up, _OUTGOING, *_TO_KERNEL, *_own(addresses, "4", way), loopback])
-        _route_ipv6(names[0], [_OUTGOING, *_own(addresses, "6", way), _LOOPBACK_6])
+        _set_sysctls(names)
+        loopback = f"route add 127.0.0.0/8 {route} src 127.0.0.1"
+        _ip("-4", ["link set lo up", *up, _OUTGOING, *_TO_KERNEL, *_address_commands(addresses, "4", route), loopback])
+        _route_ipv6(names[0], [_OUTGOING, *_address_commands(addresses, "6", route), _LOOPBACK_6])
         return BodyNetwork(devices[0], devices[1:], open_diag(), SocketCounts(), Loopback(), Groups(names[0]))
 
 
 def _make_room(names: list[str], addresses: Addresses) -> list[str]:
-    """Those of home's interfaces that need a TUN device in the present namespace.
+    """The names of home's interfaces that need a TUN device in the current namespace.
 
-    Tunnel drivers put a device into every new namespace (sit0, tunl0, gre0) that cannot be deleted.  It stands for
-    home's of that name, unless that one is in use: then it gets another name.
+    Tunnel drivers add an undeletable device to every new namespace (sit0, tunl0, gre0).  It represents home's device of
+    that name if that is unused.  Otherwise it is renamed to make room.
     """
     present = {name: index for index, name in socket.if_nameindex()}
     needed = [name for name in names if name not in present or name == names[0] or addresses.interfaces[name]]
@@ -125,33 +127,34 @@ def _route_ipv6(device: str, lines: list[str]) -> None:
         _configure(["tc"], leading_to(device))
 
 
-def _own(addresses: Addresses, version: str, way: str) -> list[str]:
-    """What gives a body home's addresses of one family, and its packets the right one of them."""
+def _address_commands(addresses: Addresses, version: str, route: str) -> list[str]:
+    """The ip(8) commands that add home's addresses of one IP version, and routes with the right source address."""
     lines = []
     for name, known in addresses.interfaces.items():
         for address in known:
             host = address.split("/")[0]
             if (":" in host) == (version == "6"):
                 lines.append(f"addr add {address} dev {name}{' nodad' if version == '6' else ''}")
-                lines.append(f"route add {host} {way} src {host}")
+                lines.append(f"route add {host} {route} src {host}")
     source = addresses.outside.get(version)
-    return [*lines, f"route add default {way} src {source}"] if source else lines
+    return [*lines, f"route add default {route} src {source}"] if source else lines
 
 
 def make_world() -> tuple[int, int, Loopback]:
-    """A new world: its namespace, its TUN device, and the way in for packets to ::1.  Blocks for some 10 ms.  Raises
-    OSError.
+    """Create a proxy namespace, and return its descriptor, its TUN device and its injector for ::1.
+
+    Blocks for about 10 ms.  Raises OSError.
     """
     own = open_current()
     try:
         syscalls.unshare(syscalls.CLONE_NEWNET)
         try:
             device = _open_tunnel("world")
-            _settle(["world"])
-            # The address is only what the kernel needs to take the device for one that speaks IPv4.
+            _set_sysctls(["world"])
+            # The address only serves to enable IPv4 on the device.
             routes = ["route add local default dev world table 10", "route add default dev world"]
             _ip("-4", [*_up("world"), "addr add 192.0.0.8/32 dev world", _INCOMING, *routes])
-            # What the world sends to 127.0.0.1 is for the body, although `lo` has that address.
+            # Packets for 127.0.0.1 must go to the body, although `lo` has that address.
             _ip("-4", ["rule add pref 50 iif lo lookup main", "link set lo up"])
             _route_ipv6("world", [_INCOMING, *routes])
             return open_current(), device, Loopback()
@@ -169,9 +172,9 @@ def _open_tunnel(name: str) -> int:
     return device
 
 
-def _settle(names: list[str]) -> None:
+def _set_sysctls(names: list[str]) -> None:
     Path("/proc/sys/net/ipv4/tcp_rmem").write_text(_UNREAD_BYTES)
-    # The most there is, 8 hours instead of 15 minutes: an outage between home and host must not end these connections.
+    # The maximum, 8 hours instead of 15 minutes: an outage between home and host must not end these connections.
     Path("/proc/sys/net/ipv4/tcp_retries2").write_text("255")
     for name in ("all", *names):
         for setting, value in _SETTINGS.items():
@@ -199,8 +202,8 @@ def _configure(command: list[str], lines: list[str]) -> None:
 
 def _source_towards(family: socket.AddressFamily, far: str) -> str:
     try:
-        with socket.socket(family, socket.SOCK_DGRAM) as asking:
-            asking.connect((far, 9))  # sends nothing
-            return str(asking.getsockname()[0])
+        with socket.socket(family, socket.SOCK_DGRAM) as sock:
+            sock.connect((far, 9))  # sends nothing
+            return str(sock.getsockname()[0])
     except OSError:  # no route, or no IPv6 in this kernel
         return ""

@@ -1,4 +1,4 @@
-"""Everybody a body away talks with, as sockets of home's: see `spaces` for the namespace they live in."""
+"""The proxy namespace, whose sockets at home act as the body's TCP peers.  namespaces.py sets it up."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ _FRAME_BYTES = 10 + 65535
 
 
 class World:
-    """One world.  Made when the body first needs it; `close` ends it.  `on_frame` gets what it says to the body."""
+    """One proxy namespace, created when the body first needs it.  `on_frame` gets its packets for the body."""
 
     def __init__(self, on_frame: Callable[[bytes], None], is_busy: Callable[[], bool]) -> None:
-        """Silent until `resume`, and while `is_busy`.  Blocks for some 10 ms.  Raises OSError."""
+        """Nothing is forwarded before `resume`, or while `is_busy`.  Blocks for about 10 ms.  Raises OSError."""
         self._namespace, self._tunnel, self._loopback = make_world()
         self._on_frame = on_frame
         self._is_busy = is_busy
@@ -35,17 +35,17 @@ class World:
         self._loop = asyncio.get_running_loop()
 
     def resume(self) -> None:
-        """Pass on what is said to the body."""
+        """Forward packets to the body."""
         self._loop.add_reader(self._tunnel, self._read)
 
     def pause(self) -> None:
-        """Keep what is said to the body."""
+        """Leave packets for the body queued in the TUN device."""
         self._loop.remove_reader(self._tunnel)
         if self._timer is not None:
             self._timer.cancel()
 
     def say(self, frame: bytes) -> None:
-        """A frame of the body's.  One that does not fit is lost, as on any network."""
+        """Inject a frame from the body.  It is dropped if the queue is full, as on any network."""
         if is_loopback_6(frame):
             self._loopback.put(frame)
             return
@@ -53,20 +53,23 @@ class World:
             os.write(self._tunnel, frame)
 
     def listen(self, address: Address) -> socket.socket:
-        """Be somebody who accepts connections of the body.  Raises OSError."""
+        """Listen on a peer's address for connections from the body.  Raises OSError."""
         sock = self.open(address)
         sock.listen()
         return sock
 
     def call(self, source: Address, target: Address) -> socket.socket:
-        """Begin a connection from somebody to the body; writable when it is decided.  Raises OSError."""
+        """Start a non-blocking connect from the peer address `source` to the body.  Raises OSError."""
         sock = self.open(source)
         with contextlib.suppress(BlockingIOError):
             sock.connect(target)
         return sock
 
     def adopt(self, source: Address, target: Address) -> socket.socket:
-        """The other end of a connection that the body has from CRIU (`migrated.images.tcp`).  Raises OSError."""
+        """Create the peer's end of a connection that CRIU restores in the body (migrated.images.tcp).
+
+        Raises OSError.
+        """
         sock = self.open(source, repaired=True)
         for queue in (_RECEIVE_QUEUE, _SEND_QUEUE):
             sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR_QUEUE, queue)
@@ -76,14 +79,12 @@ class World:
         options = struct.pack("6I", _MAXIMUM_SEGMENT, SEGMENT_BYTES, _WINDOW, scales, _SELECTIVE_ACKS, 0)
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR_OPTIONS, options)
         sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
-        # That has ended with the repair; without it the body could not call the same peer once more.
+        # Leaving repair mode clears this option.  Without it, the body could not connect to the same peer again.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         return sock
 
     def open(self, address: Address, *, repaired: bool = False) -> socket.socket:
-        """A TCP socket with this address, whoever's it is; `repaired`: it will be connected without a word.  Raises
-        OSError.
-        """
+        """A TCP socket bound to any address.  With `repaired`, it connects without a handshake.  Raises OSError."""
         family = family_of(address)
         with inside(self._namespace):
             sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
@@ -100,7 +101,7 @@ class World:
         return sock
 
     def close(self) -> None:
-        """End it; what still lives in it loses its way."""
+        """Close the namespace and its TUN device.  Sockets that remain in it can no longer reach the body."""
         self.pause()
         self._loopback.close()
         os.close(self._tunnel)
@@ -125,5 +126,5 @@ def family_of(address: Address) -> socket.AddressFamily:
 
 
 def plain(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
-    """Host and port; an IPv4 address as an IPv6 socket has it becomes one."""
+    """Host and port, with an IPv4-mapped IPv6 address converted to IPv4."""
     return address[0].removeprefix("::ffff:") if "." in address[0] else address[0], address[1]

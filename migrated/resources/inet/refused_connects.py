@@ -1,6 +1,6 @@
-"""Connections that were refused, of which the caller has not heard yet: CRIU copies a socket without its error.
+"""Preserves the pending error of a refused connect(2), which CRIU does not save.
 
-It is always taken for ECONNREFUSED: the kernel tells which one it is only once.
+The error is always assumed to be ECONNREFUSED, since reading it would clear it.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from migrated.probe.fds import socket_links
 from migrated.probe.socket_state import REFUSED, copy_socket, describe
 from migrated.resources.inet.namespaces import OWN_KERNEL
 
-_NOWHERE = {socket.AF_INET: (OWN_KERNEL, 0), socket.AF_INET6: ("::1", 0)}
-"""Nobody can listen at port 0.  The kernel says so at once, and home, which is asked by IPv6, a moment later."""
+_REFUSING_ADDRESS = {socket.AF_INET: (OWN_KERNEL, 0), socket.AF_INET6: ("::1", 0)}
+"""Addresses that always refuse: nothing can listen on port 0.  For IPv6 the refusal comes from home, a moment later."""
 
 
 def refused_sockets(family: Iterable[int]) -> set[int]:
-    """The inodes of such sockets of these processes.  Raises OSError."""
+    """The inodes of these processes' sockets that have a pending connection error.  Raises OSError."""
     return {
         int(link.removeprefix("socket:[").rstrip("]"))
         for pid in family
@@ -33,14 +33,14 @@ def _is_refused(pid: int, fd: int) -> bool:
 
 
 def is_refused(sock: socket.socket) -> bool:
-    """Whether it is such a socket.  Raises OSError."""
+    """Whether the socket has a connection error that its process has not read yet.  Raises OSError."""
     found = describe(sock)
     return found is not None and found.state == REFUSED
 
 
 def call_in_vain(sock: socket.socket) -> None:
-    """Have an unconnected TCP socket be refused; whoever uses it next hears of that.  Never waits.  Raises OSError."""
+    """Give an unconnected TCP socket a pending ECONNREFUSED.  Never blocks.  Raises OSError."""
     blocks = os.get_blocking(sock.fileno())
     os.set_blocking(sock.fileno(), False)
-    sock.connect_ex(_NOWHERE[socket.AddressFamily(sock.family)])
+    sock.connect_ex(_REFUSING_ADDRESS[socket.AddressFamily(sock.family)])
     os.set_blocking(sock.fileno(), blocks)

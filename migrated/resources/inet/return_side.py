@@ -22,43 +22,43 @@ class ReturningInet(ReturnSide):
     def __init__(self, home: Home, back: Return, network: HomeNetwork) -> None:
         super().__init__(home, back)
         self._network = network
-        self._quiet = back.captured.section(QuietSockets)
+        self._idle = back.captured.section(QuietSockets)
         self._options = back.captured.section(SocketOptions).options
-        self._kept: list[tuple[KeptSocket, OpenFile]] = []
+        self._inherited: list[tuple[KeptSocket, OpenFile]] = []
         self._opened_away: list[tuple[socket.socket, OpenFile]] = []
 
     def reasons(self) -> list[str]:
-        return [f"{self._quiet.calls} calls wait for it to accept them"] if self._quiet.calls else []
+        return [f"{self._idle.calls} calls wait for it to accept them"] if self._idle.calls else []
 
     def match(self, process: ProcessReturn) -> None:
         pid = process.original.facts.pid
         for file in process.state.files:
-            quiet = self._quiet.sockets.get(file.link)
-            if quiet is not None and (original := self._network.original_of(quiet, pid, file)) is not None:
+            idle = self._idle.sockets.get(file.link)
+            if idle is not None and (original := self._network.original_of(idle, pid, file)) is not None:
                 process.kept[file.link] = original[1]
-                self._kept.append((original[0], file))
+                self._inherited.append((original[0], file))
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
-        quiet = self._quiet.sockets.get(file.link)
-        if quiet is None or (sock := self._network.opened_away(quiet)) is None:
+        idle = self._idle.sockets.get(file.link)
+        if idle is None or (sock := self._network.opened_away(idle)) is None:
             return None
         self._opened_away.append((sock, file))
         return sock.fileno()
 
     def configure(self) -> None:
-        for kept, file in self._kept:
+        for kept, file in self._inherited:
             kept.set_like(self._options.get(file.link, []))
         for sock, file in self._opened_away:
-            quiet = self._quiet.sockets[file.link]
-            if quiet.protocol == UDP and quiet.remote[1]:
-                sock.connect(quiet.remote)
-            if quiet.state == REFUSED:
+            idle = self._idle.sockets[file.link]
+            if idle.protocol == UDP and idle.remote[1]:
+                sock.connect(idle.remote)
+            if idle.state == REFUSED:
                 call_in_vain(sock)
             set_options(sock, self._options.get(file.link, []))
             os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)
 
     def requeue(self) -> None:
-        bring_again(self.back.captured.section(UnreadDatagrams).datagrams)  # before it can read later ones
+        bring_again(self.back.captured.section(UnreadDatagrams).datagrams)  # before the process can read later ones
 
     def finish(self) -> None:
-        self._network.close()  # or the body's end on the host would close the connections here
+        self._network.close()  # or killing the body would close the connections at home

@@ -1,4 +1,4 @@
-"""What CRIU does not copy of a family's sockets, or only of some: read at the dump, given before its copy runs."""
+"""Socket state that CRIU does not save, or not for all sockets.  Read at the dump, applied before the copy runs."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ from migrated.resources.inet.refused_connects import call_in_vain, is_refused
 
 
 class SocketState(msgspec.Struct, array_like=True):
-    """Of descriptor `fd` of process `pid`.  `is_refused`: see refused_calls; `signals`: with O_ASYNC, which process of
-    the family is sent which signal (0: SIGIO).
+    """The extra state of descriptor `fd` of process `pid`.
+
+    `is_refused`: see refused_connects.py.  `signals`: with O_ASYNC, the PID in the tree that is signalled and the
+    signal (0 for SIGIO).
     """
 
     pid: int
@@ -28,7 +30,7 @@ class SocketState(msgspec.Struct, array_like=True):
 
 
 def socket_states(pids: Mapping[int, int]) -> list[SocketState]:
-    """Of the sockets that have any.  `pids`: as the family counts -> as this machine does.  Raises OSError."""
+    """Read the sockets that have extra state.  `pids`: PID in the tree -> PID on this machine.  Raises OSError."""
     holders = {link: (pid, fd) for pid, host_pid in pids.items() for link, fd in socket_links(host_pid).items()}
     states = []
     for pid, fd in holders.values():
@@ -38,7 +40,7 @@ def socket_states(pids: Mapping[int, int]) -> list[SocketState]:
 
 
 def give_states(states: Iterable[SocketState], pids: Mapping[int, int]) -> None:
-    """To a restored family, which has not run.  Raises OSError, KeyError."""
+    """Apply the states to a restored tree that has not run yet.  Raises OSError or KeyError."""
     for state in states:
         with copy_socket(pids[state.pid], state.fd) as sock:
             set_options(sock, state.options, before=())

@@ -1,7 +1,7 @@
-"""Two connected stream sockets joined: what one end says is said to the other, with its ends, resets and slowness.
+"""Splices two connected stream sockets, forwarding data, end of file, resets and backpressure.
 
-Never reads more than can soon be written on, and never changes a flag of a description: one of the two may be the
-process's own, shared with others.
+It reads no more than it can soon write.  It never changes file status flags, since one of the sockets may be the
+process's own, shared with other processes.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from migrated.resources.inet.proxy_namespace import plain
 
 _CHUNK_BYTES = 256 << 10
 _RESETS = {errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED}
-_AT_ONCE = struct.pack("ii", 1, 0)
+_LINGER_ZERO = struct.pack("ii", 1, 0)
 
 
 class Half:
-    """One direction: from `source` to `sink`."""
+    """Forwards one direction, from `source` to `sink`.  `changed` gets an error, or None after end of file."""
 
     def __init__(self, source: socket.socket, sink: socket.socket, changed: Callable[[OSError | None], None]) -> None:
         self._source = source
@@ -39,11 +39,11 @@ class Half:
 
     @property
     def is_empty(self) -> bool:
-        """Nothing that was read waits to be written."""
+        """Whether all data that was read has been written."""
         return not self._waiting
 
     def resume(self) -> None:
-        """Carry on."""
+        """Start or continue forwarding."""
         self._paused = self._is_greedy = False
         if self._waiting or self._ended:
             self._write()
@@ -51,27 +51,27 @@ class Half:
             self._loop.add_reader(self._source.fileno(), self._read)
 
     def read_all(self) -> None:
-        """Read whatever comes, although what was read before is not written yet, until `resume`."""
+        """Read without backpressure until `resume`, buffering what cannot be written yet."""
         self._is_greedy = True
         if not self._ended:
             self._loop.add_reader(self._source.fileno(), self._read)
 
     def put_in_front(self, data: bytes, *, has_ended: bool) -> None:
-        """Before anything is read: `data` was read already, and with `has_ended` nothing comes after it."""
+        """Preload `data`, before the first read.  With `has_ended`, end of file follows it."""
         self._waiting, self._ended = data, has_ended
 
     @property
     def rest(self) -> tuple[bytes, bool]:
-        """What was read and is not written yet, and whether nothing comes after it."""
+        """The buffered data, and whether end of file follows it."""
         return self._waiting, self._ended
 
     def pause(self) -> None:
-        """Read nothing more; what was read is still written."""
+        """Stop reading.  Buffered data is still written."""
         self._paused = True
         self._loop.remove_reader(self._source.fileno())
 
     def stop(self) -> None:
-        """Forget everything."""
+        """Stop reading and writing."""
         self.pause()
         self._loop.remove_writer(self._sink.fileno())
 
@@ -116,13 +116,13 @@ class Half:
 
 
 class SharedHalf(Half):
-    """One whose source others read, too: it takes what is wanted, and `tell` says when there is something."""
+    """A direction whose source other processes also read.  It announces data through `tell`, and reads on request."""
 
     tell: Callable[[], None]
     _wanted_bytes = 0
 
     def want(self, count: int) -> None:
-        """Take so many bytes, if they are still there."""
+        """Read up to `count` bytes, if they are still there."""
         self._wanted_bytes = count
         if not (self._paused or self._waiting or self._ended):
             self._loop.add_reader(self._source.fileno(), self._read)
@@ -137,11 +137,11 @@ class SharedHalf(Half):
 
 
 class Stream:
-    """A connection of the body: `inner` talks with the body, `outer` with the peer at home.  Owns both.
+    """One TCP connection of the body: `inner` is connected to the body, `outer` to the real peer.  Owns both.
 
-    `kept`: whose `outer` is, when the process had it at its departure; it is not closed then.  `front`: what the peer
-    had said before, and whether that was all.  `tell`: for one that others at home read, too, says that there is
-    something; it is taken when it is wanted.
+    `kept` is set if `outer` is inherited, and `outer` is then not closed.  `front` holds data that was already read
+    from the peer, and whether end of file followed.  `tell` is set if processes at home also read `outer`: it announces
+    data, which is read only after `want`.
     """
 
     def __init__(
@@ -169,36 +169,36 @@ class Stream:
 
     @property
     def is_finished(self) -> bool:
-        """Both sides have said that they have said all."""
+        """Whether end of file has been forwarded in both directions."""
         return self._outward.finished and self._inward.finished
 
     @property
     def has_passed_on(self) -> bool:
-        """The peer's machine has all that has come from the body."""
+        """Whether all data received from the body has been written to the real socket."""
         return self.ended or (self._outward.is_empty and not unread_bytes(self.inner))
 
     @property
     def has_arrived(self) -> bool:
-        """The body's machine has all that was taken from the peer."""
+        """Whether all data read from the peer has reached the host."""
         return self.ended or (self._inward.is_empty and not unsent_bytes(self.inner))
 
     def want(self, count: int) -> None:
-        """The body waits for so many bytes of what others may read, too."""
+        """Read up to `count` bytes from a shared socket, because the body waits for them."""
         if isinstance(self._inward, SharedHalf) and not self.ended:
             self._inward.want(count)
 
     def resume(self) -> None:
-        """Carry both ways."""
+        """Forward in both directions."""
         self._outward.resume()
         self._inward.resume()
 
     def pause_input(self) -> None:
-        """Leave what the peer says where it is, and take all that the body has said: it is about to be stopped."""
+        """Stop reading from the peer, and drain the body's output: the body is about to be frozen."""
         self._inward.pause()
         self._outward.read_all()
 
     def part(self) -> tuple[socket.socket, tuple[bytes, bool]]:
-        """End the connection with the body only; the peer's socket, and the `front` for another one."""
+        """Reset only the connection to the body.  Returns the real socket and the `front` for a new splice."""
         self.ended = True
         self._outward.stop()
         self._inward.stop()
@@ -207,7 +207,7 @@ class Stream:
         return self.outer, self._inward.rest
 
     def close(self, *, reset: bool = False) -> None:
-        """Let go of both ends; `reset`: as if the machine at either end had broken the connection off."""
+        """Close both ends; with `reset`, abort the connection instead of closing it in order."""
         if self.ended:
             return
         self.ended = True
@@ -233,7 +233,7 @@ class Stream:
 
 
 def ends_of(sock: socket.socket) -> tuple[Address, Address] | None:
-    """Its own address and its peer's; None when it is not connected any more."""
+    """The socket's local and peer addresses, or None if it is no longer connected."""
     with contextlib.suppress(OSError):
         return plain(sock.getsockname()), plain(sock.getpeername())
     return None
@@ -242,11 +242,11 @@ def ends_of(sock: socket.socket) -> tuple[Address, Address] | None:
 def break_off(sock: socket.socket) -> None:
     """Have close() reset the connection."""
     with contextlib.suppress(OSError):
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _AT_ONCE)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_ZERO)
 
 
 def disconnect(sock: socket.socket, *, is_shared: bool) -> None:
-    """Reset a connection that the deputy holds open, too; only end it, if it `is_shared` with others who may read."""
+    """Reset a connection that the deputy also holds open.  If it `is_shared`, only shut it down: others may read."""
     with contextlib.suppress(OSError):
         if is_shared:
             sock.shutdown(socket.SHUT_RDWR)

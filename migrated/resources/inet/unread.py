@@ -1,7 +1,7 @@
-"""What the sockets of a stopped body hold that CRIU leaves behind: datagrams, calls that nobody has accepted, and the
-last words of connections that have ended.
+"""Collects unread input that CRIU does not save from a stopped body's sockets.
 
-Asks copies of the body's descriptors, whose flags are never changed.
+That is datagrams, connections not yet accepted, and data left in closed connections.  It works on duplicates of the
+body's descriptors, and never changes their flags.
 """
 
 from __future__ import annotations
@@ -26,42 +26,42 @@ _CHUNK_BYTES = 1 << 20
 
 
 def take_datagrams(family: Iterable[int]) -> list[bytes]:
-    """Frames that bring the datagrams once more which these processes have not read."""
+    """Remove the unread datagrams of these processes, and return them as frames that can be delivered again."""
     frames: list[bytes] = []
     for sock in sockets_of(family, UDP):
-        told_before = tell_arrivals(sock, wanted=True)
+        was_enabled = tell_arrivals(sock, wanted=True)
         frames += _datagrams_in(sock)
-        tell_arrivals(sock, wanted=told_before)
+        tell_arrivals(sock, wanted=was_enabled)
     return frames
 
 
 def take_calls(family: Iterable[int]) -> list[UnacceptedConnection]:
-    """The calls that wait at listening sockets of these processes are forgotten here, without a word to anybody."""
+    """Remove and return the connections that these processes have not accepted.  No packet is sent to the peers."""
     taken = []
     for listener in sockets_of(family, TCP):
         while listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and readable([listener], 0):
             end, remote = listener.accept()
             with end:
-                taken.append(UnacceptedConnection(plain(end.getsockname()), plain(remote), *_said_in(end)))
+                taken.append(UnacceptedConnection(plain(end.getsockname()), plain(remote), *_read_available(end)))
                 end.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
     return taken
 
 
 def last_words(family: Iterable[int]) -> dict[int, bytes]:
-    """What waits in the TCP sockets whose connections have ended in order, by inode.  It stays there."""
+    """The unread data of TCP sockets whose connections were closed in order, by inode.  It is not consumed."""
     found = {}
     for sock in sockets_of(family, TCP):
         if _has_ended_in_order(sock):
             with contextlib.suppress(OSError):
-                words = sock.recv(unread_bytes(sock) + 1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-                found[os.fstat(sock.fileno()).st_ino] = words
+                data = sock.recv(unread_bytes(sock) + 1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+                found[os.fstat(sock.fileno()).st_ino] = data
     return found
 
 
 def forget_last_words(sock: socket.socket) -> None:
-    """The body has read its copy of them, if this TCP socket of the original has any.  Raises OSError."""
+    """Discard the data left in a closed inherited socket, since the body has read its copy.  Raises OSError."""
     if _has_ended_in_order(sock):
-        _said_in(sock)
+        _read_available(sock)
 
 
 def _has_ended_in_order(sock: socket.socket) -> bool:
@@ -76,12 +76,12 @@ def _datagrams_in(sock: socket.socket) -> Iterator[bytes]:
         except BlockingIOError:
             return
         except OSError:
-            continue  # what has become of one that it had sent
+            continue  # an error report for a datagram sent earlier
         with contextlib.suppress(ValueError):
             yield datagram(plain(source), plain((arrived_at(ancillary) or host, port)), data)
 
 
-def _said_in(end: socket.socket) -> tuple[bytes, bool]:
+def _read_available(end: socket.socket) -> tuple[bytes, bool]:
     parts = []
     try:
         while part := end.recv(_CHUNK_BYTES, socket.MSG_DONTWAIT):
@@ -89,5 +89,5 @@ def _said_in(end: socket.socket) -> tuple[bytes, bool]:
     except BlockingIOError:
         return b"".join(parts), False
     except OSError:
-        pass  # the caller has broken it off
+        pass  # the client has reset the connection
     return b"".join(parts), True

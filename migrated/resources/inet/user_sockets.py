@@ -1,4 +1,4 @@
-"""Real sockets of home, opened with the rights of the process's user and no more."""
+"""Opens real sockets at home with the rights of the process's user."""
 
 from __future__ import annotations
 
@@ -23,27 +23,28 @@ _ERRORS: dict[int, tuple[int, int]] = {
     socket.AF_INET6: (socket.IPPROTO_IPV6, 25),
 }
 BIND_ADDRESS_NO_PORT = 24
-"""The option by which the port is left to connect(2)."""
+"""IP_BIND_ADDRESS_NO_PORT: leaves the choice of the port to connect(2)."""
 SHARING = (
     (socket.SOL_SOCKET, socket.SO_REUSEADDR),
     (socket.SOL_SOCKET, socket.SO_REUSEPORT),
     (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
 )
-"""The options by which a socket leaves its port to others as well."""
+"""The options that let a socket share its port with others."""
 _ERROR_QUEUE = socket.MSG_ERRQUEUE | socket.MSG_DONTWAIT
 _QUOTED_BYTES = 512
 _ANCILLARY_BYTES = 256
 
 
 def calling(user: Credentials, source: Address, target: Address) -> socket.socket:
-    """A connection to `target` under way, from `source` unless its port is taken.  Raises OSError."""
+    """Start a non-blocking connect to `target`, from `source` or, if that is taken, another port.  Raises OSError."""
     with acting_as(user):
         sock = _socket(family_of(target), socket.SOCK_STREAM)
         try:
             try:
                 sock.bind(source)
             except OSError:
-                # bind(2) would choose among the ports of servers, and one that has just been left would answer itself.
+                # bind(2) would pick from the ports that servers get.  If it picked the target's, just released, the
+                # socket would connect to itself.
                 sock.setsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT, 1)
                 sock.bind((source[0], 0))
             with contextlib.suppress(BlockingIOError):
@@ -55,14 +56,14 @@ def calling(user: Credentials, source: Address, target: Address) -> socket.socke
 
 
 def listening(user: Credentials, address: Address, backlog: int) -> socket.socket:
-    """A socket that accepts connections.  Raises OSError: the port is taken, or not for this user."""
+    """A listening TCP socket.  Raises OSError if the port is taken, or not permitted to this user."""
     sock = _bound(user, address, socket.SOCK_STREAM)
     sock.listen(backlog)
     return sock
 
 
 def receiving(user: Credentials, address: Address, _backlog: int = 0) -> socket.socket:
-    """A UDP socket that tells at which address a datagram came in.  Raises OSError as `listening` does."""
+    """A bound UDP socket that reports destination addresses and errors.  Raises OSError as `open_listener` does."""
     sock = _bound(user, address, socket.SOCK_DGRAM)
     tell_arrivals(sock, wanted=True)
     tell_errors(sock, wanted=True)
@@ -71,7 +72,7 @@ def receiving(user: Credentials, address: Address, _backlog: int = 0) -> socket.
 
 
 def free_port(user: Credentials, protocol: int, *, is_6: bool) -> int:
-    """A port for TCP or UDP that nobody has now, at any address, as the kernel chooses it; 0 when it cannot."""
+    """A TCP or UDP port that the kernel finds free on all addresses, or 0 if there is none."""
     kind = socket.SOCK_STREAM if protocol == TCP else socket.SOCK_DGRAM
     try:
         with _bound(user, ("::" if is_6 else "0.0.0.0", 0), kind) as sock:
@@ -81,7 +82,7 @@ def free_port(user: Credentials, protocol: int, *, is_6: bool) -> int:
 
 
 def is_in_use(user: Credentials, protocol: int, address: Address, options: Collection[tuple[int, int]]) -> bool:
-    """Whether bind(2) says so to a socket of TCP or UDP that has these of SHARING.  Connections do not count."""
+    """Whether bind(2) fails with EADDRINUSE, given these `options` of SHARING.  Connections do not count."""
     kind = socket.SOCK_STREAM if protocol == TCP else socket.SOCK_DGRAM
     try:
         with acting_as(user), _socket(family_of(address), kind) as sock:
@@ -89,13 +90,13 @@ def is_in_use(user: Credentials, protocol: int, address: Address, options: Colle
                 if option in options:
                     sock.setsockopt(*option, 1)
             sock.bind(address)
-    except (OSError, OverflowError, TypeError) as error:  # of all else the body hears from its own kernel
+    except (OSError, OverflowError, TypeError) as error:  # the host's kernel reports all other errors
         return isinstance(error, OSError) and error.errno == errno.EADDRINUSE
     return False
 
 
 def tell_arrivals(sock: socket.socket, *, wanted: bool) -> bool:
-    """Have recvmsg tell at which address a datagram came in, or not; whether it did before."""
+    """Set whether recvmsg reports each datagram's destination address (IP_PKTINFO).  Returns the old setting."""
     option = _PACKET_INFO[sock.family]
     before = bool(sock.getsockopt(*option))
     sock.setsockopt(*option, int(wanted))
@@ -103,7 +104,7 @@ def tell_arrivals(sock: socket.socket, *, wanted: bool) -> bool:
 
 
 def tell_errors(sock: socket.socket, *, wanted: bool) -> bool:
-    """Have `failed_datagrams` tell what has become of datagrams, or not; whether it did before."""
+    """Set whether errors are queued for `failed_datagrams` (IP_RECVERR).  Returns the old setting."""
     option = _ERRORS[sock.family]
     before = bool(sock.getsockopt(*option))
     sock.setsockopt(*option, int(wanted))
@@ -111,25 +112,25 @@ def tell_errors(sock: socket.socket, *, wanted: bool) -> bool:
 
 
 def what_is_told(family: int, options: Collection[Option]) -> tuple[bool, bool]:
-    """Whether a socket with these options, all that are not usual, tells arrivals, and errors."""
+    """Whether these non-default socket options include IP_PKTINFO, and whether they include IP_RECVERR."""
     names = {(level, number) for level, number, _ in options}
     return _PACKET_INFO[family] in names, _ERRORS[family] in names
 
 
 def failed_datagrams(sock: socket.socket) -> Iterator[tuple[Address, bytes, int]]:
-    """Datagrams that did not arrive: to whom they were sent, what they carried (not always all), and the errno."""
+    """Drain the error queue: the target, the possibly truncated payload and the errno of each failed datagram."""
     while True:
         try:
             data, ancillary, _, target = sock.recvmsg(_QUOTED_BYTES, _ANCILLARY_BYTES, _ERROR_QUEUE)
         except OSError:
             return
-        for level, kind, told in ancillary:
+        for level, kind, report in ancillary:
             if (level, kind) in _ERRORS.values():
-                yield plain(target), data, struct.unpack_from("=I", told)[0]
+                yield plain(target), data, struct.unpack_from("=I", report)[0]
 
 
 def arrived_at(ancillary: list[tuple[int, int, bytes]]) -> str | None:
-    """The host to which a datagram was sent, from what recvmsg tells beside it."""
+    """A datagram's destination host, from the ancillary data of recvmsg."""
     for level, kind, data in ancillary:
         if (level, kind) == (socket.SOL_IP, 8):
             return socket.inet_ntoa(struct.unpack_from("=i4s4s", data)[2])
@@ -139,7 +140,7 @@ def arrived_at(ancillary: list[tuple[int, int, bytes]]) -> str | None:
 
 
 def bring_again(frames: list[bytes]) -> None:
-    """Send datagrams for an address of this machine once more, as they came.  One that does not fit is lost."""
+    """Resend datagrams to local sockets with their original source addresses.  A full queue drops them."""
     for frame in frames:
         packet = parse(frame)
         if packet is not None:
@@ -151,7 +152,7 @@ def bring_again(frames: list[bytes]) -> None:
 def _bound(user: Credentials, address: Address, kind: socket.SocketKind) -> socket.socket:
     family = family_of(address)
     with acting_as(user):
-        # A socket of both families, as most IPv6 ones are, unless IPv4 has the port already.
+        # Try a dual-stack socket, as most IPv6 ones are, then IPv6 only in case IPv4 has the port already.
         for only in (0, 1):
             sock = _socket(family, kind)
             try:

@@ -15,7 +15,7 @@ from migrated.resources.interface import Departure, Guest, GuestSide, Home, Home
 
 
 class HomeInotify(HomeSide):
-    """The deputies' inotify objects go on collecting events, which the body must not get twice."""
+    """Tracks the events that the deputies' inotify instances keep collecting, so that the body gets none twice."""
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -37,7 +37,7 @@ class HomeInotify(HomeSide):
 
 
 class GuestInotify(GuestSide):
-    """Behind its deputy a body watches home's files itself, and this does nothing."""
+    """Runs the event replayer.  Does nothing for a local guest, which watches home's files directly."""
 
     syscalls = (WATCH,)
 
@@ -51,7 +51,7 @@ class GuestInotify(GuestSide):
             await self._watches.run(self.guest.body, self.guest.jail.pids)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if not self._is_served or int(read_status(call.tid)["Tgid"]) not in self.guest.jail.pids():  # or is CRIU
+        if not self._is_served or int(read_status(call.tid)["Tgid"]) not in self.guest.jail.pids():  # e.g. CRIU
             return False
         self._watches.take(listener, call)
         return True

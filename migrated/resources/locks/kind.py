@@ -1,4 +1,4 @@
-"""File locks over a move.  A lock is never released on the way: a move that cannot hand it over waits, or fails.
+"""The resource kind for file locks.  A lock is never released in a move: one that cannot hand it over waits or fails.
 
 The deputies keep the locks that the tree had at home.  Those that it takes while away are held by its file server.
 """
@@ -51,7 +51,7 @@ class HomeFileLocks(HomeSide):
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self.sessions: dict[Session | None, HomeLocks] = {}
-        """Those that have a file server."""
+        """The lock state of each session that has a file server."""
 
     def open_session(self, session: Session) -> list[socket.socket]:
         if not session.has_file_server:
@@ -63,7 +63,7 @@ class HomeFileLocks(HomeSide):
         return {"locks": self.sessions[session].for_server()}
 
     def edit_images(self, images: Images, move: Move) -> Images:
-        """Put in the deputies' locks and those taken while away.  Beside its deputy a body can have neither."""
+        """Add the deputies' locks and those taken while away.  A local guest can take over neither."""
         if move.source is None:
             return images
         locks = [lock for pid in self.home.deputies for lock in read_file_locks(pid)]
@@ -103,12 +103,12 @@ class HomeFileLocks(HomeSide):
             await locks.none_taken_away(_RELEASE_TIMEOUT_S)
 
     def enter(self, session: Session | None, phase: Phase) -> None:
-        """Advance the locks of this session, if it has any."""
+        """Move the locks of this session, if it has a file server, to `phase`."""
         if (locks := self.sessions.get(session)) is not None:
             locks.enter(phase)
 
     def has_local_lock(self) -> bool:
-        """Whether a body behind its deputy holds a lock, which it has from home's kernel directly."""
+        """Whether a local guest holds a lock.  It takes locks directly from home's kernel."""
         return any(any(read_file_locks(pid)) for pid in self.home.local_pids())
 
     async def until_unlocked(self, timeout_s: float) -> bool:

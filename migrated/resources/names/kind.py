@@ -1,4 +1,4 @@
-"""A body that executes another program or renames itself: the guest looks for that, and its deputy follows."""
+"""Keeps a deputy's name and command line equal to its body's, after an exec or a rename."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from omprotocol.errors import MosixError
 from omprotocol.rhythm import BEAT_S, next_beat
 
 _log = logging.getLogger(__name__)
-_LOOK_S = 2 * BEAT_S
+_POLL_S = 2 * BEAT_S
 _ARGUMENTS = slice(45, 49)
-"""Where arguments and environment lie, among the fields of /proc/PID/stat after the name."""
+"""The addresses of the arguments and the environment, among the fields of /proc/PID/stat after the name."""
 
 
 class Named(Message, tag="Named"):
-    """The guest: the body of `pid` has these names; told at its arrival, too."""
+    """Guest to home: the current name and command line of the body of `pid`.  Also sent after arrival."""
 
     is_effect = False
     pid: int
@@ -42,24 +42,24 @@ class GuestNames(GuestSide):
         self._bodies = {pid: present[pid] for pid in (self.guest.spec.pid, *arrival.prepare.members) if pid in present}
 
     async def run(self) -> None:
-        told: dict[int, tuple[bytes, list[str]]] = {}
+        reported: dict[int, tuple[bytes, list[str]]] = {}
         while True:
-            await next_beat(_LOOK_S)
+            await next_beat(_POLL_S)
             for pid, host_pid in self._bodies.items():
-                with contextlib.suppress(ProcessGone):  # its end is told by others
+                with contextlib.suppress(ProcessGone):  # its exit is reported elsewhere
                     with as_process_gone(host_pid):
                         name, fields = read_stat_line(host_pid)
-                    signs = name, fields[_ARGUMENTS]
+                    fingerprint = name, fields[_ARGUMENTS]
                     if (
-                        told.get(pid) != signs and host_pid in self.guest.jail.pids()
-                    ):  # a stranger may have got its number
-                        # In a thread: the body may hold its memory while it waits for home's files.
+                        reported.get(pid) != fingerprint and host_pid in self.guest.jail.pids()
+                    ):  # the PID may have been reused
+                        # In a thread: the body may hold its mmap lock while it waits for home's files.
                         self.guest.link.post(Named(pid=pid, names=await asyncio.to_thread(read_names, host_pid)))
-                        told[pid] = signs
+                        reported[pid] = fingerprint
 
 
 class HomeNames(HomeSide):
-    """Has the deputies show the names of their bodies."""
+    """Makes the deputies show the names of their bodies."""
 
     handles = (Named,)
 
@@ -78,11 +78,11 @@ class HomeNames(HomeSide):
         self._show()
 
     def _show(self) -> None:
-        """Blocks for a millisecond for each deputy."""
-        for pid, hollow in self.home.deputies.items():
+        """Write the names into the deputies.  Blocks for a millisecond for each."""
+        for pid, deputy in self.home.deputies.items():
             try:
                 if pid in self._wanted:
-                    show_names(hollow, self._wanted[pid])
+                    show_names(deputy, self._wanted[pid])
             except ProcessGone:
                 del self._wanted[pid]
             except (OSError, MosixError) as error:

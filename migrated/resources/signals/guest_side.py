@@ -1,7 +1,8 @@
-"""Signals that the guest's processes send: those for others at home are sent there, by the original.
+"""Emulates kill(2) and sigqueue(3), so that a guest can signal processes at home.
 
-Every kill(2) and sigqueue(3) is heard (see `guest_calls`).  What is meant for the family itself the kernel does; for
-the rest home is asked, and its answer is what the call returns.  A signal for a group, or for all, goes both ways.
+Every such call is intercepted (see migrated.guest.syscall_dispatch).  The host's kernel delivers signals within the
+tree.  For any other target the deputy sends the signal, and the call returns its result.  A signal for a process group,
+or for all processes, takes both paths.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ _SIGINFO_BYTES = 128
 _SIGNALS_MAX = 64
 
 
-class _Member(NamedTuple):
-    """A process of the family, by the numbers that it knows."""
+class _Process(NamedTuple):
+    """A process of the tree, with its PID and process group as seen in the jail."""
 
     pid: int
     group: int
 
 
-class _Asked(NamedTuple):
+class _Request(NamedTuple):
     call: InterceptedCall
     sender: int
     target: int
@@ -49,20 +50,20 @@ class GuestSignals(GuestSide):
     def __init__(self, guest: Guest) -> None:
         super().__init__(guest)
         self._listener = -1
-        self._asked: dict[int, _Asked] = {}
+        self._pending: dict[int, _Request] = {}
         self._number = 0
 
     @property
     def is_busy(self) -> bool:
-        """Whether home has not answered yet."""
-        return bool(self._asked)
+        """Whether a call still waits for home's answer."""
+        return bool(self._pending)
 
     def handle(self, message: Message) -> None:
         assert isinstance(message, SignalAnswered)
-        asked = self._asked.pop(message.number, None)
-        if asked is not None:
-            here = asked.target < 0 and any(_is_meant(one, asked) for one in self._family())
-            answer(self._listener, asked.call, None if here else message.error)
+        request = self._pending.pop(message.number, None)
+        if request is not None:
+            here = request.target < 0 and any(_is_target(one, request) for one in self._processes())
+            answer(self._listener, request.call, None if here else message.error)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         self._listener = listener
@@ -72,19 +73,19 @@ class GuestSignals(GuestSide):
     def _send(self, call: InterceptedCall) -> None:
         status = read_status(call.tid)
         if int(status["Tgid"]) not in self.guest.jail.pids():
-            self._take_of_criu(call, own_id(status, "NStgid"))
+            self._handle_during_restore(call, own_id(status, "NStgid"))
             return
         target, signo = call.integer(0), call.integer(1)
         if not 0 <= signo <= _SIGNALS_MAX:
             answer(self._listener, call, errno.EINVAL)
             return
         real, effective = map(int, status["Uid"].split()[:2])
-        asked = _Asked(call, own_id(status, "NStgid"), target or -own_id(status, "NSpgid"))
-        if asked.target > 0 and any(one.pid == asked.target for one in self._family()):
+        request = _Request(call, own_id(status, "NStgid"), target or -own_id(status, "NSpgid"))
+        if request.target > 0 and any(one.pid == request.target for one in self._processes()):
             answer(self._listener, call, None)
             return
-        if asked.target == EVERYBODY and not effective:
-            answer(self._listener, call, errno.EPERM)  # that would be the shims, too
+        if request.target == EVERYBODY and not effective:
+            answer(self._listener, call, errno.EPERM)  # it would hit the shims too
             return
         info = b""
         if call.number == QUEUE:
@@ -96,11 +97,14 @@ class GuestSignals(GuestSide):
             if not still_waits(self._listener, call):
                 return
         self._number += 1
-        self._asked[self._number] = asked
-        self.guest.link.post(SignalSent(self._number, asked.sender, (real, effective), asked.target, signo, info))
+        self._pending[self._number] = request
+        self.guest.link.post(SignalSent(self._number, request.sender, (real, effective), request.target, signo, info))
 
-    def _take_of_criu(self, call: InterceptedCall, sender: int) -> None:
-        """It restores the guest; `sender` is the number in the jail of who calls."""
+    def _handle_during_restore(self, call: InterceptedCall, sender: int) -> None:
+        """Handle a call made during CRIU's restore.  `sender` is the caller's PID in the jail.
+
+        A process that is to become a zombie exits with its recorded status; see migrated.images.zombie_status.
+        """
         status = marked_status(self.guest.jail.spec.images_dir, sender)
         if status is None:
             answer(self._listener, call, None)
@@ -112,21 +116,21 @@ class GuestSignals(GuestSide):
         tracee.prepare()
         tracee.leave(Call.EXIT_GROUP, status)
 
-    def _family(self) -> Iterator[_Member]:
-        """The processes of the family, and those of them that have ended and were not waited for."""
+    def _processes(self) -> Iterator[_Process]:
+        """The processes of the tree, including its zombies."""
         living = self.guest.jail.pids()
         for pid in {*living, *(child for one in living for child in children_or_empty(one))}:
             try:
                 status = read_status(pid)
-                yield _Member(own_id(status, "NStgid"), own_id(status, "NSpgid"))
+                yield _Process(own_id(status, "NStgid"), own_id(status, "NSpgid"))
             except ProcessGone:
                 continue
 
 
-def _is_meant(one: _Member, asked: _Asked) -> bool:
-    if asked.target == EVERYBODY:
-        return one.pid != asked.sender
-    return one.group == -asked.target
+def _is_target(one: _Process, request: _Request) -> bool:
+    if request.target == EVERYBODY:
+        return one.pid != request.sender
+    return one.group == -request.target
 
 
 def _read(tid: int, address: int) -> bytes:

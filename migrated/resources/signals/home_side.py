@@ -1,8 +1,7 @@
-"""Signals of the body for others at home: its original sends them.
+"""Sends a body's signals to processes at home, by making its deputy call kill(2).
 
-So they come from the right process, and the kernel decides with the original's rights what may be sent, and what the
-answer is.  The guest's node cannot do more with it than the process could have done here; a body that has given up
-rights while away may do less.
+The signal thus has the right sender, and the kernel checks it against the deputy's credentials.  A host can therefore
+do no more than the process could have done at home.  A body that has dropped privileges while away may do less.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from omprotocol.errors import MosixError
 _SIGNALS_MAX = 64
 _SIGINFO_BYTES = 128
 _WAITING_MAX = 1024
-_EVERYBODY, _INIT = -1, 1
+_ALL_PROCESSES, _INIT = -1, 1
 
 
 class HomeSignals(HomeSide):
-    """Has the deputies send the signals."""
+    """Makes the deputies send the signals."""
 
     handles = (SignalSent,)
 
@@ -61,27 +60,27 @@ class HomeSignals(HomeSide):
         if not 0 <= sent.signo <= _SIGNALS_MAX or len(sent.info) not in (0, _SIGINFO_BYTES) or not sent.target:
             return errno.EINVAL
         if abs(sent.target) in self.home.remote_pids:
-            return errno.ESRCH  # a child that has ended, or a group made away; who has the number here is another
-        hollows = self.home.deputies
-        hollow = hollows.get(sent.sender) or next(iter(hollows.values()))
-        targets = [sent.target] if sent.target > 0 else _meant(sent.target, {*hollows, os.getpid(), _INIT})
-        allowed = [pid for pid in targets if may_signal(sent.uids, _uids(hollow.pid), _uids(pid))]
+            return errno.ESRCH  # an ended child or a group created on the host; here the ID is another process's
+        deputies = self.home.deputies
+        deputy = deputies.get(sent.sender) or next(iter(deputies.values()))
+        targets = [sent.target] if sent.target > 0 else _group_members(sent.target, {*deputies, os.getpid(), _INIT})
+        allowed = [pid for pid in targets if may_signal(sent.uids, _uids(deputy.pid), _uids(pid))]
 
         def send(tracee: Tracee) -> set[int]:
             if sent.info:
-                tracee.write(hollow.stack, sent.info)
-            return {_one(tracee, hollow, sent, pid) for pid in allowed}
+                tracee.write(deputy.stack, sent.info)
+            return {_send_one(tracee, deputy, sent, pid) for pid in allowed}
 
-        results = run_in_deputy(hollow.pid, hollow, send) if allowed else set()
+        results = run_in_deputy(deputy.pid, deputy, send) if allowed else set()
         if len(allowed) < len(targets):
             results.add(errno.EPERM)
         return next((code for code in (0, errno.EPERM, *results) if code in results), errno.ESRCH)
 
 
-def _one(tracee: Tracee, hollow: Deputy, sent: SignalSent, pid: int) -> int:
+def _send_one(tracee: Tracee, deputy: Deputy, sent: SignalSent, pid: int) -> int:
     try:
         if sent.info:
-            tracee.call(Call.RT_SIGQUEUEINFO, pid, sent.signo, hollow.stack)
+            tracee.call(Call.RT_SIGQUEUEINFO, pid, sent.signo, deputy.stack)
         else:
             tracee.call(Call.KILL, pid, sent.signo)
     except OSError as error:
@@ -90,9 +89,10 @@ def _one(tracee: Tracee, hollow: Deputy, sent: SignalSent, pid: int) -> int:
 
 
 def may_signal(sender: tuple[int, ...], original: tuple[int, ...], target: tuple[int, ...]) -> bool:
-    """Whether `sender`, which has other user ids than its `original`, may do what the kernel lets that do.
+    """Whether the body's user IDs, `sender`, permit a signal that the kernel will check only against `original`.
 
-    Real, effective and saved user ids; of the sender the first two; empty for a process that is gone.  See kill(2).
+    Each tuple holds the real, effective and saved user ID; `sender` needs only the first two.  `target` is empty for a
+    process that is gone.  See kill(2).
     """
     if not target or sender[:2] == original[:2] or not sender[1]:
         return True
@@ -106,11 +106,11 @@ def _uids(pid: int) -> tuple[int, ...]:
         return ()
 
 
-def _meant(target: int, but: Iterable[int]) -> list[int]:
-    """Everybody at home in the group -`target`, or everybody, `but` for some."""
+def _group_members(target: int, excluded: Iterable[int]) -> list[int]:
+    """The PIDs at home in the process group -`target`, or all PIDs for -1, without those in `excluded`."""
     found = []
-    for pid in {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*but}:
+    for pid in {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*excluded}:
         with contextlib.suppress(ProcessVanished):
-            if target == _EVERYBODY or read_facts(pid).pgid == -target:
+            if target == _ALL_PROCESSES or read_facts(pid).pgid == -target:
                 found.append(pid)
     return found

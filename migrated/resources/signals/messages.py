@@ -1,4 +1,4 @@
-"""What the two shims say about signals that the body, or one of its family, sends or is to get."""
+"""The messages for signals that a guest sends to processes at home.  Pure."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ from migrated.wire.messages import Delivery, Message
 
 
 class SignalSent(Message, tag="SignalSent"):
-    """The guest: `sender`, with these real and effective user ids, waits in kill(2), or with `info` in sigqueue(3).
+    """Guest to home: `sender`, with these real and effective user IDs, has called kill(2) or sigqueue(3).
 
-    `target`: as for kill(2), but its own group by its number instead of 0; `info`: the 128 bytes of a siginfo.
+    `target` is as for kill(2), with 0 replaced by the negated process group.  `info` holds the 128 bytes of the siginfo
+    for sigqueue(3).
     """
 
     is_observable = True
@@ -21,7 +22,7 @@ class SignalSent(Message, tag="SignalSent"):
 
 
 class SignalAnswered(Message, tag="SignalAnswered"):
-    """Home: it was sent (`error` 0), or why not, as an errno."""
+    """Home to guest: the result of request `number`, as an errno or 0."""
 
     delivery = Delivery.URGENT
     number: int

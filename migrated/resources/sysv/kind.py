@@ -1,6 +1,7 @@
-"""System V objects that only the tree uses.  They go along in CRIU's images, and home then removes its own.
+"""The resource kind for System V IPC objects that only the tree uses.
 
-CRIU does not save what a process would undo on semaphores at its exit (SEM_UNDO), so that travels in a section.
+They move in CRIU's images, and home then removes its own.  CRIU does not save SEM_UNDO adjustments, so these travel in
+a section.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _FREEZE_TIMEOUT_S = scaled(10.0)
 
 
 class SemaphoreUndo(Section):
-    """By PID at home."""
+    """The SEM_UNDO adjustments of each process, by PID at home."""
 
     carriers = (Prepare, Dumped)
     undo: dict[int, Undo] = {}

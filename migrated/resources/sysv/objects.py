@@ -1,4 +1,4 @@
-"""System V objects that only a process and its children use: they go with them, and home gives its own up."""
+"""The System V IPC objects that only one process tree uses.  They move with it, and are then removed at home."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ _IPC_RMID = 0
 
 @dataclass
 class PrivateObjects:
-    """Ids of shared memory, and of message queues and semaphores, of which some may be somebody else's."""
+    """The IDs of a tree's shared memory segments, message queues and semaphore sets.
+
+    Some of the queues and sets may belong to other processes; only the `certain` ones are removed.
+    """
 
     segments: list[int] = field(default_factory=list)
     queues: IpcIds = field(default_factory=IpcIds)
@@ -22,7 +25,7 @@ class PrivateObjects:
 
     @classmethod
     def of(cls, family: Collection[ProcessFacts]) -> PrivateObjects:
-        """Those of a frozen family that may move, its root first."""
+        """Find the objects of a frozen tree that has passed the survey.  The root comes first."""
         return cls(list(attached_segments(one.pid for one in family)), own_queues(family), own_semaphores(family))
 
     def __bool__(self) -> bool:
@@ -30,13 +33,13 @@ class PrivateObjects:
 
     @property
     def shown(self) -> dict[str, list[int]]:
-        """Their ids by kind, as a dump wants them."""
+        """The IDs by type, for `DumpRequest.system_v_shown`."""
         return {"shm": self.segments, "msg": self.queues.all, "sem": self.semaphores.all}
 
     def give_up(self) -> None:
-        """The copy has them now.  Memory goes when the last original that has it attached ends."""
+        """Remove home's objects after the move.  A segment disappears when its last attachment does."""
         for number in self.segments:
-            libc.shmctl(number, _IPC_RMID, None)  # what is gone needs nothing
+            libc.shmctl(number, _IPC_RMID, None)  # fails harmlessly if it is gone
         for number in self.queues.certain:
             libc.msgctl(number, _IPC_RMID, None)
         for number in self.semaphores.certain:

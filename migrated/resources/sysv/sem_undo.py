@@ -1,7 +1,8 @@
-"""What a process would undo on System V semaphores at its end (SEM_UNDO): read from it, and given to its copy.
+"""Reads a process's SEM_UNDO adjustments, and recreates them in its copy.
 
-The kernel tells nobody.  But a process that gives up its list has it carried out at once, which shows in the values;
-the same changes the other way round, made by the process itself, put list and values back as they were.
+The kernel has no interface for reading them.  But unshare(CLONE_SYSVSEM) applies them at once, which shows in the
+semaphores' values.  The process is then made to apply the opposite changes with SEM_UNDO, which restores both the
+values and the adjustments.
 Source: semop(2), unshare(2) on CLONE_SYSVSEM.
 """
 
@@ -16,7 +17,7 @@ from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
 
 Undo = dict[int, dict[int, int]]
-"""Set of semaphores -> number of a semaphore -> what is added to it at the end of the process."""
+"""Semaphore set ID -> semaphore number -> the amount added to it when the process exits."""
 
 _CLONE_SYSVSEM = 0x40000
 _GETALL, _IPC_STAT = 13, 2
@@ -29,36 +30,36 @@ _SCRATCH_BYTES = -(-_VALUES_BYTES // PAGE_BYTES) * PAGE_BYTES
 
 
 def family_undo(pids: Sequence[int], freezer: Freezable, sets: Collection[int]) -> dict[int, Undo]:
-    """What each process of a frozen family would undo on these sets, which nobody else may use meanwhile.
+    """Read the adjustments of each process of a frozen tree on these sets, which nothing else may use meanwhile.
 
-    Afterwards they are as before, but that each thread has a list of its own.  They are being frozen again at the end:
-    wait for that.  Raises ProcessGone, OSError, TimeoutError.
+    The only lasting change is that each thread has its own undo list.  The tree is being frozen again on return, and
+    the caller must wait for that.  Raises ProcessGone, OSError or TimeoutError.
     """
     if not sets:
         return {}
-    family = seize_tree(pids, freezer)
-    everyone = [tracee for tracees in family.values() for tracee in tracees]
+    tree = seize_tree(pids, freezer)
+    threads = [tracee for tracees in tree.values() for tracee in tracees]
     try:
-        for tracee in everyone:
+        for tracee in threads:
             tracee.prepare()
-        found = {pid: _take(tracees, sets) for pid, tracees in family.items()}
+        found = {pid: _take(tracees, sets) for pid, tracees in tree.items()}
         return {pid: undo for pid, undo in found.items() if undo}
     finally:
-        for tracee in everyone:
+        for tracee in threads:
             tracee.put_back()
         freezer.refreeze()
-        release_all(everyone)
+        release_all(threads)
 
 
 def give_undo(main: Tracee, undo: Undo) -> None:
-    """Have a stopped process, which has none of it yet, undo this at its end; the values stay.  Raises OSError."""
+    """Give these adjustments to a stopped process that has none, leaving the values unchanged.  Raises OSError."""
     main.prepare()
     try:
         with scratch_in(main, _SCRATCH_BYTES) as scratch:
             for number, changes in undo.items():
                 steps = []
                 for at, change in changes.items():
-                    # Both at once, and up first: no value may go below zero.
+                    # Both in one semop, the increment first: no value may go below zero.
                     back_and_forth = [(at, change, 0), (at, -change, _SEM_UNDO)]
                     steps += sorted(back_and_forth, key=lambda step: -step[1])
                 _operate(main, number, steps, scratch)

@@ -1,4 +1,4 @@
-"""Accounts of CPU time in real processes, without a move.  With moves: tests/conformance/programs/usage.py."""
+"""CPU time accounts in real processes, without a move.  tests/conformance/programs/usage.py tests them with moves."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def asker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Process]:
     assert process.returncode == 0
 
 
-def test_a_process_is_told_its_account_and_is_hooked_once(asker: Process) -> None:
+def test_a_process_sees_its_account_and_is_hooked_once(asker: Process) -> None:
     layouts = []
     for account, told in ((ACCOUNT, "1 2 3 4 -1"), (Account(), "0 0 0 0 -1")):
         with stopped_transparently(asker.pid) as tracee:
@@ -72,7 +72,7 @@ def test_a_process_is_told_its_account_and_is_hooked_once(asker: Process) -> Non
     assert layouts[0] == layouts[1]
 
 
-def test_an_account_that_its_process_has_spoilt_is_none(asker: Process) -> None:
+def test_a_corrupted_account_is_ignored(asker: Process) -> None:
     with stopped_transparently(asker.pid) as tracee:
         write_account(tracee, asker.pid, ACCOUNT, may_hook=True)
         tracee.write(find_account(read_layout(asker.pid), tracee.read) + 16, b"\xff" * 64)
@@ -90,7 +90,7 @@ def test_an_account_that_its_process_has_spoilt_is_none(asker: Process) -> None:
     ],
     ids=["its shell", "switched off", "a trifle", "another session", "another user"],
 )
-def test_which_ancestors_are_touched(
+def test_which_ancestors_are_credited(
     tmp_path: Path, prefix: str, is_carried: bool, used_ns: int, is_told: bool
 ) -> None:
     with start("bash") as shell:

@@ -1,4 +1,4 @@
-"""Deleted files and memfds that a process has are had again: from whoever serves them, and from what was sent."""
+"""A process's deleted files are reopened through the process that holds them, and its memfds are recreated."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ os.read(0, 1)
 """
 
 
-def test_what_has_no_name_is_had_again(tmp_path: Path) -> None:
+def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PROGRAM, str(tmp_path / "doomed")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -59,7 +59,7 @@ def test_what_has_no_name_is_had_again(tmp_path: Path) -> None:
                     b"a delete",
                 }
                 assert [one.start for one in mappings] == [one.start for one in state.mappings]
-                # Others may have the same number in another file system.
+                # A file on another file system may have the same inode number.
                 doomed = next(file for file in state.files if file.link.endswith("doomed (deleted)"))
                 assert files.end_of(msgspec.structs.replace(doomed, link="/dev/shm/doomed (deleted)")) is None
                 anonymous = Mapping(0, 4096, "rw-s", 0, doomed.inode, SHARED_ANONYMOUS)

@@ -1,4 +1,4 @@
-"""The namespaces of a process away on machines with tunnel devices in every namespace, or without IPv6."""
+"""The network namespaces of a migrated process, on machines with fallback tunnel devices or without IPv6."""
 
 from __future__ import annotations
 
@@ -41,26 +41,26 @@ def in_new_namespace(action: Callable[[], object]) -> str:
         return said.read()
 
 
-def furnished() -> dict[str, list[str]]:
-    """Make both namespaces of a process away; returns the addresses that its body sees."""
+def configured_addresses() -> dict[str, list[str]]:
+    """Set up both namespaces, and return the addresses that the body sees."""
     make_world()
     furnish(os.open("/proc/self/ns/net", os.O_RDONLY), HOME)
     return {name: addresses for name, addresses in home_addresses().interfaces.items() if name in HOME.interfaces}
 
 
-def test_devices_that_a_namespace_is_born_with_do_not_hinder() -> None:
+def test_fallback_tunnel_devices_do_not_prevent_the_setup() -> None:
     def with_devices() -> bool:
         for name in {"sit0", "tunl0", "gre0"} - {name for _, name in socket.if_nameindex()}:
-            subprocess.run(["ip", "tuntap", "add", name, "mode", "tap"], check=True)  # no TUN device can be that
-        return furnished() == HOME.interfaces
+            subprocess.run(["ip", "tuntap", "add", name, "mode", "tap"], check=True)  # a TAP blocks the name
+        return configured_addresses() == HOME.interfaces
 
     assert in_new_namespace(with_devices) == "True"
 
 
-def test_a_host_that_has_switched_ipv6_off_gives_a_guest_that_of_its_home() -> None:
+def test_a_guest_gets_ipv6_on_a_host_that_has_disabled_it() -> None:
     def switched_off() -> bool:
         Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("1")
-        return furnished() == HOME.interfaces
+        return configured_addresses() == HOME.interfaces
 
     assert in_new_namespace(switched_off) == "True"
 
@@ -70,6 +70,6 @@ def test_a_kernel_without_ipv6_gives_a_guest_ipv4() -> None:
         program = WITHOUT_IPV6 + struct.pack("=HBBI", 0x06, 0, 0, 0x7FFF0000)  # allow the rest
         buffer = ctypes.create_string_buffer(program, len(program))
         syscalls.seccomp(1, 0, struct.pack("=H6xQ", len(program) // 8, ctypes.addressof(buffer)))
-        return has_ipv6(), furnished()["eth0"]
+        return has_ipv6(), configured_addresses()["eth0"]
 
     assert in_new_namespace(without) == "(False, ['10.1.0.7/24'])"

@@ -1,4 +1,4 @@
-"""Which ports home takes for a body, in a network that has only two."""
+"""The ports that home chooses for a body, in a network namespace with only two ephemeral ports."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.root
 
 ROOT = Credentials(0, 0)
 EVEN, ODD = 40000, 40001
-"""connect(2) prefers the one, bind(2) the other."""
+"""connect(2) prefers even ports, bind(2) odd ones."""
 
 
 def with_two_ports(check: Callable[[], None]) -> None:
@@ -37,7 +37,7 @@ def with_two_ports(check: Callable[[], None]) -> None:
 
 @pytest.mark.parametrize(("protocol", "kind"), [(TCP, socket.SOCK_STREAM), (UDP, socket.SOCK_DGRAM)])
 @pytest.mark.parametrize("is_6", [False, True])
-def test_a_free_port_is_nobodys_and_stays_free(protocol: int, kind: int, is_6: bool) -> None:
+def test_a_free_port_is_unused_and_not_reserved(protocol: int, kind: int, is_6: bool) -> None:
     def check() -> None:
         with socket.socket(type=kind) as one, socket.socket(type=kind) as other:
             one.bind(("127.0.0.1", ODD))
@@ -48,7 +48,7 @@ def test_a_free_port_is_nobodys_and_stays_free(protocol: int, kind: int, is_6: b
     with_two_ports(check)
 
 
-def test_a_caller_whose_port_is_taken_does_not_answer_itself() -> None:
+def test_a_client_whose_port_is_taken_does_not_connect_to_itself() -> None:
     def check() -> None:
         with socket.create_server(("127.0.0.1", 30000)) as other:
             with calling(ROOT, other.getsockname(), ("127.0.0.1", ODD)) as call:

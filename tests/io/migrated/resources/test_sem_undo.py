@@ -1,4 +1,4 @@
-"""What a process would undo on semaphores is found out without a trace, and carried out by who is given it."""
+"""SEM_UNDO adjustments are read without side effects, and applied when the process that received them exits."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def until(what: str, semaphores: int, wanted: list[int]) -> None:
         time.sleep(0.005)
 
 
-def test_what_is_to_be_undone_is_told_kept_and_passed_on(semaphores: int) -> None:
+def test_adjustments_are_read_preserved_and_copied(semaphores: int) -> None:
     with program(semaphores, "0:-3", "0:1", "2:4") as first, program(semaphores) as second:
         assert first.stdout is not None
         assert first.stdout.readline() == b"done\n"
@@ -92,7 +92,7 @@ def test_what_is_to_be_undone_is_told_kept_and_passed_on(semaphores: int) -> Non
         until("at the end of the second", semaphores, [7, 5, 1])
 
 
-def test_who_waits_for_a_semaphore_waits_on_after_a_freezing(semaphores: int) -> None:
+def test_a_blocked_semop_keeps_waiting_after_a_freeze(semaphores: int) -> None:
     with program(semaphores, "0:-6") as process:
         wait_until_it_waits(process.pid)
         freezer = Freezer.create(process.pid, f"wait-{process.pid}")

@@ -1,4 +1,4 @@
-"""The pure parts of locks on files: ranges, the kernel's structures, images, and what a homecoming would lose."""
+"""The pure parts of file locks: ranges, the kernel's structures, images, and the locks that a return would lose."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_ranges_are_the_bytes_that_were_locked(steps: list[tuple[bool, tuple[int
 
 
 @pytest.mark.parametrize(("start", "end"), [(0, TO_THE_END), (5, 5), (7, 1 << 40)])
-def test_the_kernels_structure_says_the_same(start: int, end: int) -> None:
+def test_struct_flock_round_trips(start: int, end: int) -> None:
     assert from_kernel(to_kernel(WRITE, start, end)) == (WRITE, start, end, 0)
 
 
@@ -50,13 +50,13 @@ def test_locks_are_added_to_the_images() -> None:
     ("kind", "body", "lost"),
     [
         (POSIX, {3: 1, 4: 1, 5: 1}, False),
-        (POSIX, {3: 1, 4: 1}, True),  # any descriptor of the file costs them
+        (POSIX, {3: 1, 4: 1}, True),  # closing any descriptor of the file releases POSIX locks
         (FLOCK, {4: 1}, False),  # another descriptor of the same open file
         (FLOCK, {5: 1}, True),
         (OPEN_FILE, {3: 2, 5: 1}, True),
     ],
 )
-def test_a_lock_goes_with_its_descriptors(kind: str, body: dict[int, int], lost: bool) -> None:
+def test_closing_descriptors_loses_a_lock(kind: str, body: dict[int, int], lost: bool) -> None:
     def opened(fd: int, inode: int, twin: int) -> OpenFile:
         return OpenFile(fd, "/file", "file", os.O_RDWR, 0, twin, [], inode)
 

@@ -1,4 +1,4 @@
-"""Which signals of a body its original may send."""
+"""Which of a body's signals its deputy may send."""
 
 from __future__ import annotations
 
@@ -22,28 +22,28 @@ ROOT, USER, OTHER = (0, 0, 0), (1000, 1000, 1000), (1001, 1001, 1001)
     [
         (USER, USER, OTHER, True),  # left to the kernel, which refuses it
         (ROOT, ROOT, OTHER, True),
-        (ROOT, USER, OTHER, True),  # whatever it says: its original is the user's
+        (ROOT, USER, OTHER, True),  # the kernel checks the deputy's IDs, whatever the body claims
         (USER, ROOT, USER, True),
         (USER, ROOT, ROOT, False),
         (USER, ROOT, OTHER, False),
         (USER, ROOT, (0, 0, 1000), True),
         ((1000, 1001), ROOT, OTHER, True),
-        (USER, ROOT, (), True),  # gone, as the kernel will say
+        (USER, ROOT, (), True),  # the target is gone, which the kernel reports
     ],
 )
-def test_a_body_that_has_given_up_rights_has_no_more_by_its_original(
+def test_a_body_does_not_regain_dropped_privileges_through_its_deputy(
     sender: tuple[int, ...], original: tuple[int, ...], target: tuple[int, ...], *, allowed: bool
 ) -> None:
     assert may_signal(sender, original, target) is allowed
 
 
 @pytest.mark.parametrize("sign", [1, -1], ids=["process", "group"])
-def test_a_process_is_not_taken_for_a_child_that_was_born_away_and_has_ended(sign: int) -> None:
+def test_a_signal_for_an_ended_remote_child_does_not_hit_a_process_at_home(sign: int) -> None:
     answers: list[Message] = []
-    with subprocess.Popen(["sleep", "60"], process_group=0) as somebody:
+    with subprocess.Popen(["sleep", "60"], process_group=0) as bystander:
         deputies = {1: cast(Deputy, object())}
-        signals = HomeSignals(lambda: deputies, range(somebody.pid, somebody.pid + 10))
-        signals.handle(SignalSent(1, 1, (0, 0), sign * somebody.pid, signal.SIGTERM), answers.append)
+        signals = HomeSignals(lambda: deputies, range(bystander.pid, bystander.pid + 10))
+        signals.handle(SignalSent(1, 1, (0, 0), sign * bystander.pid, signal.SIGTERM), answers.append)
         assert answers == [SignalAnswered(1, errno.ESRCH)]
-        assert somebody.poll() is None
-        somebody.kill()
+        assert bystander.poll() is None
+        bystander.kill()
