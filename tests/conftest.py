@@ -14,7 +14,7 @@ from omlab.kernel import reset_ignored_internal_signals
 from tests.support.capabilities import MARKERS, MAY_BE_MISSING
 from tests.support.leaks import RunLabel
 
-# What the tests start must not inherit what make leaves behind.
+# Processes started by tests must not inherit make's state.
 reset_ignored_internal_signals()
 _label = RunLabel()
 _leaks: list[str] = []

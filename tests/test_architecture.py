@@ -1,6 +1,6 @@
-"""The structure of the code base, enforced: packages, purity, names.
+"""Enforces the structure of the code base: packages, purity, names.
 
-Import directions between packages are contracts in .importlinter; here stands what they cannot say.
+Import directions between packages are contracts in .importlinter; this file checks what those cannot express.
 """
 
 import ast
@@ -84,7 +84,7 @@ def is_type_checking_node(node: ast.AST) -> bool:
 
 
 def impurities(module: str) -> list[str]:
-    """Ways from a module to an impure import, through our own modules."""
+    """Import chains from a module to an impure import, through our own modules."""
     found, seen, pending = [], {module}, [(module, module)]
     while pending:
         current, way = pending.pop()
@@ -101,7 +101,7 @@ def test_names_say_what_is_inside() -> None:
     assert [str(path) for path in python_files() if path.stem in VAGUE_NAMES] == []
 
 
-def test_every_module_says_what_it_owns() -> None:
+def test_every_module_has_a_docstring() -> None:
     silent = [
         module_name(path)
         for path in module_files()

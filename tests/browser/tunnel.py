@@ -1,7 +1,6 @@
-"""A port of this machine that leads to a port inside a virtual node, as `ssh -L` would.
+"""Forwards a local port to a port inside a virtual node, like `ssh -L`.
 
-Owns the sockets and threads, which end with it. Each connection is made by a thread that enters the node's network
-for it.
+Each connection is made by a thread that enters the node's network namespace.  Closing ends all sockets and threads.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""A view on node 1 of a virtual cluster with a browser in front of it, and the words for what a visitor does.
-
-Owns the cluster, the view and the browser of one walk; they end with it.
-"""
+"""Fixtures for browser tests: a virtual cluster, openMosixview on node 1, a browser, and a visitor's actions."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ _SETTLED = "return new Promise((done) => requestAnimationFrame(() => requestAnim
 
 
 class Walk:
-    """What a visitor does. Every wait is for what the page or the cluster shows."""
+    """A visitor's actions.  Each waits for a state of the page or the cluster, never for a fixed time."""
 
     def __init__(self, cluster: Cluster, browser: Browser, base: str, pictures: Path | None) -> None:
         self.cluster = cluster
@@ -40,12 +37,12 @@ class Walk:
         self._pictures = pictures
 
     def open(self, path: str) -> None:
-        """A page, once its live facts are there."""
+        """Load a page and wait for its live data."""
         self.browser.open(self.base + path)
         self.browser.wait("return document.querySelector('.status span:last-child')?.textContent", "the status bar")
 
     def click(self, label: str, inside: str = "body") -> None:
-        """Click a button or link by its words."""
+        """Click the button or link with this text."""
         self.browser.click(self.browser.button(label, inside))
 
     def menu(self, menu: str, item: str) -> None:
@@ -65,18 +62,18 @@ class Walk:
         self.browser.drag(tuple(start), tuple(end))
 
     def says(self, words: str) -> None:
-        """Wait for the status bar to say it."""
+        """Wait for the status bar to show this text."""
         self.browser.wait("return document.getElementById('status').textContent.includes(arguments[0])", words, words)
 
     def shows(self, selector: str, words: str) -> None:
-        """Wait for an element that says it."""
+        """Wait for an element that shows this text."""
         code = (
             "return [...document.querySelectorAll(arguments[0])].some((one) => one.textContent.includes(arguments[1]))"
         )
         self.browser.wait(code, f"{words!r} in {selector}", selector, words)
 
     def photograph(self, name: str, size: tuple[int, int] = WIDE, is_dark: bool = False) -> None:
-        """Keep what is seen, where pictures are kept."""
+        """Save a screenshot, if this walk has a directory for them."""
         if self._pictures is None:
             return
         self.browser.size(*size, is_dark)
@@ -85,7 +82,7 @@ class Walk:
         self.browser.size(*WIDE)
 
     def where(self, pid: int, home: int = 1) -> int:
-        """Node of a process, as the daemon of its home says; 0 is home."""
+        """The node of a process according to its home daemon; 0 is home."""
         done = self.cluster.nodes[home].run(["mps", "--json", "-p", str(pid)], check=False)
         rows = json.loads(done.stdout)["data"] if done.returncode == 0 else []
         return next((int(row["node"]) for row in rows if int(row["pid"]) == pid), -1)
@@ -103,7 +100,7 @@ def walk(name: str, pictures: Path | None = None) -> Iterator[Walk]:
 
 
 class Address:
-    """Where a view is found from here: the base, and the path with the token it printed."""
+    """The address of a view from this machine: the base URL, and the path with the token that the view printed."""
 
     def __init__(self, base: str, path: str) -> None:
         self.base = base

@@ -1,7 +1,7 @@
-"""Every page and every state of the view in a real Chromium, photographed into docs/screenshots: `make browser`.
+"""`make browser`: visits every page and state of the view in Chromium, and saves screenshots in docs/screenshots.
 
-What an administrator does every day is walked by tests/e2e/test_view_in_browser.py; here is the rest of it: keyboard,
-all nodes at once, other users, names that are markup, things that are missing.
+tests/e2e/test_view_in_browser.py covers an administrator's daily tasks.  This file covers the rest: keyboard use,
+actions on all nodes, other users, markup in names, and missing data.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def test_processes_of_all_nodes(visit: Walk, ours: list[NodeProcess]) -> None:
     visit.cluster.nodes[2].run(["sh", "-c", "migrate $(pgrep -o -u om -f simulate.py) 1"])
     visit.shows("dialog .guest h3", "Node 1, ")
     visit.photograph("guests")
-    # Whatever the balancer sends away meanwhile has a card of its own.
+    # The balancer may have sent more guests meanwhile; each has its own card.
     name = visit.browser.script("return document.querySelector('dialog .guest h3').textContent")
     visit.click("Go to home node", "dialog .guest:first-child")
     gone = "return ![...document.querySelectorAll('dialog .guest h3')].some((one) => one.textContent === arguments[0])"
@@ -171,7 +171,7 @@ def test_markup_in_a_name_is_shown_as_text(visit: Walk) -> None:
         process.close()
 
 
-def test_what_was_collected(visit: Walk) -> None:
+def test_the_history_pages(visit: Walk) -> None:
     visit.home.run(["openmosixcollector", "-n", "by command"])
     exported = "openmosixcollector", "--export", "csv"
     until(lambda: len(visit.home.run([*exported]).stdout.splitlines()) > 18, "six samples of three nodes")
@@ -188,7 +188,7 @@ def test_what_was_collected(visit: Walk) -> None:
     visit.photograph("history")
 
 
-def test_another_user_sees_and_is_told_why_not(visit: Walk) -> None:
+def test_another_user_can_look_and_is_told_why_changes_are_refused(visit: Walk) -> None:
     with served(visit.home, "om", PORT + 1) as address:
         theirs = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)
         theirs.open(address.path)
@@ -206,7 +206,7 @@ def test_another_user_sees_and_is_told_why_not(visit: Walk) -> None:
     visit.browser.devtools("Network.clearBrowserCookies", {})
 
 
-def test_what_is_missing_has_a_face_of_its_own(visit: Walk) -> None:
+def test_missing_data_is_shown_as_such(visit: Walk) -> None:
     with served(visit.home, None, PORT + 2) as address:
         daemon = int(visit.home.run(["pgrep", "-o", "omdiscd"]).stdout)
         late = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)

@@ -1,6 +1,6 @@
-"""A headless Chromium, driven over WebDriver's HTTP, with no library between.
+"""Drives a headless Chromium directly over the WebDriver HTTP protocol.
 
-Owns the processes of the driver and the browser, which end with it. Every wait is for a condition, with a deadline.
+The driver and browser processes end with the session.  Every wait is for a condition and has a deadline.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Browser:
         return self._say("POST", "/execute/sync", {"script": code, "args": list(arguments)})
 
     def wait(self, code: str, what: str, *arguments: Any) -> Any:
-        """Run it again and again until it gives something true."""
+        """Run the script repeatedly until it returns a true value."""
         return until(lambda: self.script(code, *arguments), what)
 
     def find(self, selector: str) -> str:
@@ -60,7 +60,7 @@ class Browser:
         return str(until(look, f"the element {selector}"))
 
     def button(self, label: str, inside: str = "body") -> str:
-        """The visible button (or link) that says this, or whose label is this."""
+        """The visible button or link with this text or label."""
         code = """
             const inside = [...document.querySelectorAll(arguments[1])].at(-1);
             return [...(inside?.querySelectorAll("button, a") ?? [])].find((one) => one.offsetParent !== null &&
@@ -92,7 +92,7 @@ class Browser:
         self._say("POST", "/actions", {"actions": [mouse]})
 
     def size(self, width: int, height: int, is_dark: bool = False) -> None:
-        """The size of the page, and the colour scheme the user is said to prefer."""
+        """Set the size of the page and the preferred colour scheme."""
         self.devtools(
             "Emulation.setDeviceMetricsOverride",
             {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600},
@@ -101,11 +101,11 @@ class Browser:
         self.devtools("Emulation.setEmulatedMedia", {"features": [feature]})
 
     def devtools(self, command: str, arguments: dict[str, Any]) -> Any:
-        """A command of Chromium's own protocol."""
+        """Send a command of the Chrome DevTools Protocol."""
         return self._say("POST", "/goog/cdp/execute", {"cmd": command, "params": arguments})
 
     def picture(self, path: Path) -> None:
-        """Write what is seen as PNG."""
+        """Save a screenshot as PNG."""
         path.write_bytes(base64.b64decode(self._say("GET", "/screenshot", None)))
 
     def pdf(self) -> bytes:
@@ -154,7 +154,7 @@ def chromium() -> Iterator[Browser]:
 
 
 def until(condition: Callable[[], Any], what: str) -> Any:
-    """Poll a condition until it gives something true."""
+    """Poll a condition until it returns a true value."""
     deadline = time.monotonic() + WAIT_S
     while True:
         found = condition()

@@ -57,7 +57,7 @@ WORDS = ("pass", "refused", "fail")
 def run(
     rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = False, is_oldest: bool = False
 ) -> dict[Row, dict[str, Verdict]]:
-    """Run every row along every way on a cluster of four nodes.  Blocks."""
+    """Run every row in every way on a cluster of four nodes.  Blocks."""
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
     with Cluster(4, name=name) as cluster:
         for node in cluster.nodes.values():

@@ -1,4 +1,4 @@
-"""One row along one way on a virtual cluster; protocol.py has the words that program and runner exchange."""
+"""Runs one row in one way on a virtual cluster. protocol.py defines the dialogue between program and runner."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _failing = threading.Lock()
 
 
 class Run(Conversation):
-    """Moves that are to fail go to the cluster's last node, and no others may meanwhile."""
+    """Moves that must fail go to the cluster's last node; no other move may go there meanwhile."""
 
     def __init__(self, cluster: Cluster, row: Row, way: str) -> None:
         super().__init__(row, way, WAYS[way])
@@ -58,7 +58,10 @@ class Run(Conversation):
         return self.home.run(command, user=self.row.user, check=False, timeout_s=MOVE_TIMEOUT_S)
 
     def _migrate_in_vain(self) -> CompletedProcess[str] | None:
-        """None when the move has failed where it was to; else how it has ended before that."""
+        """Make a move fail at the post-restore barrier.
+
+        Returns None, or the result of `migrate` if it ended earlier.
+        """
         with _failing, held(self._faulty, "guest-gate") as reached, ThreadPoolExecutor(1) as pool:
             moving = pool.submit(self._ask_to_migrate, str(self._faulty.number))
             if not (shim := reached(moving.done)):
@@ -70,7 +73,7 @@ class Run(Conversation):
 
 
 def install(home: Node, built: Path) -> None:
-    """Put the built programs into the home node.  Only there: at another node they are home's files."""
+    """Copy the built programs to the home node only; on other nodes they are reached through MFS."""
     target = home.path_of(HOME_DIRECTORY + "/programs")
     target.mkdir(parents=True, exist_ok=True)
     for source in filter(Path.is_file, built.iterdir()):

@@ -41,7 +41,7 @@ class Order(msgspec.Struct):
 
 
 class OnNode(Conversation):
-    """What rows alone and in a party have in common."""
+    """Base class for a row that runs alone or in a party."""
 
     def __init__(self, row: Row, order: Order) -> None:
         super().__init__(row, str(os.getpid()), order.moves)
@@ -98,7 +98,7 @@ class Alone(OnNode):
 
 
 class Pipes:
-    """The program of a row in a party.  `far`: the descriptors for its parent, together.py."""
+    """The pipes to the program of a row in a party.  `far`: the ends for its parent, together.py."""
 
     terminal: int | None = None
 
@@ -120,7 +120,7 @@ class Pipes:
 
 
 class Party:
-    """Moves the tree when all of its rows wait for that.  Between moves one row at a time goes on."""
+    """Moves the tree when all of its rows are waiting for a move.  Between moves, one row runs at a time."""
 
     def __init__(self, rows: Sequence[Row], order: Order) -> None:
         self.turn = threading.Condition()
@@ -154,7 +154,7 @@ class Party:
                 _end_group(parent)
 
     def migrate(self, number: int, to: str) -> CompletedProcess[str]:
-        """Wait for the move of this number, counted from 0, and return how it has ended.  The caller has the turn."""
+        """Wait for the move with this number (from 0) and return its result.  It must be the caller's turn."""
         self._waiting += 1
         while len(self._moves) <= number:
             if self._waiting < self._busy:
@@ -166,7 +166,7 @@ class Party:
         return self._moves[number]
 
     def leave(self) -> None:
-        """A row has ended.  The caller has the turn."""
+        """Note that a row has ended.  It must be the caller's turn."""
         self._busy -= 1
         self.turn.notify_all()
 
@@ -204,7 +204,7 @@ def _migrate(pid: int, to: str, timeout_s: float) -> CompletedProcess[str]:
 
 
 def _end_group(leader: subprocess.Popen[bytes]) -> None:
-    if leader.returncode is None:  # not yet waited for, so the number is still its own
+    if leader.returncode is None:  # not yet reaped, so the PID cannot have been reused
         with contextlib.suppress(ProcessLookupError):
             os.killpg(leader.pid, signal.SIGKILL)
 

@@ -1,14 +1,14 @@
-"""One row along one way: the program is started at home, moved at the points it names, and judged.
+"""Runs one row in one way: the program is started at home, moved at the points it names, and judged.
 
 The program writes lines, the runner answers some:
   ready PID       once: the process that is to be moved
-  step [COMMAND]  it waits; the runner moves it, executes COMMAND in a shell at home, answers "go"; when no move is
-                  left: answers "end"
+  step [COMMAND]  it waits; the runner moves it, executes COMMAND in a shell at home, answers "go"; if no move is
+                  left, answers "end"
   calm [COMMAND]  it waits; no move; the rest as for step
   during [COMMAND]  it goes on without an answer: the runner moves it meanwhile, then executes COMMAND
-  refused TEXT    a call of it was refused cleanly, for being away
+  refused TEXT    one of its system calls was refused cleanly because it is away
   fail TEXT       a check did not hold
-  pass            all held; the end follows
+  pass            all checks held; the program exits next
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ WAYS: dict[str, tuple[str, ...]] = {
     "away, home, away, home": ("2", "home", "3", "home"),
     "after failed moves": ("fail", "2", "fail", "home"),
 }
-"""Where it goes at each point.  "fail": to a node whose shim is killed when the copy is complete."""
+"""The destination of each move, by way. "fail": a node whose shim is killed once the body is restored."""
 HOME_DIRECTORY = "/home/conformance"
 REFUSALS = ("unmovable", "cannot come home in place", "cannot move to node")
 LINE_TIMEOUT_S = 30.0
 ENVIRONMENT = {"TZ": "Asia/Kathmandu", "CONFORMANCE": "kept"}
-# Long enough for a program that said "during" to be in the call it spoke of.
+# Long enough for a program that sent "during" to have entered the call that follows.
 _SETTLE_S = 0.15
 
 
 class Verdict(msgspec.Struct):
-    """What became of one run: "pass", "refused" or "fail"; `text` says why; `behind`: home behind its deputy."""
+    """The result of one run: "pass", "refused" or "fail".  `text`: why.  `behind`: it came home as a local guest."""
 
     result: str
     text: str = ""
@@ -56,11 +56,11 @@ class Verdict(msgspec.Struct):
 
 
 class Failed(Exception):
-    """The run is over, with a text for the table."""
+    """Ends the run early, with a text for the table."""
 
 
 class Program(Protocol):
-    """The running program of a row: on pipes, or on a terminal whose master this is."""
+    """The running program of a row, connected by pipes or by the master of its terminal."""
 
     stdin: IO[bytes] | None
     stdout: IO[bytes] | None
@@ -71,7 +71,7 @@ class Program(Protocol):
 
 
 class Conversation(abc.ABC):
-    """One program on its way; a subclass says how its home is reached."""
+    """The runner's side of the dialogue with one program.  A subclass defines how the home node is reached."""
 
     line_timeout_s = LINE_TIMEOUT_S
 
@@ -96,18 +96,18 @@ class Conversation(abc.ABC):
 
     @abc.abstractmethod
     def _path_of(self, path: str) -> Path:
-        """Where we find a file of its home."""
+        """The path under which the runner finds a file of the home node."""
 
     @abc.abstractmethod
     def _shell(self, command: str) -> CompletedProcess[str]:
-        """Execute it at home, as the row's user and in its directory."""
+        """Execute a command at home, as the row's user and in the row's directory."""
 
     @abc.abstractmethod
     def _migrate(self, to: str) -> CompletedProcess[str] | None:
-        """How `migrate --json` has ended; None for a move that was to fail, and did."""
+        """The result of `migrate --json`; None for a move that failed as intended."""
 
     def verdict(self) -> Verdict:
-        """Run it to its end.  Blocks; never raises for what the program or the cluster does."""
+        """Run the program to its end.  Blocks; failures of the program or the cluster become the verdict."""
         try:
             with self._start() as process:
                 self._converse(process)
@@ -221,5 +221,5 @@ class Conversation(abc.ABC):
 
 
 def _is_breakdown(said: str) -> bool:
-    """Whether a refusal is no refusal but something that broke on the way."""
+    """Whether a reported refusal is in fact a failure during the move."""
     return not any(word in said for word in REFUSALS)

@@ -1,4 +1,4 @@
-"""Which rows there are: compiles the programs and asks each for its list.
+"""Finds the rows: compiles the programs and asks each for its list.
 
 Options of a row, separated by blanks: "root" (as root, else as the user om), "terminal" (on a terminal of its own),
 "shell" (its parent is a shell, which leads the session), "forks" (the process to be moved is named by a later line),
@@ -83,7 +83,7 @@ class Row(msgspec.Struct, frozen=True):
 
     @property
     def user(self) -> str | None:
-        """Who runs it."""
+        """The user that runs the row; None for root."""
         return None if "root" in self.options else "om"
 
     @property

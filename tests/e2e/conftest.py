@@ -1,4 +1,4 @@
-"""One virtual cluster of three nodes for all end-to-end tests, and the words they are told in."""
+"""A virtual cluster of three nodes shared by the end-to-end tests, and their helper functions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PYTHON = "/usr/bin/python3"
 def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
     with Cluster(3, name=f"{run_label}-e2e") as made:
         for node in made.nodes.values():
-            node.run(["mosctl", "stay"])  # what moves here, moves because a test says so
+            node.run(["mosctl", "stay"])  # only the tests move processes
         for source in PROGRAMS.iterdir():
             for node in made.nodes.values():
                 node.path_of(f"/tmp/{source.name}").write_bytes(source.read_bytes())
@@ -31,7 +31,7 @@ def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(whole_run_cluster: Cluster) -> Cluster:
-    """The cluster, whole: a test before may have restarted a daemon."""
+    """The cluster, once all nodes see each other: an earlier test may have restarted a daemon."""
     for node in whole_run_cluster.nodes.values():
         node.wait_for(partial(_knows_all, node), "three nodes in the map")
     return whole_run_cluster
@@ -61,7 +61,7 @@ def members(node: Node) -> list[dict[str, object]]:
 
 
 def start(node: Node, *argv: str, user: str | None = None, stdin: str = PIPE, stdout: str = PIPE) -> NodeProcess:
-    """A program of tests/e2e/programs (or any other) with pipes, having said its first line."""
+    """Start a program with pipes, and wait for its first line of output."""
     process = node.popen(
         list(argv), user=user, stdin=stdin, stdout=stdout, stderr=f"/tmp/stderr-{user}", directory="/tmp"
     )
@@ -84,14 +84,14 @@ def read_line(process: NodeProcess) -> str:
 
 
 def ask(process: NodeProcess, word: str) -> str:
-    """Say a word on its standard input and return the line it answers."""
+    """Write a word to the program's standard input and return the line it answers."""
     assert process.stdin is not None
     process.stdin.write(word.encode() + b"\n")
     return read_line(process)
 
 
 def migrate(node: Node, process: NodeProcess, to: int | str, user: str | None = None) -> None:
-    """Move it with the command a user would type."""
+    """Move the process with the `migrate` command."""
     node.run(["migrate", str(process.pid), str(to)], user=user)
 
 

@@ -1,9 +1,10 @@
-"""Every step of a move times every fault: `make faults` prints the table, one line per case, and ends with 1 when a
-case ended otherwise than it must.  `python -m tests.e2e.fault_matrix [word ...]` takes the cases that contain a word;
-with the word "family" first it is a parent and its child that move.
+"""`make faults`: injects every fault at every step of a move, and prints one line per case.
 
-What must be true is the commit protocol's (docs/ARCHITECTURE.md): before COMMIT the process goes on at home, after it
-there is one copy or a death that is reported; nobody is frozen for ever, nothing runs twice, nothing is left behind.
+The exit status is 1 if a case has a wrong outcome.  `python -m tests.e2e.fault_matrix [word ...]` runs the cases that
+contain a word.  If the first word is "family", a parent and its child are moved.
+
+The expected outcomes follow from docs/dev/commit-protocol.md: before COMMIT the process continues at home; after it
+there is one copy or a reported death.  No process stays frozen, nothing runs twice, nothing is left behind.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ OUTAGE_S = LEASE_S + 0.5
 
 @dataclass(frozen=True)
 class Case:
-    """One fault at one step; `allowed` are the ends that are right."""
+    """One fault at one step, with the `allowed` outcomes."""
 
     step: str
     fault: str
@@ -49,7 +50,7 @@ class Case:
 
 
 def cases() -> Iterator[Case]:
-    """All of them."""
+    """All cases."""
     for step in BEFORE + ARRIVING[:2]:
         for fault in ("home shim", "guest shim", "cable"):
             yield Case(step, fault, frozenset({HOME}), quiet=False)
@@ -66,7 +67,8 @@ def cases() -> Iterator[Case]:
     yield Case("guest-gate", "criu", frozenset({HOME}), quiet=False)
     for step in DECIDED + ARRIVING[2:] + ARRIVED:
         for fault in ("home shim", "guest shim", "cable"):
-            # After the order to go, word that it runs may be on its way: then it is away when the fault strikes.
+            # After the order to run, the confirmation may be in transit: then the process is away when the fault
+            # strikes.
             known = step == "home-gone" and fault != "home shim"
             yield Case(step, fault, frozenset({HOME, KILLED} if known else {HOME}), quiet=True)
             yield Case(step, fault, frozenset({HOME, KILLED}), quiet=False)
@@ -78,7 +80,7 @@ def cases() -> Iterator[Case]:
     for step in RUNS:
         for fault in ("home shim", "guest shim", "cable"):
             if not (step.startswith("home-hollow") and fault == "cable"):
-                # Known to run, it may not have had an effect yet.
+                # The body is known to run, but may not have had an effect yet.
                 early = step == "home-running" and fault == "home shim"
                 yield Case(step, fault, frozenset({HOME, KILLED} if early else {KILLED}), quiet=False)
         yield Case(step, "process", frozenset({KILLED}), quiet=False)
@@ -93,7 +95,7 @@ def cases() -> Iterator[Case]:
 
 
 def run(lab: FaultLab, case: Case, *, family: bool = False) -> str:
-    """Make the fault and return how it ended.  Raises AssertionError when something was twice, lost, or left."""
+    """Inject the fault and return the outcome.  Raises AssertionError if anything is duplicated, lost or left over."""
     returns = case.step in RETURN or case.step == "guest-captured"
     node = lab.host if case.step.startswith("guest") else lab.home
     with Program(lab, "sequence", quiet=case.quiet, family=family) as program:
@@ -120,7 +122,7 @@ def run(lab: FaultLab, case: Case, *, family: bool = False) -> str:
 
 
 def make(lab: FaultLab, case: Case, program: Program, at: int) -> Callable[[], None]:
-    """Make the fault; returns what undoes it at the end."""
+    """Inject the fault, and return a function that undoes it."""
     nothing = lambda: None  # noqa: E731
     match case.fault:
         case "home shim":
@@ -154,7 +156,7 @@ def make(lab: FaultLab, case: Case, program: Program, at: int) -> Callable[[], N
 
 
 def _undone_after(lab: FaultLab, seconds: float, undo: Callable[[], None]) -> Callable[[], None]:
-    """A fault that lasts while the move goes on; returns what waits for its end."""
+    """Inject a fault that lasts while the move continues, and return a function that waits for its end."""
     timer = threading.Timer(seconds, undo)
     timer.start()
 
@@ -178,7 +180,7 @@ def _mend(lab: FaultLab) -> None:
 
 
 def settled(lab: FaultLab, program: Program) -> str:
-    """Where it is in the end."""
+    """Where the process ends up."""
     for node in (lab.home, lab.host):
         if node.daemon is None:
             node.start_daemon()
@@ -197,7 +199,7 @@ def settled(lab: FaultLab, program: Program) -> str:
 
 
 def node_dies(name: str, which: str, *, step: str = "", cut: bool) -> str:
-    """A whole node is gone at once, with or without its cable; returns how it ended on the other one."""
+    """Kill a whole node, with or without cutting its link, and return the outcome on the other node."""
     with Cluster(2, name=f"faults{os.getpid()}-{name}", start_daemon=False) as cluster:
         lab = FaultLab(cluster, brief=(1,))
         dead, left = (lab.host, lab.home) if which == "host" else (lab.home, lab.host)
@@ -236,7 +238,7 @@ NODE_DEATHS = (
 
 
 def node_deaths() -> int:
-    """Whole nodes; how many ended wrongly."""
+    """Run the cases that kill whole nodes, and return the number of wrong outcomes."""
     wrong = 0
     for name, which, step, cut, must in NODE_DEATHS:
         began = time.monotonic()

@@ -87,7 +87,7 @@ def test_expel_empties_a_node_that_then_refuses(home: Node, cluster: Cluster) ->
         assert ask(process, "check") == "ok"
 
 
-def test_bring_brings_home_and_keeps(home: Node) -> None:
+def test_bring_returns_processes_home_and_keeps_them_there(home: Node) -> None:
     with start(home, PYTHON, "/tmp/answers.py") as process:
         migrate(home, process, 3)
         assert said(home, "mosctl", "bring") == "All local processes were brought back and will stay here."

@@ -1,4 +1,4 @@
-"""A daemon in the control group systemd gives its service: what is away, or a guest, is no part of that group."""
+"""The daemon in the cgroup of its systemd service: migrated processes and guests are outside that cgroup."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def services(cluster: Cluster) -> Iterator[dict[Node, NodeProcess]]:
         node.start_daemon()
 
 
-def test_the_end_of_the_whole_service_ends_no_process(services: dict[Node, NodeProcess]) -> None:
+def test_killing_the_whole_service_kills_no_job(services: dict[Node, NodeProcess]) -> None:
     home, host = services
     for node in services:
         node.wait_for(lambda node=node: len(members(node)) == 3, "three nodes in the map")

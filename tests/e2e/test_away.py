@@ -69,7 +69,7 @@ def test_killing_the_original_ends_the_body(home: Node, cluster: Cluster) -> Non
 
 
 @pytest.mark.parametrize(("user", "threads"), [(None, 0), ("om", 0), ("om", 3)])
-def test_home_again_nothing_is_left(home: Node, cluster: Cluster, user: str | None, threads: int) -> None:
+def test_nothing_is_left_after_migrating_back(home: Node, cluster: Cluster, user: str | None, threads: int) -> None:
     with start(home, PYTHON, "/tmp/answers.py", f"/tmp/log-home-{user}", str(threads), user=user) as process:
         identity = ask(process, "identity")
         maps = len(home.path_of(f"/proc/{process.pid}/maps").read_text().splitlines())
@@ -119,7 +119,7 @@ def test_offsets_shared_with_a_shell_are_kept(home: Node) -> None:
         (["PID", "1"], 0),
     ],
 )
-def test_what_makes_no_sense_is_refused_and_nothing_happens(home: Node, arguments: list[str], status: int) -> None:
+def test_invalid_moves_are_refused_without_effect(home: Node, arguments: list[str], status: int) -> None:
     with start(home, PYTHON, "/tmp/answers.py") as process:
         words = [str(process.pid) if word == "PID" else word for word in arguments]
         done = home.run(["migrate", *words], check=False)
@@ -135,7 +135,7 @@ def test_another_users_process_is_not_moved(home: Node) -> None:
         assert ask(process, "check") == "ok"
 
 
-def test_a_daemon_that_dies_costs_nobody_anything(home: Node, cluster: Cluster) -> None:
+def test_a_killed_daemon_harms_no_process(home: Node, cluster: Cluster) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 2, "om")
         for node in (home, cluster.nodes[2]):
@@ -162,7 +162,7 @@ def test_a_pipeline_loses_nothing(home: Node) -> None:
         assert shell.wait() == 0
 
 
-def test_a_program_in_a_loop_leaves_the_list_to_the_shell(home: Node) -> None:
+def test_a_program_in_a_read_loop_leaves_the_input_to_the_shell(home: Node) -> None:
     loop = f"while read n; do [ $n = 2 ] && {PYTHON} /tmp/waiter.py; echo $n; done"
     with home.popen(["bash", "-c", f"seq 20000 | {loop} | md5sum; seq 20000 | md5sum"], stdout="pipe") as shell:
         pid_file = home.path_of("/tmp/waiter.pid")
@@ -174,9 +174,9 @@ def test_a_program_in_a_loop_leaves_the_list_to_the_shell(home: Node) -> None:
         assert shell.wait() == 0
 
 
-def test_an_end_that_is_still_being_told_outlives_a_move(home: Node, cluster: Cluster) -> None:
+def test_output_and_status_still_in_transit_survive_a_move(home: Node, cluster: Cluster) -> None:
     host = cluster.nodes[2]
-    words = 200_000  # fit on the way to a reader who does not read
+    words = 200_000  # fits into the buffers although the reader does not read
     program = f"import os; print('ready', flush=True); input(); os.write(1, b'x' * {words}); os._exit(5)"
     with start(home, PYTHON, "-c", program) as process:
         migrate(home, process, 2)
@@ -190,7 +190,7 @@ def test_an_end_that_is_still_being_told_outlives_a_move(home: Node, cluster: Cl
         assert process.wait() == 5
 
 
-def test_a_body_that_cannot_be_captured_runs_on(home: Node, cluster: Cluster) -> None:
+def test_a_body_that_cannot_be_dumped_keeps_running(home: Node, cluster: Cluster) -> None:
     host = cluster.nodes[2]
     seize = "import ctypes, sys; print('ready', ctypes.CDLL(None).ptrace(0x4206, int(sys.argv[1]), 0, 0)); input()"
     with start(home, PYTHON, "-c", "print('ready', flush=True)\nwhile True: print(input(), flush=True)") as process:

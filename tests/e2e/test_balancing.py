@@ -1,4 +1,4 @@
-"""Ordinary users' jobs spread over a cluster without anybody asking, except where somebody forbids it."""
+"""Ordinary users' jobs spread over the cluster automatically, unless that is forbidden."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _explain(home: Node, job: NodeProcess) -> list[str]:
 
 def _says_locked(home: Node, job: NodeProcess) -> bool:
     lines = _explain(home, job)
-    assert any("locked" in line for line in lines), lines  # told when it is waited for in vain
+    assert any("locked" in line for line in lines), lines  # shown if the wait times out
     return True
 
 

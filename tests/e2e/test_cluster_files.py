@@ -40,7 +40,7 @@ def says(node: Node, script: str, user: str | None = None) -> str:
     return node.run(["sh", "-c", f"exec 2>&1; {script}"], user=user, check=False).stdout.strip()
 
 
-def test_a_user_has_the_rights_he_has_there_and_no_more(everywhere: Cluster) -> None:
+def test_a_user_has_only_the_permissions_of_the_remote_account(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
     secret = other.path_of("/home/user/of-root")
     secret.write_text("secret")
@@ -49,7 +49,7 @@ def test_a_user_has_the_rights_he_has_there_and_no_more(everywhere: Cluster) -> 
     assert says(home, "cat /mfs/2/home/user/of-root") == "secret"
     os.chown(secret, 0, 4)
     secret.chmod(0o640)
-    as_member = "setpriv --reuid 1000 --regid 4 --clear-groups"  # in a group there that node 2 does not give him
+    as_member = "setpriv --reuid 1000 --regid 4 --clear-groups"  # a group that the user does not have on node 2
     assert "Permission denied" in says(home, f"{as_member} cat /mfs/2/home/user/of-root")
     assert "Permission denied" in says(home, "touch /mfs/2/etc/new", "om")
     assert says(home, "echo text > /mfs/2/home/user/made; mkdir -m 700 /mfs/2/home/user/inner", "om") == ""
@@ -61,7 +61,7 @@ def test_a_user_has_the_rights_he_has_there_and_no_more(everywhere: Cluster) -> 
     assert says(home, "ls /mfs/2/proc /mfs/2/mfs", "om") == "/mfs/2/mfs:\n\n/mfs/2/proc:"
 
 
-def test_what_many_write_at_once_is_there_when_they_have_closed(everywhere: Cluster) -> None:
+def test_concurrent_writes_are_there_after_close(everywhere: Cluster) -> None:
     home, data = everywhere.nodes[1], os.urandom(4 << 20)
     home.path_of("/tmp/data").write_bytes(data)
     copies = [(node, size) for node in (2, 3) for size in (1000, 4096, *range(1 << 20, (1 << 20) + 20))]
@@ -91,7 +91,7 @@ def test_here_and_home_follow_a_process(everywhere: Cluster) -> None:
             assert ask(process, "read /mfs/3/tmp/which") == "node 3"
 
 
-def test_who_serves_no_files_is_left_alone(everywhere: Cluster) -> None:
+def test_a_node_that_serves_no_files_is_left_alone(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
     other.run(["mosctl", "nomfs"])
     home.wait_for(lambda: "Permission denied" in says(home, "cat /mfs/2/tmp/which"), "the end of node 2's service")
@@ -100,7 +100,7 @@ def test_who_serves_no_files_is_left_alone(everywhere: Cluster) -> None:
     home.wait_for(lambda: says(home, "cat /mfs/2/tmp/which") == "node 2", "the files of node 2")
 
 
-def test_a_promised_name_that_goes_is_seen_to_be_gone(everywhere: Cluster) -> None:
+def test_removal_of_a_name_under_lease_is_seen(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
     file = other.path_of("/tmp/promised")
     file.touch()
@@ -110,7 +110,7 @@ def test_a_promised_name_that_goes_is_seen_to_be_gone(everywhere: Cluster) -> No
     home.wait_for(lambda: "No such file" in says(home, "ls /mfs/2/tmp/promised"), "its end", ATTR_LEASE_S / 2)
 
 
-def test_who_finds_a_second_file_finds_the_first_among_names_that_were_missing(everywhere: Cluster) -> None:
+def test_finding_a_later_file_invalidates_earlier_negative_lookups(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
     other.path_of("/tmp/data").mkdir()
     script = (
@@ -123,9 +123,9 @@ def test_who_finds_a_second_file_finds_the_first_among_names_that_were_missing(e
         assert process.wait(60) == 0
 
 
-def test_nobody_hangs_on_a_node_that_is_gone(everywhere: Cluster) -> None:
+def test_no_access_hangs_on_a_node_that_is_gone(everywhere: Cluster) -> None:
     home, other = everywhere.nodes[1], everywhere.nodes[2]
-    other.path_of("/tmp/large").write_bytes(bytes(1 << 20))  # a small one would come along with its opening
+    other.path_of("/tmp/large").write_bytes(bytes(1 << 20))  # a small file would be sent with the reply to open
     with start(home, "/bin/sh", "-c", "exec 3< /mfs/2/tmp/large; echo ready; read go; cat <&3") as reader:
         assert reader.stdin is not None
         other.link("down")
@@ -155,7 +155,7 @@ def test_the_daemons_restart_leaves_no_dead_mount(everywhere: Cluster, number: i
 
 @pytest.fixture
 def alike(everywhere: Cluster) -> Iterator[Cluster]:
-    """/srv/same is the same on nodes 1 and 2, and another on node 3."""
+    """/srv/same is identical on nodes 1 and 2, and different on node 3."""
     for node in everywhere.nodes.values():
         said = "another" if node.number == 3 else "alike"
         says(node, f"mkdir -p /srv/same; printf {said} > /srv/same/text; touch -d @1000000000 /srv/same/text")

@@ -1,4 +1,4 @@
-"""A few rows of the conformance suite, the ones that hold the rest: `make conformance` runs them all."""
+"""A few basic rows of the conformance suite; `make conformance` runs them all."""
 
 from __future__ import annotations
 
@@ -158,13 +158,13 @@ def rows(whole_run_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -
 
 
 @pytest.mark.parametrize(("title", "way"), ROWS, ids=[title for title, _ in ROWS])
-def test_it_holds(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
+def test_the_row_passes(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
     verdict = Run(cluster, rows[title], way).verdict()
     assert (verdict.result, verdict.text) == ("pass", "")
 
 
 @pytest.mark.parametrize(("title", "way"), IN_PLACE, ids=[title for title, _ in IN_PLACE])
-def test_it_comes_home_in_place(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
+def test_the_process_is_restored_in_place(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
     assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
 
 
@@ -184,7 +184,7 @@ def test_an_old_kernel_refuses_guard_regions(cluster: Cluster, rows: dict[str, R
         assert verdict == Verdict("pass")
 
 
-def test_what_is_refused_goes_on_at_home(cluster: Cluster, rows: dict[str, Row]) -> None:
+def test_a_refused_process_keeps_running_at_home(cluster: Cluster, rows: dict[str, Row]) -> None:
     refused = Row("families", "traced", (), "")
     verdict = Run(cluster, refused, "away").verdict()
     assert verdict.result == "refused"

@@ -1,4 +1,4 @@
-"""A process with children moves as a whole: every member keeps its face at home."""
+"""A process tree moves as a unit, and each of its processes keeps a deputy at home."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ class Family:
         self.pids = [int(word.split("<")[0]) for word in self.ids.split()]
 
     def ask(self) -> str:
-        """What the three say of themselves, the counters checked and taken out."""
+        """The answers of the three processes, with the counters checked and removed."""
         self.said += 1
         answer = ask(self.process, "?")
         assert re.findall(r":(\d+)", answer) == [f"{self.said}{self.said}"] * answer.count("<"), answer
         return re.sub(r":\d+", "", answer)
 
     def state(self, pid: int) -> str:
-        """The letter of the process at home, "" when it is gone."""
+        """The state letter of the process at home, "" if it is gone."""
         try:
             return self.home.path_of(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0]
         except OSError:
@@ -55,7 +55,7 @@ def family(home: Node, request: pytest.FixtureRequest) -> Iterator[Family]:
     made.process.close()
 
 
-def test_it_moves_as_a_whole_and_each_has_its_face_at_home(family: Family, home: Node) -> None:
+def test_a_tree_moves_as_a_unit_and_each_process_has_a_deputy(family: Family, home: Node) -> None:
     for turn, to in enumerate((2, 3, "home")):
         migrate(home, family.process, to, "om")
         assert family.ask() == family.ids
@@ -70,7 +70,7 @@ def test_it_moves_as_a_whole_and_each_has_its_face_at_home(family: Family, home:
     assert [family.state(pid) for pid in family.pids] == ["", "", ""]
 
 
-def test_it_is_home_in_place_again(family: Family, home: Node) -> None:
+def test_a_tree_is_restored_in_place(family: Family, home: Node) -> None:
     for to in (2, 3):
         migrate(home, family.process, to, "om")
         assert family.ask() == family.ids
@@ -84,7 +84,7 @@ def test_it_is_home_in_place_again(family: Family, home: Node) -> None:
     assert family.log.read_text() == "1 waited 11\n2 waited 12\n"
 
 
-def test_who_is_away_alone_comes_along(home: Node, cluster: Cluster) -> None:
+def test_a_child_that_is_away_by_itself_joins_the_move(home: Node, cluster: Cluster) -> None:
     with start(home, "/bin/sh", "-c", "echo ready; cat; echo over", user="om") as shell:
         children = home.path_of(f"/proc/{shell.pid}/task/{shell.pid}/children")
         home.wait_for(lambda: children.read_text(), "its child")
@@ -101,7 +101,7 @@ def test_who_is_away_alone_comes_along(home: Node, cluster: Cluster) -> None:
 
 @contextlib.contextmanager
 def _child_with_children_away(home: Node, then: str) -> Iterator[NodeProcess]:
-    """A shell whose child is at node 3, where it has begun `sleep 777` and done `then`; it ends with 7 at a word."""
+    """A shell whose child, on node 3, has started `sleep 777` and run `then`.  It exits with 7 on a line of input."""
     script = (
         f"(echo ready; read go; sleep 777 & first=$!; {then}; echo born; read go; kill -9 $first $!; exit 7); exit $?"
     )
@@ -111,7 +111,7 @@ def _child_with_children_away(home: Node, then: str) -> Iterator[NodeProcess]:
         yield shell
 
 
-def test_nothing_is_left_of_children_born_away_that_cannot_come_home(home: Node) -> None:
+def test_nothing_is_left_of_children_forked_away_that_cannot_come_home(home: Node) -> None:
     program = (
         "import os, subprocess; founder = subprocess.Popen(['sleep', '9'], process_group=0);"
         "os.setpgid(0, founder.pid); founder.kill(); founder.wait(); os.execlp('sleep', 'sleep', '778')"
@@ -126,7 +126,7 @@ def test_nothing_is_left_of_children_born_away_that_cannot_come_home(home: Node)
         assert shell.wait() == 7
 
 
-def test_deputies_of_children_born_away_end_with_a_shim_that_is_killed(home: Node) -> None:
+def test_deputies_of_children_forked_away_end_with_a_killed_shim(home: Node) -> None:
     with _child_with_children_away(home, "true") as shell:
         look = ["pgrep", "-c", "-s", str(shell.pid)]
         with held(home, "home-captured") as reached:
@@ -137,7 +137,7 @@ def test_deputies_of_children_born_away_end_with_a_shim_that_is_killed(home: Nod
         home.wait_for(lambda: home.run(look, check=False).stdout.strip() == "0", "the end of all")
 
 
-def test_the_stand_in_for_children_born_away_names_the_family(home: Node) -> None:
+def test_migrating_the_proxy_child_moves_its_tree(home: Node) -> None:
     with start(home, "/bin/sh", "-c", "echo ready; read go; echo born; cat; true", user="om") as shell:
         migrate(home, shell, 2, "om")
         assert ask(shell, "go") == "born"
@@ -151,7 +151,7 @@ def test_the_stand_in_for_children_born_away_names_the_family(home: Node) -> Non
         assert shell.wait() == 0
 
 
-def test_a_member_killed_at_home_is_dead_for_its_parent_away(family: Family, home: Node, cluster: Cluster) -> None:
+def test_a_descendant_killed_at_home_is_dead_for_its_parent_away(family: Family, home: Node, cluster: Cluster) -> None:
     host = cluster.nodes[2]
     migrate(home, family.process, 2, "om")
     assert _bodies(host) == 3
@@ -163,7 +163,7 @@ def test_a_member_killed_at_home_is_dead_for_its_parent_away(family: Family, hom
     assert family.log.read_text() == f"1 waited {-signal.SIGKILL}\n2 waited 12\n"
 
 
-def test_who_looks_after_orphans_rests(home: Node) -> None:
+def test_a_shim_that_serves_only_orphans_is_idle(home: Node) -> None:
     with start(home, "/bin/sh", "-c", "sleep 1000 & echo ready; wait", user="om") as shell:
         migrate(home, shell, 2, "om")
         home.run(["kill", "-KILL", str(shell.pid)])
@@ -187,6 +187,6 @@ def _ticks_of_shims(node: Node) -> int:
 
 
 def _bodies(host: Node) -> int:
-    """How many members run there."""
+    """How many processes of the tree run there."""
     commands = [host.path_of(f"/proc/{pid}/cmdline") for pid in host.processes()]
     return sum(b"family.py" in command.read_bytes() for command in commands if command.exists())

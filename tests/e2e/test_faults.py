@@ -1,4 +1,7 @@
-"""Never lost, never twice: kills and cuts at exact steps of a move; `make faults` has every step times every fault."""
+"""No process is lost or duplicated by kills and link cuts at exact steps of a move.
+
+`make faults` runs every fault at every step.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,7 @@ def test_a_host_that_accepts_and_starts_no_shim_leaves_it_at_home(lab: FaultLab)
         program.ends()
 
 
-def test_the_place_that_was_booked_for_an_unmovable_process_is_given_back(lab: FaultLab) -> None:
+def test_the_reservation_for_an_unmovable_process_is_released(lab: FaultLab) -> None:
     guests = lab.host.path_of("/run/openmosix/guests")
     fates = set(guests.glob("*.fate"))
     traced = "import ctypes, os; ctypes.CDLL(None).ptrace(0, 0, 0, 0); os.write(1, b'.'); os.read(0, 1)"
@@ -71,7 +74,7 @@ def test_the_place_that_was_booked_for_an_unmovable_process_is_given_back(lab: F
 
 
 @pytest.mark.parametrize(("node", "step"), [("home", "home-frozen"), ("home", "home-committed"), ("host", "guest-go")])
-def test_a_family_is_left_whole_at_home(lab: FaultLab, node: str, step: str) -> None:
+def test_a_process_tree_stays_intact_at_home(lab: FaultLab, node: str, step: str) -> None:
     there = lab.home if node == "home" else lab.host
     with Program(lab, step, family=True) as program:
         with held(there, step) as reached:
@@ -103,7 +106,7 @@ def test_a_guest_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLa
         program.ends()
 
 
-def test_a_copy_without_effect_at_home_is_as_if_it_had_not_been(lab: FaultLab) -> None:
+def test_a_body_without_effects_is_discarded(lab: FaultLab) -> None:
     with Program(lab, "effectless", quiet=True) as program:
         with held(lab.host, "guest-running") as reached:
             mover = program.move()
@@ -195,7 +198,7 @@ def test_two_moves_of_one_process_at_once_are_one_move(lab: FaultLab) -> None:
         program.ends()
 
 
-def test_a_move_that_meets_the_end_of_a_homecoming_begins_at_home(lab: FaultLab) -> None:
+def test_a_move_requested_while_migrating_back_starts_from_home(lab: FaultLab) -> None:
     with Program(lab, "met") as program:
         assert program.move().result().returncode == 0
         with held(lab.home, "home-over") as reached:
@@ -265,7 +268,7 @@ def test_an_unwritable_journal_stops_the_move_and_not_the_process(lab: FaultLab)
         program.ends()
 
 
-def test_a_guest_out_of_reach_is_held_and_goes_on_when_home_is_back(lab: FaultLab) -> None:
+def test_an_unreachable_guest_is_frozen_and_resumes_when_home_is_back(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     with Program(brief, "held") as program:
         assert program.move().result().returncode == 0
@@ -314,7 +317,7 @@ def test_a_guest_out_of_reach_for_too_long_ends_on_both_sides(lab: FaultLab) -> 
         lab.wait_for_map()
 
 
-def test_a_cable_cut_after_the_order_to_go_brings_it_back(lab: FaultLab) -> None:
+def test_a_link_cut_after_the_order_to_run_leaves_it_at_home(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     with Program(brief, "generals", quiet=True) as program:
         with held(brief.home, "home-committed") as reached:
@@ -331,6 +334,6 @@ def test_a_cable_cut_after_the_order_to_go_brings_it_back(lab: FaultLab) -> None
 
 
 def _is_held(group: Path) -> bool:
-    """Told to stand still; one that waits for home's files does so when it would return from that."""
+    """Whether freezing was requested.  A process that waits for home's files freezes only when that call returns."""
     new, old = group / "cgroup.freeze", group / "freezer.state"
     return new.read_text().strip() == "1" if new.exists() else old.read_text().strip() != "THAWED"

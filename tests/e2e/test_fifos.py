@@ -10,7 +10,7 @@ from tests.e2e.conftest import PYTHON, migrate, read_line
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
-def test_a_fifo_leads_home_wherever_its_process_is(home: Node) -> None:
+def test_a_fifo_connects_to_home_from_every_node(home: Node) -> None:
     script = f"mkfifo /tmp/asked /tmp/said; exec {PYTHON} /tmp/answers.py </tmp/asked >/tmp/said"
     asked_path, said_path = home.path_of("/tmp/asked"), home.path_of("/tmp/said")
     with home.popen(["bash", "-c", script], user="om", directory="/tmp") as process:
@@ -25,7 +25,7 @@ def test_a_fifo_leads_home_wherever_its_process_is(home: Node) -> None:
             migrate(home, process, 2, "om")
             assert ask("check") == "ok"
             assert ask("child") == "started"
-            migrate(home, process, "home", "om")  # behind its deputy, as a child was born away
+            migrate(home, process, "home", "om")  # as a local guest, since a child was forked on the host
             assert ask("child-says hello") == "hello"
             migrate(home, process, 3, "om")
             assert ask("child-says again") == "again"
@@ -42,13 +42,13 @@ def test_a_script_with_a_fifo_of_its_own_loses_nothing(home: Node) -> None:
     script = f"mkfifo /tmp/between; ({writer}) & awk '{{sum += $1}} END {{print sum}}' </tmp/between; wait"
     with home.popen(["bash", "-c", script], user="om", directory="/tmp", stdout="pipe") as shell:
         home.wait_for(home.path_of("/tmp/between").exists, "the FIFO")
-        for node in (2, "home", 3, "home"):  # behind its deputy: there is always a child that was born away
+        for node in (2, "home", 3, "home"):  # as a local guest: there is always a child forked on the host
             migrate(home, shell, node, "om")
         assert read_line(shell) == "45150"
         assert shell.wait() == 0
 
 
-def test_fifos_opened_while_away_lead_home_each_time(home: Node) -> None:
+def test_fifos_opened_while_away_connect_to_home_each_time(home: Node) -> None:
     loop = "while read word </tmp/questions; do echo got $word >/tmp/replies; done"
     script = f"mkfifo /tmp/questions /tmp/replies; read go; {loop}"
     questions, replies = home.path_of("/tmp/questions"), home.path_of("/tmp/replies")
@@ -60,7 +60,7 @@ def test_fifos_opened_while_away_lead_home_each_time(home: Node) -> None:
         for turn in range(12):
             questions.write_text(f"{turn}\n")
             assert replies.read_text() == f"got {turn}\n"
-        with questions.open("w", buffering=1) as several:  # they stay in the FIFO from one reader to the next
+        with questions.open("w", buffering=1) as several:  # the data stays in the FIFO between readers
             several.write("one\ntwo\nthree\n")
             assert [replies.read_text() for _ in range(3)] == ["got one\n", "got two\n", "got three\n"]
         migrate(home, shell, "home", "om")

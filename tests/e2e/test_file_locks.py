@@ -1,4 +1,4 @@
-"""Locks on files over moves: who holds them at home, and when."""
+"""File locks across moves: which process holds them at home, and when."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ with sqlite3.connect("/tmp/counted.db") as database:
 """
 
 
-def test_databases_are_counted_up_at_three_nodes_at_once(home: Node) -> None:
+def test_three_nodes_update_a_database_concurrently(home: Node) -> None:
     home.run([PYTHON, "-c", MAKE])
     with ExitStack() as stack:
         command = [PYTHON, "/tmp/database.py", "/tmp/counted.db"]
@@ -53,7 +53,7 @@ def is_free(home: Node, path: str, how: str) -> bool:
 
 
 @pytest.mark.parametrize("how", ["flock", "lockf"])
-def test_what_was_locked_at_home_is_given_back_from_away(home: Node, how: str) -> None:
+def test_a_lock_taken_at_home_is_released_from_away(home: Node, how: str) -> None:
     kept, given = f"/tmp/kept-{how}", f"/tmp/given-{how}"
     for path in (kept, given):
         home.path_of(path).touch()
@@ -74,7 +74,7 @@ def test_what_was_locked_at_home_is_given_back_from_away(home: Node, how: str) -
 
 
 @pytest.mark.parametrize("how", ["flock", "lockf"])
-def test_what_was_locked_away_goes_on_and_home(home: Node, how: str) -> None:
+def test_a_lock_taken_away_survives_migrating_on_and_back(home: Node, how: str) -> None:
     kept, given, closed = (f"/tmp/{name}-away-{how}" for name in ("kept", "given", "closed"))
     for path in (kept, given, closed):
         home.path_of(path).touch()
@@ -96,7 +96,7 @@ def test_what_was_locked_away_goes_on_and_home(home: Node, how: str) -> None:
         assert is_free(home, kept, how)
 
 
-def test_a_lock_that_home_could_take_in_between_keeps_it_behind_its_deputy(home: Node) -> None:
+def test_a_lock_that_could_be_lost_in_between_forces_a_local_guest(home: Node) -> None:
     home.path_of("/tmp/new").touch()
     with start(home, PYTHON, "/tmp/locker.py") as process:
         migrate(home, process, 2)

@@ -56,7 +56,7 @@ def blocks() -> list[Block]:
 
 
 def pattern(expected: list[str]) -> re.Pattern[str]:
-    """Numbers, hexadecimal words and the amount of blanks may differ; a line of dots stands for any lines."""
+    """Numbers, hexadecimal words and whitespace may differ; a line of dots matches any lines."""
     lines = []
     for line in expected:
         if line == "...":
@@ -80,7 +80,7 @@ def nodes(run_label: str) -> Iterator[Cluster]:
 
 
 def wait_until_whole(node: Node) -> None:
-    """After a start of the daemon a reader of the document would look again, too."""
+    """Wait until the map shows all three nodes, as a reader would after starting the daemon."""
 
     def is_whole() -> bool:
         done = node.run(["showmap"], check=False)
@@ -98,7 +98,7 @@ def type_in(node: Node, block: Block) -> list[str]:
 
 
 @pytest.mark.timeout(600)  # some hundred commands, one after the other
-def test_the_document(nodes: Cluster) -> None:
+def test_commands_print_what_the_document_shows(nodes: Cluster) -> None:
     for block in blocks():
         node = nodes.nodes[block.node]
         outputs = type_in(node, block)

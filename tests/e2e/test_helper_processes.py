@@ -1,4 +1,4 @@
-"""The helpers of a process away show in ps as what they are, and its user cannot end them."""
+"""The helpers of a migrated process have clear names in ps, and the process's user cannot kill them."""
 
 from __future__ import annotations
 

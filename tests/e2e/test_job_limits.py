@@ -1,4 +1,4 @@
-"""The limits of a job's control group go where it goes; the daemon's own settings do not."""
+"""A job's cgroup limits follow it to other nodes; the daemon's own settings do not."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LIMITS = {
 
 @pytest.fixture
 def scope(home: Node) -> Iterator[list[str]]:
-    """The words that run a command of the user in a limited group, one level below the limits."""
+    """The command prefix that runs a user's command in a cgroup one level below the one with the limits."""
     top = home.path_of("/sys/fs/cgroup")
     if (top / "cgroup.subtree_control").exists():
         (top / "cgroup.subtree_control").write_text("+memory +cpu +pids")
@@ -68,7 +68,7 @@ def _zygotes(node: Node) -> list[int]:
 
 
 def _quotas_us(node: Node) -> list[int]:
-    """Of the groups on this node that have a guest in them."""
+    """Values from the cgroups on this node that contain a guest."""
     jobs = node.path_of("/sys/fs/cgroup").glob("**/openmosix-jail-*/job")
     return [
         int((job / name).read_text().split()[0])
@@ -91,7 +91,9 @@ def test_memory_that_has_moved_counts_against_the_limit(home: Node, scope: list[
 
 
 @pytest.mark.usefixtures("scored_shims")
-def test_limits_hold_away_further_on_and_behind_the_deputy(cluster: Cluster, home: Node, scope: list[str]) -> None:
+def test_limits_hold_away_after_migrating_on_and_as_a_local_guest(
+    cluster: Cluster, home: Node, scope: list[str]
+) -> None:
     with start(home, *scope, PYTHON, "/tmp/limited.py") as process:
         assert ask(process, "take 50") == "taken"
         assert ask(process, "threads") == str(TASKS - 1)

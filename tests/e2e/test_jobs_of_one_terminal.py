@@ -1,4 +1,4 @@
-"""The jobs of one foreground, as those of a `make -j` are, move one by one."""
+"""Jobs in one foreground process group, like those of `make -j`, move individually."""
 
 import pytest
 

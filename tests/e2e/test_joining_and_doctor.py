@@ -1,4 +1,4 @@
-"""A new administrator's first hour: nodes of different keys are joined, and the doctor names what is broken."""
+"""First steps of an administrator: joining nodes that have different keys, and diagnosing faults with the doctor."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
     rules = "chain input { type filter hook input priority 0; tcp dport 4661-5427 reject; udp dport 1334 drop; }"
     second.run(["nft", f"table ip firewall {{ {rules}; }}"])
     second.path_of("/etc/passwd").write_text(first.path_of("/etc/passwd").read_text().replace("\nom:", "\nbob:"))
-    # What was heard just before the firewall went up still counts for a moment.
+    # Datagrams received just before the firewall went up still count for a moment.
     found = first.wait_for(lambda: "multicast" in (now := failures(first)) and now, "the blocked multicast")
     assert set(found) == {"users", "multicast", "tcp", "migration"}
     assert found["users"].startswith("uid 1000 is om here and bob there")

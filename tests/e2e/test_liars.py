@@ -1,4 +1,4 @@
-"""Nodes whose load vectors cannot be believed, as real daemons: nobody runs after them, and `explain` says why."""
+"""Real daemons that announce false loads: they attract no processes, and `explain` says why."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ NONSENSE = "BalancerCore.load = lambda self: float('nan')"
 
 @pytest.fixture
 def home(run_label: str) -> Iterator[Node]:
-    """Node 1 of three; node 2 always says it is idle, and is not; node 3 says what cannot be."""
+    """Node 1 of three.  Node 2 is busy but always reports that it is idle; node 3 reports impossible values."""
     with Cluster(3, name=f"{run_label}-liars", quota_percent=QUOTA_PERCENT, start_daemon=False) as made:
         made.nodes[1].start_daemon(wait=False)
         with ExitStack() as ends:
@@ -52,7 +52,7 @@ def home(run_label: str) -> Iterator[Node]:
             yield made.nodes[1]
 
 
-def test_liars_are_seen_through_and_not_run_after(home: Node) -> None:
+def test_nodes_with_false_loads_are_distrusted(home: Node) -> None:
     paths = Paths(run_dir=home.path_of("/run/openmosix"))
 
     def on_node_2() -> int:
@@ -62,7 +62,7 @@ def test_liars_are_seen_through_and_not_run_after(home: Node) -> None:
         return home.run(["mosctl", "explain", str(job.pid), str(node)], user="om").stdout
 
     def believed_of_node_2(jobs: list[NodeProcess]) -> float:
-        """Its load as home takes it to be, while it says 0 itself."""
+        """Home's estimate of the load of the node that reports 0."""
         return max(float(load) for job in jobs for load in re.findall(r"Node 2: load ([\d.]+)", said_of(job, 2)))
 
     with ExitStack() as ends:

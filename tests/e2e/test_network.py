@@ -1,4 +1,4 @@
-"""What a process away does on the network comes from its home, and nothing else leaves its host."""
+"""The network traffic of a migrated process comes from its home, and none leaves its host directly."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ while True:
 
 @contextmanager
 def captured(node: Node) -> Iterator[None]:
-    """Nothing from or to the port of the echo server passes the node's cable meanwhile."""
+    """Assert that no packet from or to the echo server's port passes the node's link meanwhile."""
     with start(node, PYTHON, "-c", CAPTURE) as sniffer:
         yield
         script = f"import socket; socket.socket(2, 2).sendto(b'the end of the capture', ('{HOME}', 9))"
@@ -41,7 +41,7 @@ def captured(node: Node) -> Iterator[None]:
 
 
 def called(process: NodeProcess, node: Node, port: int) -> str:
-    """Have the process accept a call to its home that `node` makes; what the caller hears."""
+    """Have the process accept a connection that `node` makes to its home.  Returns what the client receives."""
     assert process.stdin is not None
     process.stdin.write(b"accept\n")
     script = f"import socket; s = socket.create_connection(('{HOME}', {port}), 60); s.send(b'who'); print(s.recv(9))"
@@ -65,7 +65,7 @@ def test_new_connections_come_from_home(home: Node, cluster: Cluster) -> None:
             assert read_line(server) == f"{own} ended"
 
 
-def test_what_was_open_before_goes_on_everywhere(home: Node, cluster: Cluster) -> None:
+def test_open_sockets_keep_working_on_every_node(home: Node, cluster: Cluster) -> None:
     far = cluster.nodes[3]
     with start(far, PYTHON, "/tmp/echo_server.py") as server, start(home, PYTHON, "/tmp/talker.py", user="om") as mover:
         own = ask(mover, f"call {SERVER} 7000")

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
     ids=["directory-by-link", "mapping-by-rename"],
 )
 def test_a_copy_that_got_another_file_never_runs(home: Node, kind: str, make: str, swap: str) -> None:
-    """Behind its deputy CRIU opens home's real files, as root.  The path is changed for just that moment."""
+    """For a local guest, CRIU opens home's real files as root.  The path is changed for just that moment."""
     place = f"/tmp/swapped-{kind}"
     home.run(["sh", "-ec", f"mkdir -m 755 {place}; cd {place}; mkdir -m 700 closed; {make}"])
     with start(home, PYTHON, "/tmp/holder.py", kind, f"{place}/own", user="om") as process:

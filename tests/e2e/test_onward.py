@@ -1,4 +1,4 @@
-"""From guest to guest, and a family behind its deputy."""
+"""Migrating on from host to host, and coming home as a local guest."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def guests(node: Node) -> int:
 
 
 @pytest.mark.parametrize(("user", "threads"), [(None, 0), ("om", 3)])
-def test_it_goes_on_from_guest_to_guest(home: Node, cluster: Cluster, user: str | None, threads: int) -> None:
+def test_a_process_migrates_on_from_host_to_host(home: Node, cluster: Cluster, user: str | None, threads: int) -> None:
     with start(home, PYTHON, "/tmp/answers.py", f"/tmp/log-on-{user}", str(threads), user=user) as process:
         identity = ask(process, "identity")
         before = guests(cluster.nodes[2])
@@ -45,7 +45,7 @@ def test_it_goes_on_from_guest_to_guest(home: Node, cluster: Cluster, user: str 
         assert process.wait() == 5
 
 
-def test_a_family_comes_home_behind_its_deputy(home: Node) -> None:
+def test_a_process_tree_comes_home_as_a_local_guest(home: Node) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         identity = ask(process, "identity")
         migrate(home, process, 2, "om")
@@ -77,7 +77,7 @@ def test_what_a_process_leaves_running_lives_on(home: Node) -> None:
         assert read_line(process) == ""
 
 
-def test_an_end_that_the_body_closes_is_closed_at_home(home: Node) -> None:
+def test_a_pipe_end_that_the_body_closes_is_closed_at_home(home: Node) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 2, "om")
         assert ask(process, "close-output /tmp/closed") == ""
@@ -88,7 +88,7 @@ def test_an_end_that_the_body_closes_is_closed_at_home(home: Node) -> None:
         assert process.wait() == 3
 
 
-def test_output_that_nobody_reads_yet_keeps_nobody_away(home: Node) -> None:
+def test_unread_output_does_not_prevent_migrating_back(home: Node) -> None:
     script = "print('ready', flush=True); [print('%07d' % number) for number in range(300_000)]"
     with start(home, PYTHON, "-c", script, user="om") as process:
         for node in (2, 3, "home", 2, "home"):

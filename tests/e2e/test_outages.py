@@ -48,7 +48,7 @@ def reset_once(node: Node) -> None:
 
 
 class PipeTraffic:
-    """Random bytes into a process, and what comes out of it."""
+    """Feeds random bytes to a process and collects its output."""
 
     def __init__(self, process: NodeProcess, threads: ThreadPoolExecutor) -> None:
         self._process = process

@@ -1,4 +1,4 @@
-"""A process away is brought home before a call that cannot be right there."""
+"""Recall: a migrated process is brought home before a system call that cannot work on the host."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Start = Callable[[], NodeProcess]
 
 @pytest.fixture
 def new(home: Node) -> Iterator[Start]:
-    """Starts a process at home that evaluates what it is asked."""
+    """Start a process at home that evaluates the expressions sent to it."""
     with contextlib.ExitStack() as stack:
 
         def started() -> NodeProcess:

@@ -35,14 +35,14 @@ def host(cluster: Cluster) -> Iterator[Node]:
 def test_a_guest_leaves_even_for_a_home_that_takes_no_guests(home: Node, host: Node) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 2, "om")
-        assert ask(process, "child") == "started"  # so it comes home behind its deputy
+        assert ask(process, "child") == "started"  # so it comes home as a local guest
         home.run(["mosctl", "block"])
         host.run(["mosctl", "lstay"])
         host.run(["omdiscd", "--evacuate"])
         assert not list(host.path_of("/run/openmosix/guests").glob("*/guest.json"))
         assert ask(process, "child-says hello") == "hello"
         assert home.run(["migrate", str(process.pid), "2"], user="om", check=False).returncode != 0
-        assert host.path_of(UNDO).read_text() == "noblock\n"  # lstay was the administrator's
+        assert host.path_of(UNDO).read_text() == "noblock\n"  # the administrator had set lstay, so it is not undone
         assert ask(process, "child-ends") == "4"
 
 

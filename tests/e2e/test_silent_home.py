@@ -1,4 +1,4 @@
-"""Home does not answer: nobody waits for it for ever, and a guest can be killed where it is."""
+"""Home does not answer: no wait for it is unbounded, and a guest can be killed on its host."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def lab(lab_of_silence: FaultLab) -> Iterator[FaultLab]:
 
 
 def stop_server(lab: FaultLab, program: Program) -> None:
-    """The file server of home stands still, and the body waits for it."""
+    """Home's file server is stopped, and the body waits for it."""
     server = lab.file_server(lab.home_shim(program.pid))
     lab.home.run(["/bin/bash", "-c", f"kill -STOP {server}"])
     place = lab.host.path_of(f"/proc/{lab.body()}/wchan")
@@ -57,7 +57,7 @@ def test_a_guest_that_is_cut_off_can_be_killed_where_it_is(lab: FaultLab) -> Non
         lab.wait_for_map()
 
 
-def test_nobody_waits_for_home_longer_than_lease_and_grace(lab: FaultLab) -> None:
+def test_no_wait_for_home_exceeds_lease_and_grace_time(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
     with Program(brief, "nobody") as program:
         assert program.move().result().returncode == 0
@@ -77,7 +77,7 @@ with open("/tmp/last-words", "w", buffering=1) as log:
 """
 
 
-def test_what_was_written_last_arrives_when_home_takes_its_time(lab: FaultLab) -> None:
+def test_the_last_writes_arrive_when_home_is_slow(lab: FaultLab) -> None:
     with lab.home.popen(["/usr/bin/python3", "-c", WRITER], stdin=PIPE, stdout=PIPE) as process:
         lab.home.wait_for(lab.home.path_of("/tmp/last-words").exists, "the first line")
         lab.home.run(["migrate", str(process.pid), str(lab.host.number)])

@@ -21,7 +21,7 @@ def state(node: Node, pid: int) -> str:
 
 
 def switches(node: Node, pid: int) -> int:
-    """How often the process has run since it began."""
+    """How often the process has been scheduled since it started."""
     return sum(map(int, re.findall(r"ctxt_switches:\t(\d+)", node.path_of(f"/proc/{pid}/status").read_text())))
 
 
@@ -49,7 +49,7 @@ def test_keys_and_job_control(home: Node, screen: Screen, back: bool) -> None:
     screen.type("bg\n")
     screen.expect(PROMPT)
     home.wait_for(lambda: state(home, pid) == "T", "the stop of a background reader")
-    # Bash does not say by itself that a job has stopped that does so while its `bg` is still at work.
+    # Bash does not report by itself a job that stops while `bg` is still running.
     screen.type("echo to the shell; jobs\n")
     assert screen.expect("Stopped").count("to the shell") == 2
     screen.expect(PROMPT)
@@ -111,12 +111,12 @@ def test_a_job_of_several_processes(home: Node, screen: Screen, back: bool) -> N
         screen.type("\x1a")
         screen.expect("Stopped")
         screen.expect(PROMPT)
-        # The shell waits for its child alone.  Who still reads, before the signal stops him, would get the next words.
+        # The shell waits only for its child.  A descendant that is not yet stopped would read the next input.
         home.wait_for(lambda: {state(home, each) for each in family} == {"T"}, "the stop of all")
         before = switches(home, pid)
         screen.type(f"{way}\n")
         screen.expect("over )")
-    # At home the kernel continues one after the other: those after a quick reader miss its stop.
+    # At home the kernel continues the processes in turn: those after a fast reader miss the stop that it causes.
     stopped = [pid] if back else family
     home.wait_for(lambda: switches(home, pid) > before, "the background reader")
     home.wait_for(lambda: {state(home, each) for each in stopped} == {"T"}, "the stop of a background reader")

@@ -1,4 +1,4 @@
-"""A job away that does not just read what is typed: it is deaf, sets modes, has children, loses its terminal."""
+"""Terminal input for a migrated job that does not read, changes modes, has children, or loses its terminal."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
 def deaf_job(screen: Screen, rest_of_line: str = "") -> int:
-    """Start one that reads nothing, says when keys have come to it and ends at SIGUSR1; it is away."""
+    """Start a migrated job that reports pending input without reading it, and exits at SIGUSR1."""
     screen.type(f"/usr/bin/python3 /tmp/deaf.py {rest_of_line}\n")
     return sent_away(screen)
 
 
 def sent_away(screen: Screen) -> int:
-    """The job that says that it is ready."""
+    """The job that reports that it is ready."""
     pid = int(re.findall(r"(\d+) is ready", screen.expect(" is ready"))[-1])
     screen.node.run(["migrate", str(pid), "2"])
     return pid
@@ -40,7 +40,7 @@ def test_what_is_typed_ahead_is_for_the_shell(home: Node, screen: Screen, goes_o
     screen.expect("56\r\n")
 
 
-def test_ctrl_c_takes_back_what_was_typed_ahead(screen: Screen) -> None:
+def test_ctrl_c_discards_what_was_typed_ahead(screen: Screen) -> None:
     screen.type("stty -noflsh\n")
     deaf_job(screen)
     screen.type("word=regretted\n")
@@ -54,7 +54,7 @@ def test_ctrl_c_takes_back_what_was_typed_ahead(screen: Screen) -> None:
 def test_keys_wait_for_a_pager_that_is_busy(home: Node, screen: Screen) -> None:
     pid = deaf_job(screen, "| bash -c 'exec 3</dev/tty; read; read -u 3 key; echo pager has $key'")
     screen.type("q\n")
-    home.run(["migrate", str(pid), "3"])  # far longer than keys lie
+    home.run(["migrate", str(pid), "3"])  # takes far longer than unread keys stay with the job
     home.run(["bash", "-c", f"kill -USR1 {pid}"])
     assert "keys have come" not in screen.expect("pager has q")
 
@@ -91,7 +91,7 @@ def test_a_special_key_that_is_changed_away(home: Node, screen: Screen) -> None:
     screen.expect("right.")
 
 
-def test_who_left_in_the_background_finds_modes_and_size_of_the_foreground(home: Node, screen: Screen) -> None:
+def test_a_job_moved_in_the_background_gets_foreground_modes_and_size(home: Node, screen: Screen) -> None:
     pid = script_away(screen, "echo $(wc -l) in $(stty size)", "&")
     screen.type(f"stty rows 17 cols 171; kill -USR1 {pid}; wait %1; fg\n")
     screen.expect("Stopped")
@@ -101,7 +101,7 @@ def test_who_left_in_the_background_finds_modes_and_size_of_the_foreground(home:
 
 
 @pytest.mark.parametrize("command", ["kill %1", "kill -9 %1", "kill -HUP $$"])
-def test_job_control_reaches_a_child_born_away(home: Node, screen: Screen, command: str) -> None:
+def test_job_control_reaches_a_child_forked_away(home: Node, screen: Screen, command: str) -> None:
     pid = script_away(screen, 'sed -u "s/^/heard /"; true')
     home.run(["bash", "-c", f"kill -USR1 {pid}"])
     for word in ("one", "two"):
@@ -120,7 +120,7 @@ def wait_for_end(home: Node, pid: int) -> None:
 
 @pytest.mark.parametrize("ending", ["</dev/null 2>&1 | cat", "| cat"])
 @pytest.mark.parametrize("then", ["wait", "exit"])
-def test_ctrl_c_reaches_a_child_born_away(home: Node, screen: Screen, ending: str, then: str) -> None:
+def test_ctrl_c_reaches_a_child_forked_away(home: Node, screen: Screen, ending: str, then: str) -> None:
     pid = script_away(screen, f'env --default-signal sh -c "echo born $?; exec sleep 600" & {then}', ending)
     home.run(["bash", "-c", f"kill -USR1 {pid}"])
     screen.expect("born 0")

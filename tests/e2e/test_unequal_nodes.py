@@ -1,4 +1,4 @@
-"""Nodes of different releases, processors, CRIU versions and accounts: a process moves, or is refused in words."""
+"""Nodes that differ in release, processor, CRIU version or accounts: a process moves, or is refused with a reason."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.first_release import start_first_release
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
-# One machine has one processor and one CRIU, so a daemon is started that announces others.
+# All virtual nodes share one processor and one CRIU, so this daemon announces different ones.
 DAEMON_WITH_PROFILE = """
 import sys, msgspec, omdiscd.daemon, omdiscd.main
 from migrated.core.processor import Processor
@@ -95,7 +95,7 @@ def test_jobs_of_the_first_release_survive_a_rolling_upgrade_and_come_home(nodes
         with job(home) as single, job(home) as parent, job(home) as local, job(host) as hosts_own:
             for process in (single, parent):
                 migrate(home, process, 2, "om")
-            assert ask(parent, "child") == "started"  # with a child born away it comes home behind its deputy
+            assert ask(parent, "child") == "started"  # a child forked on the host makes it come home as a local guest
 
             stop(old_home)
             home.start_daemon()

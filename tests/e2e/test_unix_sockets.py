@@ -18,7 +18,7 @@ print(calling.recv(9).decode(), end="")
 """
 
 
-def test_streams_logs_and_commands_lead_home_from_everywhere(home: Node) -> None:
+def test_streams_logs_and_commands_reach_home_from_every_node(home: Node) -> None:
     path = "/tmp/talks"
     with (
         start(home, PYTHON, "/tmp/unix_server.py", path) as server,
@@ -27,7 +27,7 @@ def test_streams_logs_and_commands_lead_home_from_everywhere(home: Node) -> None
         assert ask(client, "call before") == "called"
         migrate(home, client, 2, "om")
         migrate(home, client, "home", "om")
-        # Behind its deputy, since asyncio has a socketpair: what it connects now must not keep it there.
+        # A local guest, since asyncio has a socketpair.  Connections that it makes now must not keep it from moving.
         assert ask(client, "serve") == "serves"
         assert ask(client, "log at-home") == "logged"
         assert read_line(server) == "1000: <11>at-home"
@@ -47,7 +47,7 @@ def test_streams_logs_and_commands_lead_home_from_everywhere(home: Node) -> None
         assert read_line(server) == "hung up"
 
 
-def test_no_call_is_refused_because_the_caller_is_moved(home: Node) -> None:
+def test_no_connection_is_refused_because_the_client_is_moved(home: Node) -> None:
     home.run(["mkdir", "-p", "/tmp/many"], user="om")
     with (
         start(home, PYTHON, "/tmp/caller.py", "serve", "/tmp/many", user="om"),

@@ -1,6 +1,6 @@
-"""An administrator's day in the view, in a real Chromium against a live cluster.
+"""An administrator's daily tasks in the view, in Chromium against a live cluster.
 
-The rest of the view is walked, and photographed, by `make browser`.
+`make browser` covers the rest of the view and takes the screenshots.
 """
 
 from __future__ import annotations

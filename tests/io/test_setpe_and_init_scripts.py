@@ -28,7 +28,7 @@ cd "$BASE"
 
 
 def run_in_namespaces(base: Path, script: str) -> list[str]:
-    """Run a shell script as PID 1 of its own namespaces; everything it started dies with it. Its lines."""
+    """Run a shell script as PID 1 of new namespaces and return its output lines.  Its children die with it."""
     # Short paths: a Unix socket's name is limited to 107 bytes.
     environment = {
         "PATH": f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -50,7 +50,7 @@ def run_in_namespaces(base: Path, script: str) -> list[str]:
 
 
 def after(lines: list[str], command: str, occurrence: int = 0) -> list[str]:
-    """What a said command printed, its exit status in brackets last."""
+    """The output of `command` in the transcript, with its exit status in brackets as the last line."""
     starts = [index for index, line in enumerate(lines) if line == f"$ {command}"]
     assert len(starts) > occurrence, (command, lines)
     begin = starts[occurrence] + 1

@@ -1,4 +1,4 @@
-"""Whatever arrives, the balancer neither raises nor believes nonsense, and decides the same thing again."""
+"""For any input the balancer does not raise, rejects absurd values, and decides reproducibly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever messages are lost or late: home is never sure that a body stands still while it runs."""
+"""Whatever messages are lost or late, home never considers a body frozen while it still runs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from migrated.core.lease import GuestLease, HomeLease, LeaseAction, certain_after_s
 
-# What happens next: seconds until then, and whether the guest asks, and how late each way is (None: lost).
+# One step: seconds until it happens, whether the guest asks for renewal, and the delay each way (None: lost).
 _STEPS = st.lists(
     st.tuples(
         st.floats(0.0, 30.0, allow_nan=False),
@@ -23,9 +23,9 @@ _STEPS = st.lists(
 def test_home_is_never_sure_too_early(
     steps: list[tuple[float, float | None, float | None]], lease_s: float, grace_s: float, late_s: float
 ) -> None:
-    # The guest's lease begins when it said that it is ready; home answers that, and orders to go, later.
+    # The guest's lease starts when it reports ready; home's answer, the order to run, comes later.
     guest, home = GuestLease(0.0, lease_s, grace_s), HomeLease(late_s, lease_s, grace_s)
-    answers: list[tuple[float, float, float]] = []  # when home answers, when the guest hears it, when it had asked
+    answers: list[tuple[float, float, float]] = []  # when home answers, when the guest receives it, when it had asked
     now = 0.0
     for pause_s, there_s, back_s in steps:
         now += pause_s

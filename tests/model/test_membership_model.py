@@ -1,7 +1,7 @@
-"""Membership under anything that can happen: a rule-based machine over a virtual LAN.
+"""A rule-based state machine that tests membership on a virtual LAN.
 
-Daemons start, die, leave, are stopped; links break and heal; datagrams are lost and old ones played again. Whatever
-happened, once the LAN is whole again all daemons agree within a bounded time, and each number has one holder.
+Daemons start, die, leave and are stopped; links break and heal; datagrams are lost and replayed.  Once the LAN has
+healed, all daemons must agree within a bounded time, and each node number must have one holder.
 """
 
 from hypothesis import settings

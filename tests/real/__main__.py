@@ -79,7 +79,7 @@ def run(
     logs: bool = False,
     write: bool = False,
 ) -> list[Outcome]:
-    """Every program's journey on a cluster of three nodes; `write`: each into the page as it ends.  Blocks."""
+    """Run and move every program on three nodes.  With `write`, each result is written to the page at once.  Blocks."""
     outcomes = []
     with Cluster(3, name=name) as cluster:
         for node in cluster.nodes.values():

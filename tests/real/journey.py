@@ -1,4 +1,4 @@
-"""One program run twice in the same place: undisturbed, and moved on from node to node while it works."""
+"""Runs one program twice in the same directory: once unmoved, and once moved from node to node while it works."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ USER = "om"
 DIRECTORY = "/home/user/real"
 WAY: tuple[int | str, ...] = (2, 3, "home")
 SHARE = 0.15
-"""Of the work of the undisturbed run, done at each place before the next move."""
+"""The share of the unmoved run's work that is done on each node before the next move."""
 MOVE_TIMEOUT_S = 150.0
 RUN_TIMEOUT_S = 400.0
 _POLL_S = 0.05
@@ -29,7 +29,7 @@ _LINES_SHOWN = 12
 
 
 class Outcome(msgspec.Struct):
-    """`same`: moved all the way, and its results are those of the undisturbed run.  `text`: why not, or how it ran."""
+    """`same`: every move succeeded and the results equal those of the unmoved run.  `text`: why not, or how it ran."""
 
     name: str
     same: bool
@@ -37,7 +37,7 @@ class Outcome(msgspec.Struct):
 
 
 class Result(msgspec.Struct):
-    """What a run left behind, the processor time it took, and what its travel has told."""
+    """The outputs of a run, the CPU time it took, and the report of its moves."""
 
     status: int
     said: str
@@ -47,15 +47,15 @@ class Result(msgspec.Struct):
 
 
 Travel = Callable[[dict[int, Node], NodeProcess, float], str]
-"""Moves a running program, of which the undisturbed run took so many seconds; what there is to tell of that."""
+"""Moves a running program, given the seconds that its unmoved run took, and returns a report."""
 
 
 class Failed(Exception):
-    """The journey is over, with a text for the table."""
+    """Ends the run early, with a text for the table."""
 
 
 def there_and_back(nodes: dict[int, Node], process: NodeProcess, used_s: float) -> str:
-    """Move it along WAY, each time after a share of its work.  Blocks; raises Failed when refused or standing still."""
+    """Move the program along WAY, each time after a share of its work.  Blocks; raises Failed if refused or stalled."""
     home = where = nodes[1]
     for to in WAY:
         _until_used(where, _here(where, process), used_s * SHARE, f"it could be moved to {to}")
@@ -68,7 +68,7 @@ def there_and_back(nodes: dict[int, Node], process: NodeProcess, used_s: float) 
 
 
 def journey(nodes: dict[int, Node], program: Program, travel: Travel = there_and_back) -> Outcome:
-    """Run `program` both ways.  Blocks for a minute or so; never raises for what program or cluster does."""
+    """Run `program` unmoved and moved.  Blocks for about a minute; failures are returned, not raised."""
     try:
         alone = _run(nodes, program, lambda _: "")
         if alone.status != 0:
@@ -112,7 +112,7 @@ def _run(nodes: dict[int, Node], program: Program, disturb: Callable[[NodeProces
 
 
 def migrate(home: Node, pid: int, to: int | str) -> str:
-    """Move it; why not, or "".  Blocks."""
+    """Move the process.  Returns the reason for a failure, or "".  Blocks."""
     done = home.run(["migrate", str(pid), str(to), "--json"], user=USER, check=False, timeout_s=MOVE_TIMEOUT_S)
     if done.returncode == 0:
         return ""
@@ -152,7 +152,7 @@ def _used_s(node: Node, pid: int) -> float:
 
 
 def family_at(node: Node, pid: int) -> list[tuple[int, int]]:
-    """The process and its descendants, if they are there: their numbers, and processor time in hundredths."""
+    """The PIDs of the process and its descendants, if they exist, and their CPU time in hundredths of a second."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}
     for path in node.path_of("/proc").glob("[0-9]*/stat"):

@@ -1,4 +1,4 @@
-"""A way that a table of chosen moments does not show: at random ones to random nodes, alone or with the family.
+"""Moves at random moments to random nodes, of single processes or whole trees.
 
 The same seed makes the same choices, though not at the same instructions.
 """
@@ -15,9 +15,9 @@ from tests.real.journey import RUN_TIMEOUT_S, Failed, Travel, family_at, migrate
 
 
 def wandering(seed: int, every_s: float) -> Travel:
-    """Move some member of the program's family every `every_s` seconds in the mean, until it ends.
+    """Move a random process of the program's tree every `every_s` seconds on average, until the program ends.
 
-    Being refused is no failure: what is told says how often and why.
+    A refusal is not a failure: the returned text says how often and why moves were refused.
     """
 
     def travel(nodes: dict[int, Node], process: NodeProcess, _used_s: float) -> str:

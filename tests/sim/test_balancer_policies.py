@@ -44,7 +44,7 @@ def test_the_amir_stream() -> None:
 
 
 @pytest.mark.parametrize(("window", "loss"), [(8, 0.0), (8, 0.3), (100, 0.3)])
-def test_stale_news_never_makes_it_worse_than_nothing(window: int, loss: float) -> None:
+def test_stale_load_data_is_never_worse_than_no_balancing(window: int, loss: float) -> None:
     found = results("equal", Options(40, 0.7, 60.0, window=window, loss=loss), ("none", "ours"))
     assert found["ours"].slowdown < found["none"].slowdown
 
@@ -61,7 +61,7 @@ def test_short_memory_is_relieved() -> None:
 
 
 @pytest.mark.parametrize("name", ["liar", "nonsense", "stopped", "flapping", "churn", "partition", "skewed", "speeds"])
-def test_trouble_does_not_make_it_worse_than_nothing(name: str) -> None:
+def test_faults_are_never_worse_than_no_balancing(name: str) -> None:
     found = results(name, Options(nodes=12, rho=0.7, seconds=60.0), ("none", "ours"))
     assert found["ours"].slowdown < found["none"].slowdown
     assert found["ours"].lost <= found["none"].lost + 3
@@ -69,7 +69,7 @@ def test_trouble_does_not_make_it_worse_than_nothing(name: str) -> None:
         assert found["ours"].lost == 0
 
 
-def test_nobody_goes_to_a_node_that_talks_nonsense_and_explain_says_why() -> None:
+def test_a_node_with_absurd_entries_gets_nothing_and_explain_says_why() -> None:
     options = Options(nodes=8, rho=0.8, seconds=60.0)
     simulation = simulate(prepare("nonsense", options, 2), "ours", 2)
     assert all(job.node != 8 for job in simulation.jobs if job.home != 8)

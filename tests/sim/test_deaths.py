@@ -15,7 +15,7 @@ def test_a_death_is_soon_known_to_all(loss: float) -> None:
     assert percentile(found.known_after_s, 0.99) <= 8.0
 
 
-def test_nodes_that_stand_still_for_a_while_are_not_called_dead() -> None:
+def test_briefly_stalled_nodes_are_not_declared_dead() -> None:
     found = [simulate_deaths(60, seed, stopped_share=0.1) for seed in range(1, 6)]
     assert [run.false_deaths for run in found] == [0] * 5
     assert all(len(run.known_after_s) > 0.8 * 3 * 57 for run in found)
@@ -24,7 +24,7 @@ def test_nodes_that_stand_still_for_a_while_are_not_called_dead() -> None:
 @pytest.mark.parametrize("nodes", [2, 3, 8])
 @pytest.mark.parametrize("lost_s", [0.0, 1.0, 2.0])
 def test_four_seconds_of_standstill_are_no_death_whatever_was_lost_before(nodes: int, lost_s: float) -> None:
-    """Among a thousand, somebody has always missed the last pulse, and the buffer of who stands still is full."""
+    """Among a thousand nodes, some have always missed the last heartbeat, and a stalled node's buffer is full."""
     for ticks in range(8):
         lan = settled(nodes, ticks, loss=0.0)
         lan.run(ticks * TICK_S)
@@ -40,7 +40,7 @@ def test_four_seconds_of_standstill_are_no_death_whatever_was_lost_before(nodes:
         assert not any(host.deaths for host in lan.hosts)
 
 
-def test_who_stood_still_asks_again_before_it_calls_anybody_dead() -> None:
+def test_a_stalled_node_probes_again_before_it_declares_others_dead() -> None:
     for ticks in range(12, 32):
         lan = settled(8, 1, loss=0.0)
         witness, sleeper = lan.hosts[:2]

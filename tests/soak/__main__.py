@@ -23,7 +23,7 @@ from tests.soak.workloads import WORKLOADS, Workload
 from tests.support.fault_lab import FaultLab
 
 _QUOTA_PERCENT = 60
-"""Of one core for each node, so that two jobs are a reason to balance."""
+"""Each node's share of one core, so that two jobs are a reason to balance."""
 _began = time.monotonic()
 
 

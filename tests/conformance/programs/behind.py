@@ -1,4 +1,4 @@
-"""Rows of other groups for a program that has a child at each place, and so comes home behind its deputy."""
+"""Rows of other groups, run by a program that forks a child on each node and so comes home as a local guest."""
 
 import fcntl
 import importlib

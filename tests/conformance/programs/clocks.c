@@ -119,7 +119,7 @@ ROW(itimers, "", "setitimer: interval timers of all three kinds go on") {
     signal(SIGALRM, SIG_IGN), signal(SIGVTALRM, SIG_IGN), signal(SIGPROF, SIG_IGN);
 }
 
-/* Of a timer that was set to 1000 s at `armed`, however long the moves have taken since. */
+/* Checks the time left of a timer that was set to 1000 s at `armed`, however long the moves have taken since. */
 static void check_time_left(const struct itimerspec *now, double armed) {
     double passed = seconds(CLOCK_MONOTONIC) - armed;
     long left = now->it_value.tv_sec;
@@ -255,7 +255,7 @@ static int by_epoll(void) {
     int fd = epoll_create1(0), got = epoll_wait(fd, &event, 1, 3000);
     return close(fd), got;
 }
-static int by_sleep_with_child(void) { /* born away, it makes the way home one behind the deputy */
+static int by_sleep_with_child(void) { /* forked away, so it comes home as a local guest */
     pid_t child = fork();
     if (!child) _exit(pause());
     int got = by_sleep();

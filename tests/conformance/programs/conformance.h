@@ -1,6 +1,6 @@
-/* What every C program of the suite shares: its rows, and the words it exchanges with the runner.
+/* Support for the suite's C programs: declaring rows, and the dialogue with the runner.
  *
- * `program --list` prints name, options and property of each row; `program NAME` runs one. Words are described in
+ * `program --list` prints name, options and property of each row; `program NAME` runs one. The dialogue is in
  * tests/conformance/protocol.py. A row ends by returning (all held) or by FAIL.
  */
 #ifndef CONFORMANCE_H
@@ -70,7 +70,7 @@ static int go_on(void) {
     return strncmp(line, "go", 2) == 0;
 }
 
-/* Here it may be moved; afterwards the runner executes `command` in a shell at home ("" for none). */
+/* Wait to be moved; afterwards the runner executes `command` in a shell at home ("" for none). */
 __attribute__((unused)) static int step(const char *command) {
     say("step %s", command);
     return go_on();
@@ -80,7 +80,7 @@ __attribute__((unused)) static int calm(void) {
     say("calm");
     return go_on();
 }
-/* It will be moved while it does what comes next; then the runner executes `command` in a shell at home. */
+/* Ask to be moved during the code that follows; then the runner executes `command` in a shell at home. */
 __attribute__((unused)) static void during(const char *command) { say("during %s", command); }
 
 __attribute__((unused)) static double seconds(clockid_t clock) {

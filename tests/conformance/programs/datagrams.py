@@ -1,4 +1,4 @@
-"""UDP, beyond what network.py has: IPv6, and datagrams that wait."""
+"""UDP beyond network.py: IPv6 and queued datagrams."""
 
 import errno
 import select
@@ -29,7 +29,7 @@ def loopback_6() -> None:
     with_peer(mover, peer)
 
 
-@row("datagrams that nobody has read yet, and connected UDP", "forks")
+@row("unread datagrams, and connected UDP", "forks")
 def unread() -> None:
     server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     server.bind(("127.0.0.1", 0))
@@ -77,7 +77,7 @@ def lite() -> None:
             equal(sent_to_itself(*place), never_moved)
 
 
-@row("a datagram to a port that nobody has is refused")
+@row("a datagram to an unbound port is refused")
 def refused() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
         free.bind(("127.0.0.1", 0))

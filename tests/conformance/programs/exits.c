@@ -1,4 +1,4 @@
-/* Ends, and what must be refused: statuses, signals, tracing, vfork. */
+/* Process exit, and states that must be refused: statuses, signals, tracing, vfork. */
 #include "conformance.h"
 #include <sys/prctl.h>
 #include <sys/ptrace.h>

@@ -25,7 +25,7 @@ def child_that(action: object) -> int:
     return pid
 
 
-@row("a leaf of a family moves alone; its parent at home waits for it", "forks")
+@row("a leaf of a process tree moves alone; its parent at home waits for it", "forks")
 def leaf() -> None:
     with_peer(lambda: [None for _ in turns()] and None, lambda: None)
 

@@ -1,4 +1,4 @@
-"""FIFOs at whose other end others come and go."""
+"""FIFOs whose other end is opened and closed by other processes."""
 
 import errno
 import os
@@ -114,7 +114,7 @@ def opened_again() -> None:
             os.close(fd)
 
 
-@row("FIFOs that it opens behind its deputy lead to the same peers from the next place")
+@row("FIFOs that it opens as a local guest lead to the same peers from the next place")
 def opened_behind() -> None:
     os.mkfifo("out"), os.mkfifo("back")
     ends = child = None
@@ -130,7 +130,7 @@ def opened_behind() -> None:
         child.communicate()
 
 
-@row("who opens its FIFO for each request misses none while it is moved")
+@row("a server that opens its FIFO for each request misses none while it is moved")
 def one_request_each() -> None:
     os.mkfifo("fifo")
     while calm():
@@ -141,7 +141,7 @@ def one_request_each() -> None:
             Path(f"got-{number}").touch()
 
 
-@row("it opens two FIFOs to a peer who says nothing before he is asked")
+@row("it opens two FIFOs to a peer that sends nothing before it is asked")
 def silent_peer() -> None:
     for turn in turns():
         os.mkfifo(f"out-{turn}"), os.mkfifo(f"back-{turn}")
@@ -165,7 +165,7 @@ def line_by_line() -> None:
     Path("fifo").write_text("end\n")
 
 
-@row("who opens a FIFO for writing without waiting finds a reader at home, and ENXIO when there is none")
+@row("a non-blocking open of a FIFO for writing finds a reader at home, and ENXIO when there is none")
 def writer_at_once() -> None:
     def opened(name: str) -> int | None:
         try:

@@ -1,4 +1,4 @@
-"""Names in the file system, rights and limits: always those of home."""
+"""File names, permissions and limits, which must always be those of home."""
 
 import ctypes
 import errno
@@ -56,7 +56,7 @@ def working_directory() -> None:
 
 
 def numbers(walked: int) -> list[tuple[int, int]]:
-    """Device and inode of what is in the directory, asked for in every way."""
+    """Device and inode numbers of the directory's entries, obtained in every available way."""
     found = [os.fstat(walked), os.stat("tree"), os.lstat(os.path.abspath("tree/branch")), os.stat("other")]
     found += [os.stat("branch", dir_fd=walked), os.lstat("tree/link"), os.stat("tree/link")]
     said = subprocess.run(["stat", "-c", "%d %i", "tree/branch"], capture_output=True, text=True, check=True).stdout
@@ -232,7 +232,7 @@ def quota() -> None:
 
 
 def _fill(expected: int) -> None:
-    """What it is told to have written is there, as home sees it."""
+    """Fill the disk, and check at home that every byte reported as written is in the file."""
     for _turn in turns("test ! -e written || { stat -c %s small/file | diff - written >&2 && rm small/file; }"):
         fd = os.open("small/file", os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)
         written, told = 0, 0

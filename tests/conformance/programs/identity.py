@@ -1,4 +1,4 @@
-"""What a process is: its numbers, names, limits and settings, as itself and others see them."""
+"""A process's ids, names, limits and settings, as seen by itself and by other processes."""
 
 import ctypes
 import errno

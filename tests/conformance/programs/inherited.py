@@ -1,4 +1,4 @@
-"""Sockets that a program has in common with its parent, which stays at home: whoever is forked inherits them."""
+"""Sockets that a forked child has inherited from its parent, which stays at home."""
 
 import os
 import select
@@ -10,7 +10,7 @@ from steps import during, equal, main, row, turns, with_peer
 
 
 def moved_idly(closed: socket.socket, exchange: Callable[[int], None]) -> None:
-    """While the child, which has `closed` its copy of that and uses nothing else, is moved its parent goes on."""
+    """Run `exchange` in the parent while an idle child, which has closed its copy of `closed`, is moved."""
     stop_out, stop_in = os.pipe()
 
     def mover() -> None:
@@ -34,7 +34,7 @@ def say_and_hear(home: socket.socket, away: socket.socket, number: int) -> None:
 
 
 def two_servers() -> tuple[socket.socket, socket.socket, socket.socket, socket.socket]:
-    """A TCP server, a unix one, and both ends of a connection that the first has accepted, the caller's first."""
+    """A TCP listener, a unix listener, and both ends of a connection to the former, the client's end first."""
     server, named = socket.create_server(("127.0.0.1", 0)), socket.socket(socket.AF_UNIX)
     named.bind(f"\0inherited-{os.getpid()}")
     named.listen()

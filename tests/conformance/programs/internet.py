@@ -1,4 +1,4 @@
-"""TCP and UDP as servers and clients use them, beyond what network.py has: IPv6, options, ends, calls on their way."""
+"""TCP and UDP clients and servers beyond network.py: IPv6, options, shutdown, connections in progress."""
 
 import contextlib
 import errno
@@ -20,7 +20,7 @@ def tcp_server() -> socket.socket:
 
 
 def echo(server: socket.socket) -> None:
-    """Serve connections one after another until one says nothing."""
+    """Serve connections one after another until a client sends nothing."""
     while True:
         end, _ = server.accept()
         said = False
@@ -271,7 +271,7 @@ def with_itself() -> None:
             equal((len(right.recv(2000)), len(left.recv(2000))), (1000, 1000))
 
 
-@row("who calls where it has just stopped to listen is refused")
+@row("a connection to a port where it has just stopped listening is refused")
 def closed() -> None:
     server = tcp_server()
     for _ in turns():
@@ -333,7 +333,7 @@ def busy_with_itself() -> None:
                 end.sendall(data)
 
     def accept() -> None:
-        while any(caller.is_alive() for caller in callers):  # one may still call after `over`
+        while any(caller.is_alive() for caller in callers):  # a client may still connect after `over`
             with contextlib.suppress(TimeoutError):
                 end, _ = server.accept()
                 end.settimeout(20)

@@ -1,4 +1,4 @@
-/* Whose child each of a family is, and in which group, when that changes away or the founder is gone. */
+/* Parents and process groups in a tree, when they change while away or a group's leader has exited. */
 #include "conformance.h"
 #include <sys/prctl.h>
 
@@ -78,7 +78,7 @@ ROW(exit_signal, "", "a child was cloned with an exit signal other than SIGCHLD"
 static volatile sig_atomic_t deaths;
 static void on_death(int number) { (void)number, deaths++; }
 
-/* A grandchild that counts the signals for its parent's death; they are told to `ends`, as its PID before. */
+/* A grandchild that counts the signals for its parent's death; it writes its PID, then the count, to `ends`. */
 static pid_t with_mourner(int ends[2], pid_t *mourner) {
     CHECK(pipe(ends) == 0);
     pid_t child = fork();

@@ -1,4 +1,4 @@
-"""Processes that may do little more than they do already, so that what moves them must be modest."""
+"""Processes close to their resource limits, which leave little room for the work of a move."""
 
 import ctypes
 import mmap

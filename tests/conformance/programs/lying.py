@@ -1,4 +1,4 @@
-"""What lies in pipes to home at the moment of a move, and what has been set for them."""
+"""Unread data in pipes to home at the moment of a move, and the settings of those pipes."""
 
 import fcntl
 import os
@@ -16,14 +16,14 @@ def lying_bytes(fd: int) -> int:
 
 
 def watch(check: Callable[[], None]) -> None:
-    """Without a pause, for as long as a move takes."""
+    """Repeat `check` without a pause for as long as a move takes."""
     end = time.monotonic() + 2
     while time.monotonic() < end:
         check()
 
 
 def with_echo(mover: Callable[[list[int], int], None]) -> None:
-    """`mover` gets the reading ends of two pipes, in each of which comes back what it writes to the third."""
+    """`mover` gets the read ends of two pipes, each of which echoes what it writes to a third."""
     downs, up = [os.pipe(), os.pipe()], os.pipe()
 
     def child() -> None:
@@ -74,7 +74,7 @@ def there_at_once() -> None:
     with_echo(mover)
 
 
-@row("and so is the end of one whose writer has gone, and that nobody reads another")
+@row("and so is the end of one whose writer has gone, and that another has no reader")
 def over_at_once() -> None:
     (reader, writer), (gone, unread) = os.pipe2(os.O_NONBLOCK), os.pipe()
     os.write(writer, b"last")

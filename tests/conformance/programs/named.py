@@ -1,4 +1,4 @@
-"""Unix datagram sockets that have a name and are not connected: anybody may send there, and is answered by name."""
+"""Unconnected unix datagram sockets with a name: any process can send to them, and replies go to its name."""
 
 import errno
 import itertools
@@ -26,7 +26,7 @@ def apart(
     peer: Callable[[socket.socket], None],
     names: tuple[str | bytes, ...] = PATHS,
 ) -> None:
-    """`mover` has a socket named "server", `peer` at home one named "client"; both are there before either begins."""
+    """`mover` has a socket named "server" and `peer`, at home, one named "client".  Both are bound beforehand."""
     server, client = map(bound, names)
 
     def moved() -> None:
@@ -41,7 +41,7 @@ def apart(
 
 
 def serve(server: socket.socket) -> None:
-    """Answer with what was said and by whom; at last say the end."""
+    """Reply to each datagram with its content and sender; finally send "end"."""
     while calm():
         for _ in range(5):
             data, sender = server.recvfrom(100)
@@ -51,7 +51,7 @@ def serve(server: socket.socket) -> None:
 
 
 def ask(client: socket.socket) -> None:
-    """Ask a server, three questions at a time, until it says the end."""
+    """Send requests to the server, three at a time, until it sends "end"."""
     own = client.getsockname()
     for number in range(3):
         client.sendto(b"%d" % number, OTHER[own])
@@ -65,7 +65,7 @@ def ask(client: socket.socket) -> None:
 
 
 def echo(client: socket.socket) -> None:
-    """Answer whoever says something, until it is the end."""
+    """Echo each datagram to its sender until "end" arrives."""
     while (told := client.recvfrom(100))[0] != b"end":
         client.sendto(*told)
 
@@ -228,7 +228,7 @@ def overfull() -> None:
     apart(mover, peer)
 
 
-@row("an abstract name that somebody at home has cannot be had, others can", "forks")
+@row("an abstract name in use at home cannot be bound, others can", "forks")
 def taken() -> None:
     held = bound(ABSTRACT[1])
 
@@ -250,7 +250,7 @@ def taken() -> None:
     apart(mover, echo)
 
 
-@row("nobody is there: the errors of home", "forks")
+@row("no receiver: the same errors as at home", "forks")
 def nobody() -> None:
     def mover(server: socket.socket) -> None:
         bound("closed").close()

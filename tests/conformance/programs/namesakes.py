@@ -1,4 +1,4 @@
-"""Files that it holds while others at home give their names to other files."""
+"""Open files whose names are given to other files by processes at home."""
 
 import contextlib
 import mmap
@@ -13,7 +13,7 @@ OLD = b"old"
 
 
 def holds(command: str, *, kept_as: str = "") -> None:
-    """At every place it opens and maps a file, to which `command` is done at home; `kept_as`: its path afterwards."""
+    """On every node, open and map a file to which home then applies `command`.  `kept_as`: its path afterwards."""
     held: list[tuple[int, int, mmap.mmap]] = []
     for turn in turns():
         for number, fd, mapped in held:
@@ -44,7 +44,7 @@ def directory_rotated() -> None:
 
 
 def holds_meanwhile(make_room: Callable[[int], object]) -> None:
-    """Its parent puts another file in the place of the one it has open, as soon as who has copied it lets go."""
+    """The parent replaces the file that the moved child has open, at the moment the dump releases the child."""
     reader, writer = os.pipe()
     Path("state").write_text("0")
 

@@ -1,4 +1,4 @@
-"""TCP and UDP: what a program has open goes on, and it stays at home's address."""
+"""TCP and UDP: open sockets keep working, and the program keeps its home's address."""
 
 import os
 import socket
@@ -13,7 +13,7 @@ def tcp_server(address: str = "127.0.0.1") -> socket.socket:
 
 
 def echo(server: socket.socket) -> None:
-    """Serve connections one after another until one says nothing."""
+    """Serve connections one after another until a client sends nothing."""
     while True:
         end, _ = server.accept()
         said = False
@@ -159,7 +159,7 @@ def idle() -> None:
         equal(sock.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE), socket.SOCK_STREAM)
 
 
-@row("a connection that nobody accepts is refused as at home")
+@row("a connection without a listener is refused as at home")
 def refused() -> None:
     for _ in turns():
         try:

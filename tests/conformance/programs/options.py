@@ -1,4 +1,4 @@
-"""How sockets are set, and what they are called."""
+"""Socket options and socket names."""
 
 import fcntl
 import os

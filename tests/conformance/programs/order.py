@@ -1,4 +1,7 @@
-"""Files and pipes travel by different connections: what was done before something was said is seen by who hears it."""
+"""Ordering of files and pipes, which use different connections.
+
+A file change made before a message was sent must be visible to the receiver of that message.
+"""
 
 import os
 import time
@@ -7,7 +10,7 @@ from pathlib import Path
 from steps import equal, main, row, step, turns, with_peer
 
 
-@row("who hears by a pipe of many small writes to a file finds them there", "forks")
+@row("many small writes to a file are visible once announced through a pipe", "forks")
 def told_of_writes() -> None:
     (told_out, told_in), (heard_out, heard_in) = os.pipe(), os.pipe()
 
@@ -29,7 +32,7 @@ def told_of_writes() -> None:
     with_peer(mover, peer)
 
 
-@row("who hears by a pipe that home has appended to a file, or replaced one, finds it so", "forks")
+@row("home's append to a file, or replacement of one, is visible once announced through a pipe", "forks")
 def told_of_changes() -> None:
     (asked_out, asked_in), (told_out, told_in) = os.pipe(), os.pipe()
 
@@ -39,7 +42,7 @@ def told_of_changes() -> None:
             log = os.open(f"log{turn}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             for number in range(300):
                 if turn == 1 and number in (10, 20, 30):
-                    time.sleep(1.1)  # longer than anybody remembers by which name the file was opened
+                    time.sleep(1.1)  # longer than the name by which the file was opened stays cached
                 os.write(log, bytes(number // 150))
                 size = os.fstat(log).st_size
                 os.write(asked_in, word := b"%6d%6d" % (turn, number))
@@ -59,7 +62,7 @@ def told_of_changes() -> None:
     with_peer(mover, peer)
 
 
-@row("who has looked for many names in vain finds the one that home tells of, by a pipe or by a second file", "forks")
+@row("after many failed lookups it finds the name that home announces, by a pipe or by a second file", "forks")
 def told_of_names() -> None:
     (asked_out, asked_in), (told_out, told_in) = os.pipe(), os.pipe()
     os.mkdir("data"), os.mkdir("ready")

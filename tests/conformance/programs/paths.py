@@ -1,4 +1,4 @@
-"""Files and directories whose paths are odd, gone, or yet to be given."""
+"""Files and directories whose paths are unusual, removed, or not yet assigned."""
 
 import contextlib
 import ctypes
@@ -182,7 +182,7 @@ def opened_for_good() -> None:
 
 
 def keeps_linked(names: Callable[[int], tuple[str, str]]) -> None:
-    """Write to files that were made under the first of their `names`, and have only the second by now."""
+    """Write to files that were created under the first of their `names` and now have only the second."""
 
     def made(number: int) -> tuple[int, str]:
         passing, lasting = names(number)

@@ -1,4 +1,4 @@
-"""Pipes and FIFOs with others at home at the other end, and pipes of its own."""
+"""Pipes and FIFOs to processes at home, and internal pipes."""
 
 import fcntl
 import hashlib
@@ -129,7 +129,7 @@ def waiting_data() -> None:
     with_peer(mover, peer)
 
 
-@row("the last data, and the end of file behind them, lying in a pipe before the move", "forks")
+@row("the last data, and the end of file after them, unread in a pipe before the move", "forks")
 def last_data() -> None:
     reader, writer = os.pipe()
 
@@ -342,7 +342,7 @@ def epoll_kept() -> None:
     with_peer(mover, peer)
 
 
-@row("FIONREAD tells what lies in a pipe to home", "forks")
+@row("FIONREAD reports the unread bytes in a pipe to home", "forks")
 def bytes_waiting() -> None:
     import struct
     import termios

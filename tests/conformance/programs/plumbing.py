@@ -1,4 +1,4 @@
-"""Pipes that a program writes to or reads beside its parent, which stays at home."""
+"""Pipes that a program shares with its parent, which stays at home."""
 
 import os
 import select
@@ -70,7 +70,7 @@ def left_over() -> None:
     equal(rest, bytes(range(rest[0], 100)), "the rest")
 
 
-@row("questions and answers without a pause, through pipes of which nobody has closed an end", "forks")
+@row("questions and answers without a pause, through pipes whose ends are all still open", "forks")
 def both_ends() -> None:
     (questions, ask), (answers, answer) = os.pipe(), os.pipe()
 
@@ -95,7 +95,7 @@ def both_ends() -> None:
     with_peer(mover, peer)
 
 
-@row("what lies in such a pipe reaches it also when it only looks and never waits", "forks")
+@row("unread data in such a pipe reaches it also when it only polls and never blocks", "forks")
 def only_looks() -> None:
     reader, writer = os.pipe()
 
@@ -110,7 +110,7 @@ def only_looks() -> None:
 
 
 def looks_for_input(reader: int) -> None:
-    """The child reads a byte a turn, and its parent, who waits for it meanwhile, the rest."""
+    """The child reads one byte per turn; its parent waits for it and then reads the rest."""
 
     def mover() -> None:
         for turn in turns():

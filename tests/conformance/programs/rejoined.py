@@ -1,4 +1,4 @@
-"""A child that has moved by itself and has got children there, when its parent is moved: all become one family."""
+"""A parent is moved while its child is away and has forked there: all are merged into one process tree."""
 
 import fcntl
 import os
@@ -12,7 +12,7 @@ from steps import calm, equal, eventually, main, row, say_failure, turns
 
 Check = Callable[[], None]
 CHILDS_NODE = os.environ.get("CONFORMANCE_CHILDS_NODE", "3")
-"""A cluster of two nodes has to name its only other one."""
+"""The child's node.  A cluster of two nodes must override it with its only other node."""
 
 
 def with_child_away(begin: Callable[[], Check], *places: str) -> None:
@@ -56,7 +56,7 @@ def state_of(pid: int) -> str:
 
 
 def pipeline() -> Check:
-    """A shell with two programs, one file and one offset for all, a group of their own, and a child that has ended."""
+    """A shell with two programs that share a file offset and a process group, and a child that has exited."""
     log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
     script = "echo first; cat | tr a-z A-Z; echo last; exit 3"
     shell = subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=log, process_group=0)
@@ -80,19 +80,19 @@ def pipeline() -> Check:
     return check
 
 
-@row("its children born away come along, with their programs, pipes, offsets, groups and statuses")
+@row("its children forked away come along, with their programs, pipes, offsets, groups and statuses")
 def from_away() -> None:
     with_child_away(pipeline, CHILDS_NODE)
 
 
-@row("the same when it lives behind its deputy at home")
+@row("the same when it is a local guest at home")
 def from_behind() -> None:
-    # Shared memory of others at home is nothing to it.  It goes with the node.
+    # Shared memory of unrelated processes at home must not matter.  The segment disappears with the node.
     subprocess.run(["ipcmk", "-M", "4096"], stdout=subprocess.DEVNULL, check=True)
     with_child_away(pipeline, CHILDS_NODE, "home")
 
 
-@row("a lock that it shares with a child born away is held until both have given it up")
+@row("a lock that it shares with a child forked away is held until both have given it up")
 def shared_lock() -> None:
     def is_free() -> bool:
         return subprocess.run(["flock", "-n", "lock", "true"], check=False).returncode == 0
@@ -113,7 +113,7 @@ def shared_lock() -> None:
     with_child_away(begin, CHILDS_NODE)
 
 
-@row("a child born away keeps its threads, its CPU time, and the time that it has left to sleep")
+@row("a child forked away keeps its threads, its CPU time, and the time that it has left to sleep")
 def busy_child() -> None:
     program = """import sys, threading, time
 sleeper = threading.Thread(target=time.sleep, args=(2,))
@@ -137,7 +137,7 @@ sys.exit(time.process_time() < used_s)"""
     with_child_away(begin, CHILDS_NODE)
 
 
-@row("a child born away that is stopped stays so, and its parent does not hear of that again")
+@row("a child forked away that is stopped stays so, and its parent does not hear of that again")
 def stopped_child() -> None:
     def begin() -> Check:
         child = subprocess.Popen("cat", stdin=subprocess.PIPE)

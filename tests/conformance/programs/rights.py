@@ -1,4 +1,4 @@
-"""What a process may do, and what it changes of that, of its scheduling and of its flags while it is moved."""
+"""Credentials, scheduling attributes and flags of a process, and changes to them between moves."""
 
 import ctypes
 import mmap
@@ -26,7 +26,7 @@ def call(*arguments: int) -> int:
 
 
 def told(option: int) -> int:
-    """What a question of prctl(2) that answers through a pointer says."""
+    """The result of a prctl(2) query that returns its value through a pointer."""
     value = ctypes.c_int(-1)
     if libc.prctl(option, ctypes.byref(value), 0, 0, 0) < 0:
         raise OSError(ctypes.get_errno(), f"prctl {option}")
@@ -44,7 +44,7 @@ def rights() -> list[str]:
 
 
 def keeps(*changes: object) -> None:
-    """Make one change at each place, and see at the next that everything is as it was left."""
+    """Make one change on each node, and check on the next that it has been kept."""
     before = rights()
     for turn in turns():
         equal(rights(), before)
@@ -334,7 +334,7 @@ def hard_limits() -> None:
         before["RLIMIT_NOFILE"] = (200 - turn, 400 - turn)
 
 
-@row("a child born away writes on to a file that nobody may open for writing")
+@row("a child forked away writes on to a file that has no write permission")
 def read_only() -> None:
     def write(name: str, wait: int) -> None:
         fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o444)

@@ -1,4 +1,4 @@
-"""Files that a program uses at the very time at which its parent, which stays at home, does."""
+"""Files that a program and its parent, which stays at home, use concurrently."""
 
 import contextlib
 import fcntl
@@ -18,7 +18,7 @@ ROUNDS = 400
 
 
 def at_once(away: Callable[[], object], home: Callable[[], object]) -> tuple[int, int]:
-    """The child does `away` ROUNDS times at each place, and its parent `home` meanwhile; how often each has."""
+    """The child calls `away` ROUNDS times on each node while its parent calls `home`.  Returns both call counts."""
     told, tell = os.pipe()
     counts = [0, 0]
 
@@ -95,7 +95,7 @@ def one_offset_while_moving() -> None:
 
 
 def take_turns(log: int, read: Callable[[], bytes], *, stays_behind: bool) -> None:
-    """Parent and children write to `log` in turn; `stays_behind`: it comes home behind its deputy."""
+    """Parent and children write to `log` in turn.  `stays_behind`: the process comes home as a local guest."""
     away, home = socket.socketpair()
     Path("line").write_text("copied\n")
 
@@ -123,7 +123,7 @@ def take_turns(log: int, read: Callable[[], bytes], *, stays_behind: bool) -> No
     equal(read(), b"home\ncopied\nchild\n" * len(places) + b"end\n")
 
 
-@row("the same for children that are born away, and for what they copy there", "forks")
+@row("the same for children forked away, and for what they copy there", "forks")
 def children_by_one_offset() -> None:
     take_turns(os.open("log", os.O_WRONLY | os.O_CREAT), Path("log").read_bytes, stays_behind=True)
 
@@ -188,7 +188,7 @@ def seeks_by_one_offset() -> None:
 
 
 def in_turns(use: Callable[[], object], away: socket.socket, home: socket.socket) -> int:
-    """Child and parent `use` something in turns, the child first and last; how often together."""
+    """Child and parent call `use` alternately, the child first and last.  Returns the total number of calls."""
     count = 1
 
     def mover() -> None:
@@ -314,7 +314,7 @@ def growing() -> None:
     at_once(lambda: equal(os.read(reader, 9999).strip(b"h"), b""), lambda: os.write(log, b"h" * 77))
 
 
-@row("so is one that its own child appends to, whoever has opened it first; it can be mapped")
+@row("so is one that its own child appends to, whichever opened it first; it can be mapped")
 def growing_in_the_family() -> None:
     size = 77 * 10 * ROUNDS
     for turn in turns():

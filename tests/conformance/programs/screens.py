@@ -1,4 +1,4 @@
-"""Programs that people sit in front of, moved while in use.  This one stays at home, types, and reads the screen."""
+"""Interactive programs, moved while in use.  This process stays at home, types, and reads the screen."""
 
 import contextlib
 import fcntl
@@ -19,7 +19,7 @@ _ANSWERING = 'echo $$ >pid; while read -r line; do echo "heard $line at $(stty s
 
 
 class Screen:
-    """An interactive bash on a terminal of 24 lines of 80."""
+    """An interactive bash on a terminal of 24 lines and 80 columns."""
 
     def __init__(self) -> None:
         shell, self._master = pty.fork()
@@ -28,10 +28,10 @@ class Screen:
         self._text = ""
         self.resize(24)
         self.expect(_PROMPT)
-        self.type("stty noflsh\n", _PROMPT)  # or Ctrl-Z may throw away what the shell answers
+        self.type("stty noflsh\n", _PROMPT)  # else Ctrl-Z may discard the shell's output
 
     def start(self, script: str, command: str = "sh job") -> int:
-        """Run the script, whose process writes its number to `pid` and is the one to be moved."""
+        """Run the script.  Its process writes its PID to `pid` and is the one to be moved."""
         Path("job").write_text(script)
         self.type(f"{command}\n")
         return _announce()

@@ -1,4 +1,4 @@
-"""Signals that the moved process sends to others at home: its parent, a sibling, its group."""
+"""Signals that the moved process sends to processes at home: its parent, a sibling, its group."""
 
 import ctypes
 import errno
@@ -41,7 +41,7 @@ def gone_pid() -> int:
     return child
 
 
-@row("its parent learns who has sent a signal", "forks")
+@row("its parent learns the sender of a signal", "forks")
 def identity() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGUSR2])
     parent = os.getpid()
@@ -63,7 +63,7 @@ def identity() -> None:
     with_peer(mover, peer)
 
 
-@row("whom it may signal, and who is alive: the answers of kill(2)", "forks")
+@row("which processes it may signal, and which exist: the answers of kill(2)", "forks")
 def answers() -> None:
     with_peer(asks, lambda: None)
 
@@ -96,7 +96,7 @@ def queued() -> None:
                 if libc.sigqueue(parent, signal.SIGRTMIN, ctypes.c_void_p(value)):
                     raise OSError(ctypes.get_errno(), "sigqueue")
                 time.sleep(0.001)
-            calm()  # not over before it has been moved
+            calm()  # must not exit before it has been moved
 
     def peer() -> None:
         buffer = ctypes.create_string_buffer(128)
@@ -140,7 +140,7 @@ def group() -> None:
         equal(len(got), int(file.read()), "the parent's signals")
 
 
-@row("a child born away signals its grandparent at home", "forks")
+@row("a child forked away signals its grandparent at home", "forks")
 def grandchild() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGTERM])
     parent = os.getpid()
@@ -191,7 +191,7 @@ def ping_pong() -> None:
     equal(os.waitpid(child, 0)[1], 0)
 
 
-@row("a signal to its group reaches children born away, once; one to itself does not", "forks")
+@row("a signal to its group reaches children forked away, once; one to itself does not", "forks")
 def group_born_away() -> None:
     away, home = socket.socketpair()
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1, signal.SIGRTMIN})

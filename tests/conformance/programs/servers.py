@@ -1,4 +1,4 @@
-"""Servers with processes of their own, as they are at home and away, asked without a pause by others at home."""
+"""Forking servers, at home and away, under continuous requests from clients at home."""
 
 import contextlib
 import errno
@@ -15,7 +15,7 @@ from steps import calm, during, equal, main, row, say, step, turns, with_peer
 
 
 def ask_on(name: tuple[str, int], gate: int) -> None:
-    """Ask an echo server again and again, until the gate opens."""
+    """Send requests to an echo server until `gate` becomes readable."""
     while not select.select([gate], [], [], 0)[0]:
         try:
             with socket.create_connection(name, timeout=30) as call:
@@ -33,7 +33,7 @@ def ask_on(name: tuple[str, int], gate: int) -> None:
 
 
 def served(serve: Callable[[socket.socket], None]) -> None:
-    """`serve` accepts for ever in a process that is moved; others ask it meanwhile."""
+    """`serve` accepts for ever in a process that is moved, while clients send it requests."""
     server = socket.create_server(("127.0.0.1", 0), backlog=50)
     gate_out, gate_in = os.pipe()
     child = os.fork()
@@ -59,7 +59,7 @@ def served(serve: Callable[[socket.socket], None]) -> None:
 
 
 class Echo(socketserver.BaseRequestHandler):
-    """Says what it hears."""
+    """Echo what is received."""
 
     def handle(self) -> None:
         while data := self.request.recv(1000):
@@ -91,7 +91,7 @@ def workers() -> None:
     served(serve)
 
 
-@row("servers that it has begun everywhere, also during a move and behind its deputy, are called")
+@row("servers that it has started on any node, also during a move and as a local guest, get connections")
 def begun_everywhere() -> None:
     servers: dict[str, socket.socket] = {}
 
@@ -114,7 +114,7 @@ def begun_everywhere() -> None:
             server.listen()
             time.sleep(0.01)
             call(name)
-        if not (child := child or os.fork()):  # born away, it keeps the process behind its deputy
+        if not (child := child or os.fork()):  # forked on the host, it makes the process come home as a local guest
             signal.pause()
         for name in servers:
             call(name)

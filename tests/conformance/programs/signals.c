@@ -1,4 +1,4 @@
-/* Signals: handlers, masks, what is pending, who sent it, and calls that wait for them. */
+/* Signals: handlers, masks, pending signals, their senders, and calls that wait for them. */
 #include "conformance.h"
 #include <poll.h>
 #include <sys/signalfd.h>
@@ -329,7 +329,7 @@ ROW(to_itself, "", "kill(2) of itself by a child is never interrupted by other s
     }
 }
 
-ROW(born_away_to_itself, "", "the same for a child that was born away") {
+ROW(born_away_to_itself, "", "the same for a child that was forked away") {
     act(SIGUSR1, note_info, 0), act(SIGALRM, note_info, 0);
     while (step("")) {
         int status;

@@ -1,4 +1,4 @@
-"""Sockets of the machine: pairs, connections to others at home, passed descriptors."""
+"""Local sockets: pairs, connections to processes at home, passed descriptors."""
 
 import itertools
 import os
@@ -147,7 +147,7 @@ def unix_away() -> None:
     with_peer(mover, peer)
 
 
-@row("calls that nobody may answer fail as at home", "forks")
+@row("connections that cannot be accepted fail as at home", "forks")
 def unix_refused() -> None:
     unix_server("dead", socket.SOCK_STREAM).close()
     servers = unix_server("closed", socket.SOCK_STREAM), unix_server("log", socket.SOCK_DGRAM)

@@ -1,7 +1,7 @@
-"""What every Python program of the suite shares: its rows, and the words it exchanges with the runner.
+"""Support for the suite's Python programs: declaring rows, and the dialogue with the runner.
 
-The same words as conformance.h; see tests/conformance/protocol.py.  A row is a function decorated with `row`;
-it ends by returning (all held) or by an exception.
+conformance.h is the C counterpart; tests/conformance/protocol.py defines the dialogue.  A row is a function decorated
+with `row`.  It passes by returning and fails by raising.
 """
 
 import os
@@ -39,7 +39,7 @@ def go_on() -> bool:
 
 
 def step(command: str = "") -> bool:
-    """Here it may be moved; afterwards the runner executes `command` in a shell at home."""
+    """Wait to be moved; afterwards the runner executes `command` in a shell at home."""
     say(f"step {command}")
     return go_on()
 
@@ -51,7 +51,7 @@ def calm(command: str = "") -> bool:
 
 
 def during(command: str = "") -> None:
-    """It will be moved while it does what comes next; then the runner executes `command` at home."""
+    """Ask to be moved during the code that follows; afterwards the runner executes `command` at home."""
     say(f"during {command}")
 
 
@@ -77,12 +77,12 @@ def eventually(predicate: Callable[[], object], what: str, limit_s: float = 20.0
 
 
 def ready() -> None:
-    """This process is the one to be moved (for rows with the option "forks", which say it themselves)."""
+    """Tell the runner that this process is the one to be moved.  Rows with the option "forks" call this."""
     say(f"ready {os.getpid()}")
 
 
 def with_peer(mover: Callable[[], None], peer: Callable[[], None]) -> None:
-    """`mover` in a child that is moved, `peer` in this process, its parent, which stays at home."""
+    """Run `mover` in a child that is moved, and `peer` in this process, which stays at home."""
     child = os.fork()
     if child == 0:
         status = 1

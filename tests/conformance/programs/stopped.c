@@ -1,4 +1,4 @@
-/* Processes that are stopped by a signal when they are moved, and what their parents hear of it. */
+/* Processes that are stopped by a signal when they are moved, and what their parents are notified of. */
 #include "conformance.h"
 #include <sys/prctl.h>
 
@@ -28,7 +28,7 @@ static pid_t runner(void) {
     return child;
 }
 
-/* Until it has stopped, or goes on; the report is left there with WNOWAIT. */
+/* Wait until it has stopped or continued; the report is left there with WNOWAIT. */
 static void tell(pid_t child, int number, int flags) {
     siginfo_t info;
     int before = heard;
@@ -43,7 +43,7 @@ static void goes_on(void) {
     for (; *laps == before; usleep(1000)) CHECK(seconds(CLOCK_MONOTONIC) < end);
 }
 
-/* It stays stopped over all moves that are left, without any news. */
+/* It stays stopped over all moves that are left, and its parent gets no notification. */
 static void stays(pid_t child, int is_told) {
     long before = *laps;
     int news = heard;
@@ -72,7 +72,7 @@ ROW(unasked, "", "a stop for which the parent has not waited yet is reported onc
     CHECK(waitpid(child, NULL, NEWS | WNOHANG) == 0);
 }
 
-ROW(born_away, "", "a child that is born and stopped away") {
+ROW(born_away, "", "a child that is forked and stopped away") {
     step("");
     pid_t child = runner();
     tell(child, SIGSTOP, 0);

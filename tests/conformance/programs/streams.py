@@ -1,4 +1,4 @@
-"""What is said through TCP connections arrives whole, also when there is much of it, and when it is the last."""
+"""TCP data arrives complete, including large amounts and the last data before a close."""
 
 import hashlib
 import os

@@ -1,4 +1,4 @@
-"""A terminal of home: its modes, its size, its keys."""
+"""A terminal at home: its modes, size and special keys."""
 
 import fcntl
 import os
@@ -18,7 +18,7 @@ def size() -> tuple[int, int]:
 
 
 def visible_mode() -> list[object]:
-    """The mode but for EXTPROC, by which home's line discipline is told not to edit what comes from the other node."""
+    """The terminal mode without EXTPROC, which keeps home's line discipline from editing data of the other node."""
     mode = termios.tcgetattr(0)
     return [*mode[:3], mode[3] & ~0x10000, *mode[4:]]
 
@@ -215,7 +215,7 @@ def pty_contested() -> None:
             equal(os.read(master, 10), b"out")
 
 
-@row("the children of who leads the session have the terminal, too", "terminal")
+@row("the children of the session leader have the terminal, too", "terminal")
 def leaders_children() -> None:
     if (child := os.fork()) == 0:
         for _ in turns():

@@ -1,4 +1,4 @@
-/* Threads: their numbers, their synchronisation, their own state. */
+/* Threads: their ids, their synchronisation, their own state. */
 #include "conformance.h"
 #include <semaphore.h>
 #include <sys/prctl.h>
@@ -161,7 +161,7 @@ ROW(born_away, "", "threads made and joined after each move") {
     }
 }
 
-ROW(stay_on, "", "threads born at one place live on at the next, others end there") {
+ROW(stay_on, "", "threads created on one node live on at the next, others end there") {
     pthread_t threads[16];
     int count = 0;
     pthread_create(&threads[count], NULL, adder, (void *)(long)count), count++;

@@ -17,7 +17,7 @@ static void pause_ms(int milliseconds) {
     struct timespec time = {0, milliseconds * 1000000L};
     nanosleep(&time, NULL);
 }
-/* Takes all that comes, less than a transfer at a time, so that who writes always waits. */
+/* Reads everything, less than one transfer at a time, so that the writer always blocks. */
 static void *slow_reader(void *end) {
     long at = 0;
     for (ssize_t got; (got = read(*(int *)end, taken, 50000)) > 0; pause_ms(3))
@@ -44,7 +44,7 @@ static void *stream_writer(void *end) {
     close(*(int *)end);
     return NULL;
 }
-/* Moves while `work` is at it, and sees it go on after each move. */
+/* Moves while `work` runs, and checks that it makes progress after each move. */
 static void move_during(void *(*work)(void *), void *argument, pthread_t *thread) {
     pthread_create(thread, NULL, work, argument);
     do {

@@ -1,4 +1,4 @@
-"""Connected unix sockets whose other end a process at home has."""
+"""Connected unix sockets whose peer is a process at home."""
 
 import hashlib
 import os
@@ -168,7 +168,7 @@ def closed_at_home() -> None:
     with_pair(mover, peer)
 
 
-@row("home sees end of file when the last who has the socket closes it, and not before", "forks")
+@row("home sees end of file when the last holder of the socket closes it, and not before", "forks")
 def closed_away() -> None:
     far, shared = socket.socketpair()
     gate_out, gate_in = os.pipe()
@@ -245,7 +245,7 @@ def readiness() -> None:
             away.send(b"y")
             equal(epoll.poll(20), [(away.fileno(), select.EPOLLIN)])
             equal(timed.recv(10), b"y")
-            # A timeout of the kernel's, and a flag that changes between two moves.
+            # A socket timeout in the kernel, and a flag that changes between two moves.
             away.setblocking(True)
             away.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, 50000))
             step()
@@ -360,7 +360,7 @@ def called_everywhere() -> None:
     with_peer(mover, peer)
 
 
-@row("datagrams to a log at home, which is told who sends them, from sockets made at every place", "forks")
+@row("datagrams to a log at home, which learns their sender, from sockets made at every place", "forks")
 def logs_everywhere() -> None:
     log = served("log", socket.SOCK_DGRAM)
     log.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)

@@ -1,4 +1,4 @@
-"""CPU time: what was used at any place is counted once, for the process, its threads, and who waits for it."""
+"""CPU time used on any node is counted once: for the process, its threads, and the parent that waits for it."""
 
 import os
 import resource
@@ -12,7 +12,7 @@ from steps import calm, during, equal, main, ready, row, turns, with_peer
 
 _WORK_S = 0.3
 _MOVES_S = 0.25
-"""More than four moves themselves take in the process, with their rounding; less than one piece of work."""
+"""Tolerance: more than the CPU time that four moves cost the process, with rounding; less than one `_work`."""
 
 
 def _work() -> None:
@@ -31,7 +31,7 @@ def _about(told_s: float, used_s: float, what: str) -> None:
 
 
 def _work_everywhere() -> None:
-    """Leaves in `used` how much that was."""
+    """Use CPU time on every node, and write the total to the file `used`."""
     used_s = time.process_time()
     for _ in turns():
         _work()
@@ -55,7 +55,7 @@ def own() -> None:
             _about(told_s, before_s + turn * _WORK_S, what)
 
 
-@row("none of them goes back for who asks all the time")
+@row("none of them goes back when polled continuously")
 def never_back() -> None:
     def told() -> list[float]:
         return [*resource.getrusage(resource.RUSAGE_SELF)[:2], *os.times()[:4], time.process_time(), time.thread_time()]

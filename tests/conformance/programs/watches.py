@@ -12,7 +12,7 @@ from steps import calm, during, equal, eventually, main, row, step, turns, with_
 MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE = 0x2, 0x4, 0x8, 0x40, 0x80, 0x100, 0x200
 CHANGES, DELETE_SELF, IGNORED, IS_DIRECTORY = 0x3CE, 0x400, 0x8000, 0x40000000
 STDERR = "stderr"
-"""The program has it open for writing, and a move tells that it is closed."""
+"""The program has this file open for writing, so a move causes a close event for it."""
 
 
 class Watcher:
@@ -23,7 +23,7 @@ class Watcher:
         self.cookies: list[int] = []
 
     def hears(self, *wanted: tuple[int, str]) -> None:
-        """Just these masks and paths come, in this order."""
+        """Expect exactly these masks and paths, in this order."""
         heard: list[tuple[int, str]] = []
         self.cookies.clear()
         while select.select([self.fd], [], [], 5 if len(heard) < len(wanted) else 0.3)[0]:
@@ -83,7 +83,7 @@ def follows() -> None:
         equal(library.inotify_add_watch(fd, b"log", 0x2), 1, "a watch")  # IN_MODIFY
 
         def has_more() -> bool:
-            """Looks at the file only when it is told to."""
+            """Reads the file only after an event."""
             return bool(select.select([fd], [], [], 0)[0] and os.read(fd, 4096) and log.read())
 
         for _turn in turns("echo more >> log"):

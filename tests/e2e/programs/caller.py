@@ -1,5 +1,7 @@
-"""`serve DIRECTORY`: many unix servers. `call DIRECTORY`: one after another is called from a first line of input to the
-next, and those that did not answer are told.
+"""`serve DIRECTORY` runs many unix socket servers; `call DIRECTORY` connects to them.
+
+The client connects to one after another between its first and second line of input, and reports those that did not
+answer.
 """
 
 import resource

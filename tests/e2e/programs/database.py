@@ -1,4 +1,4 @@
-"""Counts up in the SQLite database FILE, in which others count up as well, until it is told to stop; says how often."""
+"""Increments a counter in the shared SQLite database FILE until told to stop, then prints how often it did."""
 
 import select
 import sqlite3
@@ -8,7 +8,7 @@ import time
 database = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)
 print("ready", flush=True)
 times = 0
-# SQLite gives nobody a turn: who is away needs some 5 ms to get the database, in which nobody else begins.
+# SQLite's locking is not fair: a migrated process needs a gap of about 5 ms in which no other writer begins.
 while not select.select([sys.stdin], [], [], 0.02)[0]:
     database.execute("BEGIN IMMEDIATE")
     (value,) = database.execute("SELECT value FROM counter").fetchone()

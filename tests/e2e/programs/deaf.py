@@ -1,4 +1,4 @@
-"""Reads nothing, but says when there is something to read.  Ends at SIGUSR1."""
+"""Reports when its input is readable, but never reads it.  Exits at SIGUSR1."""
 
 import os
 import select

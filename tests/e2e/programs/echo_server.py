@@ -1,4 +1,4 @@
-"""Says back what it hears on TCP and UDP port 7000, with the address it comes from; a line for each new peer."""
+"""Echo server on TCP and UDP port 7000.  Replies include the peer's address; each new peer is printed."""
 
 import socket
 import threading

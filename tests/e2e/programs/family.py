@@ -1,5 +1,6 @@
-"""A parent, a child and a grandchild: each word is answered by all three, through pipes of their own, with their ids
-and counters in memory they share.  At the end each waits for the next.
+"""A parent, a child and a grandchild, connected by internal pipes.
+
+All three answer each word with their ids and with counters in shared memory.  At the end each waits for its child.
 """
 
 import mmap
@@ -12,7 +13,7 @@ log = open(sys.argv[1], "a", buffering=1)
 
 
 def serve(depth: int, words: int, answers: int) -> None:
-    """Hand each word on to a child and answer with what it says."""
+    """Pass each word to a child and answer with its reply."""
     signal.signal(signal.SIGUSR1, lambda number, frame: log.write(f"{depth} caught\n"))
     child, to_child, from_child = 0, -1, -1
     if depth:

@@ -1,6 +1,6 @@
-"""holder.py KIND [PATH]: takes on one kind of state, says "ready", and reports on that for each line that it reads.
+"""holder.py KIND [PATH]: sets up one kind of state, prints "ready", and reports on it for each line of input.
 
-The line "begin" is for state that is taken on later.  It ends at the end of its input.
+The line "begin" sets up state that must be created later.  The program exits at the end of its input.
 """
 
 import ctypes
@@ -31,7 +31,7 @@ def memfd():
 
 
 def forked():
-    """Reports the MB that three processes take which share 32 MB."""
+    """Reports the memory use, in MB, of three processes that share 32 MB."""
     kept.append(os.urandom(32 << 20))
     reader, writer = os.pipe()
     pids = [os.getpid()]
@@ -118,7 +118,7 @@ def server():
 
 
 def _with_child_born_away(report):
-    """At "begin" it gets a child, which makes it come home behind its deputy."""
+    """At "begin" it forks a child, which makes it come home as a local guest."""
 
     def either(line):
         if line == "begin":
@@ -143,14 +143,14 @@ def mapping():
 
 
 def named_only():
-    """Has PATH by O_PATH, and PATH.own open for reading; it may open neither."""
+    """Holds PATH with O_PATH and PATH.own open for reading, without permission to open either."""
     kept.append(os.open(sys.argv[2], os.O_PATH))
     kept.append(os.open(f"{sys.argv[2]}.own", os.O_RDONLY | os.O_CREAT, 0))
     return lambda _: "here"
 
 
 def set_user_id():
-    """Started by root: has the ids of a set-user-ID-root program that the user with this uid has started."""
+    """Started by root: takes the ids of a set-user-ID-root program run by the user with this uid."""
     os.setresuid(int(sys.argv[2]), 0, 0)
     return lambda _: "here"
 

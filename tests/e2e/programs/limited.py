@@ -1,4 +1,4 @@
-"""Tries the limits of its control group.  `threads`, `take MB`, `score` and `child` each get one line."""
+"""Probes the limits of its cgroup.  Answers each of `threads`, `take MB`, `score` and `child` with one line."""
 
 import subprocess
 import sys
@@ -10,7 +10,7 @@ kept: list[object] = []
 
 
 def threads() -> int:
-    """How many it can start."""
+    """How many threads it can start."""
     over = threading.Event()
     started: list[threading.Thread] = []
     try:
@@ -37,6 +37,6 @@ for line in sys.stdin:
             print("taken", flush=True)
         case ["score"]:
             print(Path("/proc/self/oom_score_adj").read_text().strip(), flush=True)
-        case ["child"]:  # one that was started away makes it come home behind its deputy
+        case ["child"]:  # a child forked on the host makes it come home as a local guest
             kept.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
             print("started", flush=True)

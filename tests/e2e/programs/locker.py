@@ -1,4 +1,4 @@
-"""Takes and gives back locks on files as it is told: flock, lockf, byte (locks one), give or close, and FILE."""
+"""Takes and releases file locks.  Each input line is flock, lockf, byte (locks one byte), give or close, and FILE."""
 
 import fcntl
 import os

@@ -67,7 +67,7 @@ def shell(script: str) -> str:
 
 
 def leave_orphan() -> None:
-    """With a process in the background whose parent has ended, the family cannot move."""
+    """Leave an orphan in the background, which keeps the process tree from moving."""
     if not (child := os.fork()):
         if not os.fork():
             hangup = select.poll()

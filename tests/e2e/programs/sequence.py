@@ -1,7 +1,7 @@
-"""Appends 1, 2, 3 ... to the file argv[1], one per line, and answers on its pipes; a second copy would be seen there.
+"""Appends 1, 2, 3 ... to the file argv[1], one per line, so that a second running copy would show in the file.
 
-"quiet" behind it: only when asked.  Otherwise by itself too, every few milliseconds.
-"family": a child does all that, and the parent carries words, answers and the status.
+It appends when asked on its standard input, and also every few milliseconds unless the argument "quiet" follows.  With
+"family" a child does the work, and the parent relays input, output and exit status.
 """
 
 import os
@@ -21,7 +21,7 @@ def step() -> int:
 
 
 def be_parent() -> None:
-    """Return in the child, whose standard input and output are ours."""
+    """Fork and return in the child; the parent relays the child's standard input and output."""
     words, to_child = os.pipe()
     from_child, answers = os.pipe()
     child = os.fork()

@@ -48,7 +48,7 @@ def checked(work) -> None:
 
 with socket.create_server(("127.0.0.1", 0)) as server:
     if (child := os.fork()) == 0:
-        if os.fork() == 0:  # no descendant any more, so it stays at home
+        if os.fork() == 0:  # no longer a descendant, so it stays at home
             os.close(0), os.close(1)
             client, _ = server.accept()
             while data := client.makefile("rb", buffering=0).read(BLOCK_BYTES):

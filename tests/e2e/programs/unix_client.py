@@ -1,4 +1,4 @@
-"""Talks with unix_server.py as programs do: asyncio's streams, the log handler of the standard library, logger(1)."""
+"""Client of unix_server.py that uses asyncio's streams, the standard library's log handler and logger(1)."""
 
 import asyncio
 import logging

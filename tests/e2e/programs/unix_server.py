@@ -1,4 +1,4 @@
-"""An asyncio server of unix connections that answers in capitals, and a log that says what it hears and from whom."""
+"""An asyncio unix socket server that answers in capitals, and a log socket that prints messages and senders."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Says its number in /tmp/waiter.pid, waits for /tmp/waiter.go, and never looks at its input."""
+"""Writes its PID to /tmp/waiter.pid and waits for /tmp/waiter.go, without reading its input."""
 
 import os
 import time

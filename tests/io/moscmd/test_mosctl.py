@@ -1,4 +1,4 @@
-"""mosctl: every word and alias, what it says, what it says when it was so already, and exit statuses."""
+"""mosctl: every command and alias, its output, its output when nothing changes, and exit statuses."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ MISTAKES = [
 ]
 
 
-async def test_mistakes_are_one_line_and_not_exit_status_zero(bench: CommandBench) -> None:
+async def test_mistakes_give_one_line_and_a_nonzero_status(bench: CommandBench) -> None:
     for words, status, text in MISTAKES:
         said = await bench.say(mosctl.main, *words.split())
         assert said.status == status, (words, said)

@@ -65,14 +65,14 @@ async def rules_of_a_job(bench: CommandBench, start: str) -> dict[str, Any]:
             await process.wait()
 
 
-async def test_the_status_is_the_programs(bench: CommandBench) -> None:
+async def test_the_exit_status_is_that_of_the_program(bench: CommandBench) -> None:
     assert await sh("mosrun sh -c 'echo out; exit 7'") == (7, "out\n")
     assert (await sh("mosrun -l sh -c 'kill -9 $$'; echo $?"))[1].splitlines()[-1] == "137"
     assert await sh("mosrun -z sh called -c 'echo $0'") == (0, "called\n")
     assert await sh("mosrun -l sh -c 'yes | head -1'") == (0, "y\n")
 
 
-async def test_own_faults_are_125_to_127(bench: CommandBench) -> None:
+async def test_errors_of_mosrun_exit_with_125_to_127(bench: CommandBench) -> None:
     for words, status in (("-3 -h true", 125), ("-9 true", 125), ("no-such-program", 127), ("/", 126), ("-l", 125)):
         ended, said = await sh(f"mosrun {words}")
         assert ended == status, said
@@ -155,7 +155,7 @@ async def test_scripts(bench: CommandBench, script: str, expected: dict[str, Any
 
 
 class Moves:
-    """Stands for the migration service's verb."""
+    """A fake of the migration service's verb."""
 
     def __init__(self) -> None:
         self.asked: list[dict[str, Any]] = []

@@ -1,4 +1,4 @@
-"""Administration at run time: storing, asking other nodes, emptying a node, who may steer which process."""
+"""Administration at run time: storing settings, querying nodes, emptying a node, permissions over processes."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def test_settings_are_kept_across_restarts(bench: Bench, tmp_path: Path) -
     assert (again.block, again.decayinterval, again.slowdecay, again.fastdecay) == (True, 5, 900, 800)
 
 
-async def test_a_spoilt_store_is_not_fatal(tmp_path: Path) -> None:
+async def test_a_corrupt_store_is_not_fatal(tmp_path: Path) -> None:
     (tmp_path / "admin.json").write_text('{"block": tru')
     assert not AdminService(tmp_path, FakeCluster(), FakeMigration()).settings.block
 
@@ -133,7 +133,7 @@ async def test_expel_sends_all_away_and_goes_on_blocking(bench: Bench) -> None:
     assert bench.migration.guest_list == []
 
 
-async def test_expel_names_who_could_not_leave(bench: Bench) -> None:
+async def test_expel_names_the_guests_that_could_not_leave(bench: Bench) -> None:
     bench.migration.guest_list = [GuestHere(10, 2, 10, 1000), GuestHere(11, 2, 11, 1000)]
     bench.migration.immovable = {11: "its home does not answer"}
     with pytest.raises(MosixError, match=r"1 guest.*11: its home does not answer"):
@@ -157,7 +157,7 @@ async def test_a_stopped_node_takes_no_part_until_it_is_started(bench: Bench, tm
     assert (await bench.ask("node.facts"))["status"] == 3
 
 
-async def test_who_stops_waiting_does_not_cut_a_move_off(bench: Bench) -> None:
+async def test_a_caller_that_hangs_up_does_not_abort_a_move(bench: Bench) -> None:
     bench.migration.guest_list = [GuestHere(10, 2, 10, 1000)]
     bench.migration.gate.clear()
     waiting = asyncio.create_task(bench.ask("admin.expel"))
@@ -245,8 +245,8 @@ async def test_children_inherit_and_keep_settings_when_the_parent_ends(bench: Be
         parent.stdin.close()
 
 
-async def test_what_a_job_leaves_behind_as_it_ends_keeps_its_settings(bench: Bench) -> None:
-    """A server started by `mosrun -L` forks and ends at once: nobody can ask then who its parent was."""
+async def test_orphans_of_a_job_keep_its_settings(bench: Bench) -> None:
+    """A server started by `mosrun -L` forks and exits at once, so its child's original parent cannot be looked up."""
     script = f"export {JOB_VARIABLE}=$$; read go; sleep 600 >/dev/null & echo $!"
     job = subprocess.Popen(["/bin/sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     bench.service.processes.set(job.pid, "lock", 1, os.getuid(), False)

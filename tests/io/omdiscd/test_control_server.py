@@ -36,7 +36,7 @@ class Served:
         self.entered = asyncio.Event()
 
     async def ask(self, verb: str, **args: Any) -> dict[str, Any]:
-        """Ask as a command would."""
+        """Send a request as a command would."""
         return await asyncio.to_thread(control.request, verb, args, timeout_s=DEADLINE_S, paths=self.paths)
 
     async def raw(self, data: bytes) -> list[Any]:
@@ -134,13 +134,13 @@ async def test_one_connection_carries_several_requests(served: Served) -> None:
         b"x" * (LINE_LIMIT_BYTES * 3),
     ],
 )
-async def test_nonsense_gets_one_error_and_the_end(served: Served, data: bytes) -> None:
+async def test_an_invalid_request_gets_one_error_and_a_hangup(served: Served, data: bytes) -> None:
     answers = await served.raw(data)
     assert [answer["ok"] for answer in answers] in ([False], [])
     assert await served.ask("echo") == {"uid": os.geteuid(), "args": {}}
 
 
-async def test_nothing_and_half_a_line_hurt_nobody(served: Served) -> None:
+async def test_empty_and_partial_requests_are_harmless(served: Served) -> None:
     assert await served.raw(b"") == []
     assert await served.raw(b'{"v":1,"ver') == []
     await served.ask("echo")
@@ -232,7 +232,7 @@ async def test_a_slow_request_does_not_delay_others(served: Served) -> None:
 
 
 @pytest.mark.root
-async def test_an_ordinary_user_is_known_by_the_kernels_word(served: Served) -> None:
+async def test_a_user_is_identified_by_peer_credentials(served: Served) -> None:
     script = (
         "import socket, sys\n"
         "s = socket.socket(socket.AF_UNIX)\n"

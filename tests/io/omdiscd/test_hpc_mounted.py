@@ -37,7 +37,7 @@ async def answer_facts(_verb: str, _args: Mapping[str, Any]) -> dict[str, Any]:
 
 
 class Mounted:
-    """A served tree; visitors are processes of their own, since the loop must never wait for itself."""
+    """A mounted tree.  Separate processes access it, since the event loop that serves it would deadlock."""
 
     def __init__(self, base: Path) -> None:
         self.path = base / "hpc"
@@ -86,9 +86,11 @@ async def hpc(run_label: str) -> AsyncIterator[Mounted]:
     assert not left_mounted
 
 
-@pytest.mark.timeout(60, method="thread")  # a loop that waits for itself hears no signal either
-async def test_a_process_in_the_tree_can_be_looked_at(hpc: Mounted, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever reads `cantmove` has a file of this tree open: asking for its status would be asking ourselves."""
+@pytest.mark.timeout(60, method="thread")  # a deadlocked loop handles no signal either
+async def test_a_process_with_open_files_in_the_tree_can_be_surveyed(
+    hpc: Mounted, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reader of `cantmove` has a file of this tree open: a stat of it by the daemon would deadlock."""
     monkeypatch.setattr(hpc.migration, "cantmove", lambda pid: survey(pid).reasons)
     script = "cd $H/pid/$$ && exec 8< lock 9> goto && cat cantmove >&2 && echo 1 > lock && sh -c 'cat lock'"
     status, said = await hpc.sh(script, STRANGER)
@@ -308,7 +310,7 @@ async def test_a_mount_left_by_a_killed_daemon_is_taken_away(hpc: Mounted) -> No
     assert not detach(dead)
 
 
-async def test_someone_else_unmounting_ends_only_the_tree(hpc: Mounted) -> None:
+async def test_an_external_unmount_ends_only_the_tree(hpc: Mounted) -> None:
     base = hpc.path.parent / "third"
     ready = asyncio.Event()
     serving = asyncio.create_task(serve_hpc(base, hpc.service, "v", ready))

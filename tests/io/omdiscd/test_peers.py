@@ -1,4 +1,4 @@
-"""Calls between nodes: only nodes of the cluster, only the node that was meant, and bounds for everybody else."""
+"""Calls between nodes: only cluster members are served, only by the addressed node; other clients are bounded."""
 
 import asyncio
 import contextlib
@@ -104,7 +104,7 @@ async def test_a_peer_that_does_not_answer_is_unreachable(server: PeerServer) ->
     assert error.value.exit_status == 5
 
 
-async def test_nobody_listening_is_unreachable() -> None:
+async def test_a_closed_port_is_unreachable() -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         port, identity = unused.getsockname()[1], Identity.create(KEY, 2)
@@ -142,7 +142,7 @@ async def test_garbage_and_silence_cost_a_bounded_number_of_connections(
             writer.transport.abort()
 
 
-async def test_frames_that_are_none_are_refused() -> None:
+async def test_invalid_frames_are_refused() -> None:
     good = encode_frame({"a": 1})
     cases = [
         (FRAME_LIMIT_BYTES + 1).to_bytes(4, "big"),

@@ -1,4 +1,4 @@
-"""Users of one node who steer processes of another: who they are there, and what nobody gets at from outside."""
+"""Controlling processes on another node: how users are identified there, and what is never allowed remotely."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ async def test_the_owner_steers_and_a_stranger_does_not(sleeper: Sleeper) -> Non
     assert sleeper.process.wait(60) == -15
 
 
-async def test_guests_are_told_and_sent_away_for_those_who_may(sleeper: Sleeper) -> None:
+async def test_guests_are_listed_and_sent_away_for_authorised_users(sleeper: Sleeper) -> None:
     nodes = TwoNodes()
     nodes.migration.guest_list = [GuestHere(sleeper.pid, 3, 77, ORDINARY, nmigs=4)]
     for caller, why_not in ((OWNER, ""), (ROOT, ""), (STRANGER, "It belongs to another user.")):
@@ -130,7 +130,7 @@ async def test_guests_are_told_and_sent_away_for_those_who_may(sleeper: Sleeper)
     assert nodes.sent == [(sleeper.pid, "home")]
 
 
-async def test_the_same_number_under_another_name_is_another_user(
+async def test_the_same_uid_under_another_name_is_another_user(
     sleeper: Sleeper, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = TwoNodes()
@@ -185,7 +185,7 @@ async def test_nothing_else_can_be_asked(verb: Any) -> None:
 
 
 @pytest.mark.parametrize("user", [None, {}, {"uid": NOBODY, "name": "x", "is_admin": True}, {"uid": -1}])
-async def test_a_node_that_does_not_say_who_asks_is_refused(user: Any) -> None:
+async def test_a_request_that_names_no_user_is_refused(user: Any) -> None:
     body = {"verb": "process.table", "args": {}, "user": user}
     with pytest.raises(MosixError, match="no valid user"):
         await TwoNodes().call_peer(2, "user-asks", body, 1, None)

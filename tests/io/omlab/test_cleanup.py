@@ -91,7 +91,7 @@ def test_the_cluster_ends_with_its_owner(run_label: str) -> None:
         take_down(name)
 
 
-def test_what_a_killed_keeper_leaves_is_removed_by_name() -> None:
+def test_leftovers_of_a_killed_keeper_are_removed_by_name() -> None:
     cluster = Cluster(2, start_daemon=False)
     try:
         keeper, *nodes = nodes_of(cluster.name)

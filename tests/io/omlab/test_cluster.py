@@ -1,4 +1,4 @@
-"""Virtual nodes: what each has for itself, how programs run in them, what links do."""
+"""Virtual nodes: their isolation, running programs in them, and their links."""
 
 import os
 import signal
@@ -73,7 +73,7 @@ def test_programs_start_with_clean_signals_and_descriptors_of_the_node(cluster: 
     told = cluster.nodes[1].run(["cat", "/proc/self/status"]).stdout
     fields = dict(line.split(":\t", 1) for line in told.splitlines() if line.startswith("Sig"))
     assert int(fields["SigIgn"], 16) == int(fields["SigBlk"], 16) == 0
-    # Its own view of the directory is the fourth.
+    # The fourth descriptor is the one with which ls reads the directory.
     assert cluster.nodes[1].run(["ls", "/proc/self/fd"]).stdout.split() == ["0", "1", "2", "3"]
 
 

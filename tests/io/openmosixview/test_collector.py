@@ -88,7 +88,7 @@ async def test_a_full_history_makes_room(bench: ViewBench, history: sqlite3.Conn
         now += 10
         await sampler.sample()
     first, last = reading.span(history) or (0, 0)
-    assert first > T  # the oldest went
+    assert first > T  # the oldest samples were dropped
     assert last > T + 300
     assert history.execute("PRAGMA integrity_check").fetchone() == ("ok",)
 
@@ -181,7 +181,7 @@ def test_start_once_checkpoint_save_and_stop(tmp_path: Path, monkeypatch: pytest
         control.stop()
 
 
-def test_a_number_left_by_a_dead_collector_is_never_signalled(tmp_path: Path) -> None:
+def test_the_stale_pid_of_a_dead_collector_is_never_signalled(tmp_path: Path) -> None:
     (tmp_path / "collector.pid").write_text(f"{os.getpid()}\n")
     control = CollectorControl(tmp_path)
     assert control.running_pid() == 0
@@ -212,7 +212,7 @@ def test_a_link_in_place_of_the_lock_is_not_followed(tmp_path: Path) -> None:
         (["--bogus"], 2, "--bogus"),
     ],
 )
-def test_words_of_the_command(
+def test_command_line_arguments(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], words: list[str], status: int, said: str
 ) -> None:
     assert command.main([*words, "--directory", str(tmp_path / "none")]) == status

@@ -1,4 +1,4 @@
-"""The view over HTTP: who gets in, what is refused, what pages are told, what is ordered of the daemon."""
+"""The view over HTTP: access control, refused requests, data sent to pages, and requests passed to the daemon."""
 
 from __future__ import annotations
 
@@ -152,7 +152,7 @@ async def events(bench: ViewBench, *topics: str) -> dict[str, str]:
     return found
 
 
-async def test_pages_are_told_of_the_cluster_as_it_changes(view: ViewBench) -> None:
+async def test_pages_are_updated_as_the_cluster_changes(view: ViewBench) -> None:
     seen = await events(view, "cluster", "user", "collector")
     assert '"state":"ok"' in seen["cluster"]
     assert '"is_admin":true' in seen["user"]
@@ -182,7 +182,7 @@ async def test_a_switch_of_one_node(view: ViewBench) -> None:
     assert view.control.asked_for("admin.set") == [{"node": 2, "name": "stay", "value": True}]
 
 
-async def test_all_nodes_are_ordered_and_failures_are_told(view: ViewBench) -> None:
+async def test_all_nodes_are_ordered_and_failures_are_reported(view: ViewBench) -> None:
     def answer(args: dict[str, Any]) -> dict[str, Any]:
         if args["node"] == 2:
             raise MosixError("no-response", "no response from node #2", 5)
@@ -209,7 +209,7 @@ async def test_all_nodes_are_ordered_and_failures_are_told(view: ViewBench) -> N
         ("/api/collector", {"order": "burn"}),
     ],
 )
-async def test_orders_that_make_no_sense_reach_nobody(view: ViewBench, path: str, body: Any) -> None:
+async def test_invalid_orders_reach_no_daemon(view: ViewBench, path: str, body: Any) -> None:
     status, answer = await view.order(path, body)
     assert status == 400
     assert answer["error"]["message"]
@@ -256,7 +256,7 @@ async def start_of(view: ViewBench, pid: int) -> int:
     return start
 
 
-async def test_a_move_is_ordered_followed_and_told(view: ViewBench, sleeper: subprocess.Popen[bytes]) -> None:
+async def test_a_move_is_ordered_followed_and_reported(view: ViewBench, sleeper: subprocess.Popen[bytes]) -> None:
     view.control.progress["migrate"] = [{"phase": "memory", "bytes": 4096}]
     start = await start_of(view, sleeper.pid)
     path = f"/api/processes/{sleeper.pid}/migrate"
@@ -322,7 +322,7 @@ async def test_exit_ends_the_session(view: ViewBench) -> None:
 
 
 def told(pid: int, **values: Any) -> dict[str, Any]:
-    """A process as the daemon of another node tells it."""
+    """A process as reported by the daemon of another node."""
     row = ProcessRow(pid, 77, 1000, "om", 0, 0, False, "", "S", 0, 50.0, 4096, 1.0, "job", f"job {pid}")
     return as_plain(row) | values
 
@@ -384,7 +384,7 @@ async def asked_elsewhere(view: ViewBench, verb: str) -> bool:
 
 
 @pytest.mark.parametrize("rows", [None, [7], [{"pid": "<b>"}], [told(4, command=9)]])
-async def test_a_node_that_tells_nonsense_is_a_failure_and_no_list(view: ViewBench, rows: Any) -> None:
+async def test_an_invalid_reply_from_a_node_is_reported_as_a_failure(view: ViewBench, rows: Any) -> None:
     view.control.answers["node.ask"] = lambda _args: {"rows": rows, "total": 1, "all": 1, "away": 0, "users": []}
     await view.view.live.look()
     listed = await view.get("/api/processes?home=2")

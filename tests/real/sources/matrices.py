@@ -1,4 +1,4 @@
-"""Solves systems of equations and checks them; prints what a last bit of difference would not change."""
+"""Solves and checks systems of equations.  The output does not depend on rounding in the last bit."""
 
 import numpy
 

@@ -1,4 +1,4 @@
--- Who has a lock for writing is given five seconds to come home without one: the work must outlast that.
+-- A move home waits up to five seconds for a write lock to be released: the work must outlast that.
 create table words (number integer primary key, word text, part integer);
 with recursive n(i) as (select 1 union all select i + 1 from n where i < 1000000)
 insert into words select i, hex(i * 7919 % 1000003), i % 977 from n;

@@ -91,7 +91,7 @@ def test_a_filtered_process_stays_and_explain_says_why(changes: dict[str, object
         ({"age_s": 99.0}, "last heard of 99 s ago"),
     ],
 )
-def test_a_node_not_believed_gets_nothing_and_explain_says_why(changes: dict[str, object], words: str) -> None:
+def test_a_distrusted_node_gets_nothing_and_explain_says_why(changes: dict[str, object], words: str) -> None:
     decision = decide(view(*THREE, peers=(peer(2, **changes),)), 5.0, 1)
     assert isinstance(decision.choice, Stay)
     assert any(words in line for line in explain(decision, 11, 2).lines)
@@ -109,14 +109,14 @@ def test_stay_lstay_and_a_move_under_way() -> None:
     assert choice.pid == 13
 
 
-def test_calls_home_keep_a_chatty_process_at_home_unless_it_is_a_cpujob() -> None:
+def test_frequent_calls_to_home_keep_a_process_there_unless_it_is_a_cpujob() -> None:
     chatty = {"io_calls_per_s": 8000.0}
     assert isinstance(choose(view(process(10, **chatty), load=2.0, peers=(peer(2),)), 1), Stay)
     chosen = choose(view(process(10, decay_class=CPUJOB, **chatty), load=2.0, peers=(peer(2),)), 1)
     assert isinstance(chosen, Move)
 
 
-def test_short_memory_moves_the_smallest_that_ends_it() -> None:
+def test_memory_shortage_moves_the_smallest_process_that_relieves_it() -> None:
     crowd = (process(10, rss_bytes=0.1 * GB), process(11, rss_bytes=0.5 * GB), process(12, rss_bytes=2 * GB))
     choice = choose(view(*crowd, mem_used=4.1 * GB, peers=(peer(2, mem_free=2 * GB), peer(3))), 1)
     assert isinstance(choice, Move)
@@ -129,7 +129,7 @@ def test_a_process_that_grows_leaves_before_memory_is_short() -> None:
     assert isinstance(choice, Move)
     assert (choice.pid, choice.step) == (11, "memory")
     nowhere = choose(view(process(10), grows, peers=(peer(2, 2.0, mem_free=1 * GB),)), 1)
-    assert isinstance(nowhere, Stay)  # nobody is suspended for what may never come
+    assert isinstance(nowhere, Stay)  # no process is suspended for a shortage that is only predicted
 
 
 def test_short_memory_without_room_elsewhere_suspends_one() -> None:
@@ -144,7 +144,7 @@ def test_short_memory_without_room_elsewhere_suspends_one() -> None:
     assert choice.pid == 11
 
 
-def test_a_drained_node_sends_guests_first_and_ends_with_nobody() -> None:
+def test_a_drained_node_sends_guests_first_and_ends_empty() -> None:
     guest = process(13, home=9)
     choice = choose(view(*THREE, guest, peers=(peer(2, 5.0),), draining=True), 1)
     assert isinstance(choice, Move)

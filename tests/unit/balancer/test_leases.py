@@ -1,4 +1,4 @@
-"""The book of what a node has promised."""
+"""The record of the capacity that a node has reserved for arriving processes."""
 
 from __future__ import annotations
 

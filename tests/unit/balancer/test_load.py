@@ -128,10 +128,10 @@ def test_steadiness_counts_from_the_last_lower_load() -> None:
     assert steady.lasted_s(10.0) == 0.0
     for now, measured in ((20.0, 11.6), (21.0, 11.9), (22.0, 11.6), (23.0, 12.0)):
         steady.observe(measured, now)
-    assert steady.lasted_s(23.0) == 3.0  # a large load that wavers has lasted all the same
+    assert steady.lasted_s(23.0) == 3.0  # small fluctuations of a large load do not reset the time
 
 
-def test_what_works_for_openmosix_counts_by_the_cpu_it_gets() -> None:
+def test_a_yielding_process_counts_by_the_cpu_it_gets() -> None:
     table = ProcessTable()
     for now in range(1, 31):  # both wait nearly all the time
         samples = [ProcessSample(pid, 1, 0.01 * now, 0.99 * now, 1e6, age_s=now, yields=pid == 7) for pid in (7, 8)]
@@ -147,7 +147,7 @@ def test_an_arrival_counts_whole_whatever_its_counters_say() -> None:
     assert table.tracked[9].demand == 1.0
 
 
-def test_an_arrival_counts_until_it_is_sampled_whoever_else_comes_meanwhile() -> None:
+def test_an_arrival_counts_until_it_is_sampled_even_if_others_appear() -> None:
     table = ProcessTable()
     table.update([ProcessSample(5, 1, 1.0, 0.0, 1e6, age_s=1.0)], 9.0, 1.0, DecayRates())
     table.arrive(GuestArrived(9, 2, 2, 1, cpu_s=5.0, age_s=100.0), 1.0, 10.0)

@@ -89,7 +89,7 @@ def test_a_crowded_node_asks_before_it_moves() -> None:
     ]
 
 
-def test_a_refusal_leads_to_the_next_node_and_then_to_rest() -> None:
+def test_a_refusal_leads_to_the_next_node_and_then_to_a_pause() -> None:
     made = core()
     ask = asked(made)
     second = made.handle(LeaseAnswered(ask.ask.ask_id, ask.node, False, 3.0, "it is full"), SOON)
@@ -169,7 +169,7 @@ def test_a_move_that_ended_well_is_counted_and_its_cost_learned() -> None:
     assert move.pid not in made.processes.tracked
 
 
-def test_what_was_promised_to_a_process_that_ended_on_arrival_is_given_back() -> None:
+def test_the_lease_of_a_process_that_ended_on_arrival_is_released() -> None:
     made = core()
     ask = asked(made)
     move = made.handle(LeaseAnswered(ask.ask.ask_id, ask.node, True, 0.0), SOON)[0]
@@ -181,7 +181,7 @@ def test_what_was_promised_to_a_process_that_ended_on_arrival_is_given_back() ->
     assert release not in made.handle(Tick((), 4 * GB, 1 * GB), SOON + 8.0)
 
 
-def test_the_target_counts_promises_at_once_and_keeps_their_number_small() -> None:
+def test_the_target_counts_leases_at_once_and_limits_their_number() -> None:
     made = core()
     made.handle(Tick((), 4 * GB, 1 * GB), 1.0)
     answers = []
@@ -217,7 +217,7 @@ def test_block_refuses_guests_but_takes_own_processes_back() -> None:
     assert (guest.granted, own.granted) == (False, True)
 
 
-def test_quiet_tells_nobody_and_stay_moves_nobody() -> None:
+def test_quiet_sends_no_load_and_stay_moves_no_process() -> None:
     made = core(quiet=True, stay=True)
     commands = []
     for second in range(1, 9):
@@ -226,7 +226,7 @@ def test_quiet_tells_nobody_and_stay_moves_nobody() -> None:
     assert commands == []
 
 
-def test_vectors_are_answered_and_drain_is_told() -> None:
+def test_vectors_are_answered_and_drain_is_announced() -> None:
     made = core(draining=True)
     made.handle(Tick((), 4 * GB, 1 * GB), 1.0)
     answer = made.handle(VectorReceived(2, ((entry(2), 0.0),), wants_answer=True), 1.1)[0]
@@ -248,7 +248,7 @@ def test_a_node_that_starves_our_process_is_distrusted_and_explained() -> None:
     assert any("distrusted" in line for line in made.explain(10, 2, 11.0).lines)
 
 
-def test_waiting_elsewhere_is_no_reproach_while_we_are_short_ourselves() -> None:
+def test_a_starving_host_is_not_distrusted_while_home_is_short_too() -> None:
     made = core(members=(2,))
     for second in range(1, 12):
         now = float(second)
@@ -259,7 +259,7 @@ def test_waiting_elsewhere_is_no_reproach_while_we_are_short_ourselves() -> None
     assert made.view(11.0).peers[0].load == 1.0
 
 
-def test_our_own_processes_there_are_a_floor_under_what_a_node_says() -> None:
+def test_our_processes_on_a_node_are_a_lower_bound_of_its_load() -> None:
     made = core(members=(2,))
     made.handle(VectorReceived(2, ((entry(2), 0.0),)), 0.5)
     made.handle(Tick((), 4 * GB, 1 * GB, tuple(AwaySample(90 + i, 2, 0.3, 0.7) for i in range(3))), 1.0)
@@ -270,7 +270,7 @@ def test_our_own_processes_there_are_a_floor_under_what_a_node_says() -> None:
     assert made.view(3.1).peers[0].load == 0.0
 
 
-def test_those_on_their_way_count_whatever_the_target_says_meanwhile() -> None:
+def test_processes_in_transit_count_whatever_the_target_reports() -> None:
     made = core(members=(2,))
     made.handle(VectorReceived(2, ((entry(2), 0.0),)), 0.5)
     ask = None
@@ -305,7 +305,7 @@ def test_a_flapping_node_is_distrusted_for_longer_each_time() -> None:
     assert (bool(book.reason(7, 90.0)), bool(book.reason(7, 92.0))) == (True, False)
 
 
-def test_an_earlier_life_is_outdone() -> None:
+def test_the_stamp_of_an_earlier_incarnation_is_superseded() -> None:
     made = core(members=(2,))
     made.handle(Tick((), 4 * GB, 1 * GB), 1.0)
     made.handle(VectorReceived(2, ((entry(1, 5, incarnation=900), 1.0),)), 1.1)
@@ -314,10 +314,10 @@ def test_an_earlier_life_is_outdone() -> None:
     assert made.gossip.entry.stamp >> 32 == 901
 
 
-def test_a_program_starts_where_it_is_free_and_here_when_nobody_has_room() -> None:
+def test_a_program_starts_on_a_free_node_or_here_if_none_has_room() -> None:
     made = core()
     run(made, 3.0, count=2)
-    made.handle(Tick(loops(2, 8.0), 4 * GB, 1 * GB), 8.0)  # the question asked before is given up
+    made.handle(Tick(loops(2, 8.0), 4 * GB, 1 * GB), 8.0)  # the earlier lease request is abandoned
     ask = made.handle(PlaceWanted(500, 1e6), 3.1)[0]
     assert isinstance(ask, AskLease)
     assert made.handle(LeaseAnswered(ask.ask.ask_id, ask.node, True, 0.0), 3.2) == [

@@ -1,4 +1,4 @@
-"""The balancer is pure: no I/O, no clock, no chance of its own, no sibling package."""
+"""The balancer is pure: no I/O, no clock, no randomness of its own, no import of a sibling package."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ def test_round_trip() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\x01", b"\x02" * 46, encode(1, [(entry(1), 0.0)])[:-1], bytes(6)])
-def test_what_is_no_vector_is_refused(data: bytes) -> None:
+def test_invalid_vectors_are_refused(data: bytes) -> None:
     with pytest.raises(VectorError):
         decode(data)
 
@@ -110,7 +110,7 @@ def test_one_message_per_period_whatever_the_clock_does() -> None:
     assert [gossip.due(now) for now in (5.0, 5.5, 5.6)] == [False, True, False]
 
 
-def test_a_stamp_from_an_earlier_life_is_noticed() -> None:
+def test_a_stamp_from_an_earlier_incarnation_is_noticed() -> None:
     gossip = Gossip(1, GossipPlan())
     gossip.publish(entry(1, 1), 0.0)
     gossip.merge([(entry(1, 99), 1.0)], 1.0)

@@ -18,7 +18,7 @@ from omprotocol.errors import MosixError
         ("-d900 -t5 prog", None),
     ],
 )  # fmt: skip
-def test_placement_or_no_decay_wish_locks(words: str, lock: bool | None) -> None:
+def test_placement_or_no_decay_option_locks(words: str, lock: bool | None) -> None:
     assert parse_wishes(words.split()).lock is lock
 
 
@@ -77,7 +77,7 @@ def test_lists() -> None:
         "--node", "-j1- p", "-0x0 p", "-node1 -h p",
     ],
 )  # fmt: skip
-def test_what_makes_no_sense_is_125(words: str) -> None:
+def test_invalid_arguments_exit_with_125(words: str) -> None:
     with pytest.raises(MosixError) as caught:
         parse_wishes(words.split())
     assert caught.value.exit_status == 125
@@ -85,7 +85,7 @@ def test_what_makes_no_sense_is_125(words: str) -> None:
 
 @settings(derandomize=True, deadline=None)
 @given(st.lists(st.text(alphabet="-dtjhz3cLFe19, p", max_size=4), max_size=6))
-def test_any_arguments_are_wishes_or_a_usage_error(words: list[str]) -> None:
+def test_any_arguments_parse_or_give_a_usage_error(words: list[str]) -> None:
     try:
         program = parse_wishes(words).program
     except MosixError as error:

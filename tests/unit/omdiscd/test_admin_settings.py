@@ -87,7 +87,7 @@ def test_settings_survive_storing_whatever_was_tried(tries: list[tuple[str, obje
 
 @settings(derandomize=True, deadline=None)
 @given(st.dictionaries(st.sampled_from([*admin.NAMES, "strange"]), VALUES))
-def test_a_spoilt_store_never_raises_and_gives_proper_settings(plain: dict[str, object]) -> None:
+def test_a_corrupt_store_never_raises_and_gives_valid_settings(plain: dict[str, object]) -> None:
     loaded = admin.from_plain(plain)
     assert admin.from_plain(admin.to_plain(loaded)) == loaded
     assert 0 <= loaded.fastdecay <= loaded.slowdecay <= 1000

@@ -24,7 +24,7 @@ US = os.getpid()
 
 
 class Bench:
-    """A core with two busy CPU loops, a free node 2, and whoever is asked for room agrees."""
+    """A core with two busy CPU loops and a free node 2; every request for a lease is granted."""
 
     def __init__(self) -> None:
         self.core = BalancerCore(1, Settings(), 7, 1)
@@ -52,7 +52,7 @@ async def test_a_program_goes_where_there_is_room_with_a_lease() -> None:
 
 
 @pytest.mark.parametrize("settings", [{"stay": True}, {"lstay": True}])
-async def test_it_stays_where_nothing_is_to_leave(settings: dict[str, Any]) -> None:
+async def test_it_stays_when_settings_forbid_leaving(settings: dict[str, Any]) -> None:
     bench = Bench()
     bench.core.settings = msgspec.structs.replace(bench.core.settings, **settings)
     assert await bench.advice.place(US) == Placed(1)

@@ -1,4 +1,4 @@
-"""The sampler and what is made of its sweeps: on real child processes that are in known states, without timing."""
+"""The sampler and the facts derived from its sweeps, tested on real child processes in known states."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_a_burst_is_new_processes_that_want_to_run(tmp_path: Path) -> None:
 
 
 class Migration:
-    """Guests and processes away as the tests want them; counts what it is asked."""
+    """A fake migration service with configurable guests and migrated processes; counts the queries it gets."""
 
     def __init__(self) -> None:
         self.guest_list: list[GuestHere] = []
@@ -185,7 +185,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     return SimpleNamespace(facts=facts, migration=migration, sweep=sweep, chosen=chosen)
 
 
-def test_a_job_of_here_is_told_with_what_it_used(bench: SimpleNamespace) -> None:
+def test_a_local_job_is_reported_with_its_usage(bench: SimpleNamespace) -> None:
     (sample,) = bench.facts.sample(0.0, 1, (2, 3))
     assert (sample.pid, sample.home, sample.cpu_s, sample.run_delay_s, sample.rss_bytes) == (50, 1, 3.0, 1.5, 4096.0)
     assert (sample.exempt, sample.vetoes, sample.locked, sample.allowed) == ("", (), False, None)
@@ -202,7 +202,7 @@ def test_a_copy_is_no_load_before_it_is_a_guest(bench: SimpleNamespace, monkeypa
     assert [sample.yields for sample in bench.facts.sample(1.0, 1, ())] == [False, False]
 
 
-def test_a_guest_has_its_home_and_no_rules_of_here(bench: SimpleNamespace) -> None:
+def test_a_guest_has_its_home_and_no_local_rules(bench: SimpleNamespace) -> None:
     guest = GuestHere(pid=50, home=3, home_pid=9, uid=1000)
     bench.migration.guest_list = [guest]
     assert bench.facts.new_guests() == [guest]
@@ -220,7 +220,7 @@ def test_a_guest_keeps_the_lock_and_the_decay_it_has_at_home(bench: SimpleNamesp
     assert (sample.locked, sample.decay.name) == (True, "iojob")
 
 
-def test_what_is_left_of_a_process_away_is_no_load(bench: SimpleNamespace) -> None:
+def test_a_deputy_is_no_load(bench: SimpleNamespace) -> None:
     bench.migration.away_list = [ProcessAway(50, 2)]
     assert bench.facts.sample(0.0, 1, (2, 3)) == []
 
@@ -250,7 +250,7 @@ def test_many_new_processes_are_looked_at_in_turns(bench: SimpleNamespace) -> No
     assert all(sample.vetoes == () for sample in second)
 
 
-def test_a_process_that_could_not_be_moved_rests(bench: SimpleNamespace) -> None:
+def test_a_process_that_could_not_be_moved_is_skipped_for_a_while(bench: SimpleNamespace) -> None:
     bench.facts.refused(50, "no room", 10.0)
     (sample,) = bench.facts.sample(10.0, 1, ())
     assert sample.vetoes == ("a move of it failed a moment ago: no room",)
@@ -270,7 +270,7 @@ def test_processes_away_are_asked_a_bounded_number_at_a_time() -> None:
     assert (sample.node, sample.cpu_s, sample.run_delay_s) == (2, 1.0, 0.1)
 
 
-def test_who_does_not_answer_or_has_moved_on_is_not_known_but_there() -> None:
+def test_a_silent_or_moved_process_is_listed_with_unknown_usage() -> None:
     migration = Migration()
     migration.away_list = [ProcessAway(1, 2), ProcessAway(3, 2), ProcessAway(5, 2)]
     migration.silent = {1}

@@ -1,4 +1,4 @@
-"""What the balancer is told: which processes it may move, how large the node is, how fast, who has arrived."""
+"""Inputs of the balancer: which processes it may move, the node's size and speed, and arriving processes."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_the_speed_is_measured_once_and_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "fast", "0", "-3", "70000"])
-def test_a_spoilt_speed_is_measured_again(text: str, tmp_path: Path) -> None:
+def test_a_corrupt_speed_is_measured_again(text: str, tmp_path: Path) -> None:
     (tmp_path / FILE).write_text(text)
     assert kept_speed(tmp_path) is None
 
@@ -122,7 +122,7 @@ def test_a_speed_that_cannot_be_kept_is_used_all_the_same(tmp_path: Path) -> Non
     assert MIN_SPEED <= measure(tmp_path / "missing") <= MAX_SPEED
 
 
-def test_a_guest_comes_with_its_lease_and_its_past() -> None:
+def test_a_guest_comes_with_its_lease_and_its_history() -> None:
     hints = Hints(ask_id=7, cpu_s=12.5, age_s=30.0, left=((1, 4.0),))
     event = guest_arrived(GuestHere(pid=70, home=1, home_pid=500, uid=1000, came_from=2, hints=hints))
     assert (event.pid, event.home, event.came_from, event.ask_id) == (70, 1, 2, 7)
@@ -134,7 +134,7 @@ def test_a_guest_sent_by_hand_comes_from_its_home_without_lease() -> None:
     assert (event.came_from, event.ask_id, event.cpu_s, event.left) == (1, 0, 0.0, ())
 
 
-def test_a_process_that_came_home_keeps_its_past() -> None:
+def test_a_process_that_came_home_keeps_its_history() -> None:
     event = came_home(NO_PROCESS, 1, 3, Hints(ask_id=9, cpu_s=5.0, age_s=8.0, left=((2, 1.0),)), 15000)
     assert (event.home, event.came_from, event.ask_id, event.cpu_s, event.age_s) == (1, 3, 9, 5.0, 8.0)
 
@@ -153,6 +153,6 @@ def test_a_process_that_came_home_keeps_its_past() -> None:
         7,
     ],
 )
-def test_hints_that_cannot_be_are_refused(hints: object) -> None:
+def test_impossible_hints_are_refused(hints: object) -> None:
     with pytest.raises(msgspec.ValidationError):
         msgspec.convert(hints, Hints)

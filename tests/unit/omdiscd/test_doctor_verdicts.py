@@ -1,4 +1,4 @@
-"""What the doctor makes of its observations."""
+"""The verdicts that the doctor derives from its observations."""
 
 from migrated.core.compatibility import PROTOCOL, Profile
 from omdiscd.config import Network

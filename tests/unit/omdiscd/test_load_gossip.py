@@ -8,7 +8,7 @@ from omdiscd.balancing.gossip import LoadGossip
 from tests.unit.balancer.test_node import core, run
 
 
-def test_others_are_told_at_once_what_would_change_their_decisions() -> None:
+def test_changes_that_affect_decisions_are_announced_at_once() -> None:
     made = core()
     flags = 0
     gossip = LoadGossip(made, lambda _event, _now: None, lambda: flags)

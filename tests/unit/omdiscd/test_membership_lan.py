@@ -93,7 +93,7 @@ def test_a_recording_of_a_daemon_long_gone_makes_no_member() -> None:
     assert fresh.state_of(3) is None
 
 
-def test_a_recording_of_an_own_former_start_is_no_collision() -> None:
+def test_a_recording_of_its_own_earlier_start_is_no_collision() -> None:
     lan, hosts = _cluster(2)
     lan.kill(hosts.pop())
     recorded = [entry for entry in lan.log if entry[0].node == 2]
@@ -115,7 +115,7 @@ def test_messages_to_one_node_are_ignored_by_another() -> None:
     assert hosts[2].core.counts["misdirected"] > before
 
 
-def test_a_member_that_speaks_from_a_wrong_address_is_not_heard() -> None:
+def test_a_member_that_sends_from_a_wrong_address_is_ignored() -> None:
     lan, hosts = _cluster(2)
     header, data, source, _target = lan.log[-1]
     header = header._replace(counter=header.counter + 1000)
@@ -179,7 +179,7 @@ def test_a_node_that_was_stopped_does_not_call_the_others_dead() -> None:
     assert [c for c in stopped.changes if c.member.state is MemberState.DEAD] == []
 
 
-def test_one_broken_link_makes_nobody_dead() -> None:
+def test_one_broken_link_gets_no_node_declared_dead() -> None:
     lan, hosts = _cluster(4)
     lan.separate(hosts[0], hosts[1])
     for host in hosts:
@@ -189,7 +189,7 @@ def test_one_broken_link_makes_nobody_dead() -> None:
     assert [c for host in hosts for c in host.changes if c.member.state is MemberState.DEAD] == []
 
 
-def test_loss_of_a_third_makes_nobody_dead() -> None:
+def test_loss_of_a_third_gets_no_node_declared_dead() -> None:
     lan, hosts = _cluster(4)
     lan.loss = 0.3
     for host in hosts:
@@ -237,7 +237,7 @@ def test_a_helper_that_knows_another_user_of_the_number_keeps_no_dead_one_alive(
         assert member.boot_id == hosts[2].boot_id
 
 
-def test_who_has_no_news_speaks_every_other_period() -> None:
+def test_a_node_without_news_sends_every_other_period() -> None:
     lan, hosts = _cluster(2)
     began = len(lan.log)
     lan.run(20.0)

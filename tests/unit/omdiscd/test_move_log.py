@@ -1,4 +1,4 @@
-"""The log of migrations, and who is asked for news of it."""
+"""The log of migrations, and when other nodes are asked for their new entries."""
 
 from __future__ import annotations
 
@@ -63,12 +63,12 @@ async def test_a_node_is_asked_when_it_counts_more_migrations() -> None:
     assert len((await nodes.news(seen))["2"]["moves"]) == 1
 
 
-async def test_a_cursor_that_is_none_is_refused() -> None:
+async def test_an_invalid_cursor_is_refused() -> None:
     with pytest.raises(MosixError, match="position in the log"):
         await TwoNodes().news({"2": 7})
 
 
-def test_a_log_is_told_in_parts() -> None:
+def test_a_log_is_sent_in_parts() -> None:
     log = TwoNodes().here
     for _ in range(1200):
         log.note(2**22 + 1, {})
@@ -77,7 +77,7 @@ def test_a_log_is_told_in_parts() -> None:
     assert log.since(Cursor("one", first["serial"]))["moves"][0]["serial"] == 701
 
 
-def test_what_a_node_spreads_is_what_it_would_answer() -> None:
+def test_gossiped_facts_match_the_answer_to_a_query() -> None:
     settings = AdminSettings(nomfs=True, stopped=True)
     entry = LoadEntry(2, 1, 2.0, 2.0, 15000, 2.0, 1000.0, 400.0, 200, BLOCK | added_flags(settings, 259))
     heard = heard_of(entry, 5.0)

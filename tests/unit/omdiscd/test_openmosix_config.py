@@ -38,7 +38,7 @@ def test_every_variable() -> None:
     )
 
 
-def test_what_makes_no_sense_is_left_out() -> None:
+def test_invalid_lines_are_left_out() -> None:
     text = "rm -rf /\nNODESPEED=fast\nBLOCK=maybe\nMOSGATES=9\nOVERHEADS='1 2'\nMIGRATE=$(id)\nMFS=no\n"
     config = parse_openmosix_config(text)
     assert config.settings == {"nomfs": True}

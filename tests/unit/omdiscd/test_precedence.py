@@ -1,4 +1,4 @@
-"""Whose turn it is to move a process."""
+"""Precedence among concurrent requests to move one process."""
 
 import asyncio
 
@@ -35,7 +35,7 @@ async def test_a_stronger_request_waits_and_an_equal_one_gives_way() -> None:
     await somebody(Rank.BALANCER)  # nothing is left behind
 
 
-async def test_who_wants_it_home_waits_when_it_is_on_its_way_there() -> None:
+async def test_a_request_for_home_waits_for_a_move_home_in_progress() -> None:
     turns, order = Turns(), []
 
     async def second() -> None:

@@ -1,4 +1,4 @@
-"""Messages: round trips, bounds, and bytes that are none."""
+"""Messages: round trips, bounds, and invalid bytes."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -43,7 +43,7 @@ EXAMPLES: list[Message] = [
 ]
 
 
-def test_every_message_survives_the_way_there() -> None:
+def test_every_message_survives_a_round_trip() -> None:
     for message in EXAMPLES:
         assert decode_message(encode_message(message)) == message
 

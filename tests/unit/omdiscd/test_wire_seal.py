@@ -1,4 +1,4 @@
-"""Sealed datagrams: only authentic ones open, and nothing a stranger sends can raise or cost much."""
+"""Encrypted and authenticated datagrams: only authentic ones open, and no other input raises or costs much."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

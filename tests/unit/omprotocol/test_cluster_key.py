@@ -1,4 +1,4 @@
-"""The cluster key file: what is accepted, what is refused and with which cure."""
+"""The cluster key file: what is accepted, what is refused, and the remedy that the error names."""
 
 import base64
 import os
@@ -43,7 +43,7 @@ def test_a_key_is_never_replaced(key_file: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o440, 0o404, 0o620, 0o602, 0o601, 0o644, 0o777])
-def test_every_lax_mode_is_refused_with_a_cure(key_file: Path, mode: int) -> None:
+def test_every_lax_mode_is_refused_with_a_remedy(key_file: Path, mode: int) -> None:
     key_file.chmod(mode)
     refused = _refusal(key_file)
     assert refused.code == "bad-key"
@@ -57,13 +57,13 @@ def test_strict_modes_are_accepted(key_file: Path, mode: int) -> None:
 
 
 @pytest.mark.root
-def test_a_file_of_somebody_else_is_refused(key_file: Path) -> None:
+def test_a_file_of_another_user_is_refused(key_file: Path) -> None:
     os.chown(key_file, 65534, 65534)
     assert "belongs to uid 65534" in _refusal(key_file).message
 
 
 @pytest.mark.root
-def test_a_directory_of_somebody_else_is_refused(key_file: Path) -> None:
+def test_a_directory_of_another_user_is_refused(key_file: Path) -> None:
     os.chown(key_file.parent, 65534, 65534)
     assert str(key_file.parent) in _refusal(key_file).message
 

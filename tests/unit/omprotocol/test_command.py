@@ -1,4 +1,4 @@
-"""The frame of all commands: exit statuses, help, JSON, closed pipes, and never a traceback."""
+"""The common wrapper of all commands: exit statuses, help, JSON, closed pipes, and no tracebacks."""
 
 import json
 import subprocess
@@ -59,11 +59,11 @@ def test_help_begins_with_an_example_and_wrong_arguments_are_usage(capsys: pytes
     assert "see prog --help" in capsys.readouterr().err
 
 
-def test_what_a_terminal_might_obey_is_escaped() -> None:
+def test_terminal_control_characters_are_escaped() -> None:
     assert printable("a\x1b[31mb\nc\u202e") == "a\\x1b[31mb\\nc\\u202e"
 
 
-def test_a_closed_pipe_is_no_error_to_read_about() -> None:
+def test_a_closed_pipe_prints_no_error() -> None:
     script = (
         "import sys\n"
         "from moscmd.command import run\n"

@@ -49,7 +49,7 @@ def test_the_row_of_all_nodes_counts_those_that_are_up() -> None:
 
 
 def test_the_load_of_a_fast_node_is_a_load_of_processes() -> None:
-    # One process on each of two processors of double speed, told in units of a yardstick of 30000.
+    # One process on each of two processors of double speed, reported relative to a yardstick of 30000.
     table = {"node": 1, "yardstick": 30000, "nodes": [node_row(1, load=100, speed=30000, cpus=2, status=3 | 4 | 32)]}
     row = cluster_figures(table)["nodes"][0]
     assert (row["busy"], row["load_percent"], row["flags"]) == (1.0, 100, ["stay", "quiet"])
@@ -169,7 +169,7 @@ def test_metrics_have_base_units_and_no_pids() -> None:
         ({"command": "x", "decay": "own", "rate": 900, "interval_s": 5}, ["-l", "-d900", "-t5", "--", "x"]),
     ],
 )
-def test_orders_become_words_for_mosrun(order: dict[str, object], words: list[str]) -> None:
+def test_orders_become_arguments_of_mosrun(order: dict[str, object], words: list[str]) -> None:
     assert mosrun_words(order) == words
 
 

@@ -32,15 +32,15 @@ def row(node: int, busy: float = 0.5, used: int = 300, **values: Any) -> dict[st
 
 
 def told(serial: int, life: str = "a", age_s: float = 2.0) -> dict[str, Any]:
-    """One migration as the daemon of its home tells it."""
+    """One migration as reported by its home daemon."""
     move = {"serial": serial, "age_s": age_s, "pid": 7, "from_node": 1, "to_node": 2}
     return {"life": life, "serial": serial, "moves": [move | {"command": "job", "frozen_ms": 3.5}]}
 
 
 def test_migrations_of_all_nodes_are_numbered_and_recorded_once(history: sqlite3.Connection) -> None:
-    writing.add_moves(history, T, {"1": told(1), "2": told(9, age_s=500)})  # that of node 2 was before our time
+    writing.add_moves(history, T, {"1": told(1), "2": told(9, age_s=500)})  # node 2's move predates the history
     assert writing.seen_moves(history) == {"1": {"life": "a", "serial": 1}, "2": {"life": "a", "serial": 9}}
-    writing.add_moves(history, T + 600, {"2": told(1, life="b", age_s=300)})  # missed while nobody collected
+    writing.add_moves(history, T + 600, {"2": told(1, life="b", age_s=300)})  # missed while no collector ran
     moves = reading.events(history, T - 10, T + 600)["moves"]
     assert [(move["number"], move["home"], move["t"]) for move in moves] == [(1, 1, T - 2), (2, 2, T + 300)]
 
