@@ -1,9 +1,9 @@
-"""The core dump of a process away, of which its parent's wait status tells.
+"""Sets the core dump flag in the wait status of a process that dumped core while away.
 
-The host's kernel writes the core itself, through the body's files: it lies where home's would.  That bit of the status
-comes only from a dump of the original's own, which is cut short and thrown away.  Where a kernel gives cores to a
-program, or puts them all into one directory, that would take a hollowed process for the real one: then there is no bit.
-Source: core(5).
+The host's kernel writes the real core through the body's file system, to the place where it would be at home.  The
+parent sees the flag only if the deputy dumps core too, so the deputy writes a truncated core that is discarded.  If
+core_pattern names a program or a directory, that core would pass for the real one, and the flag is left unset.  See
+core(5).
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ ROOM_PREFIX = "core-"
 
 
 def is_left_in_place() -> bool:
-    """Whether this node's kernel leaves a core in the working directory of who dies."""
+    """Whether this node's kernel writes a core file into the working directory of the dying process."""
     pattern = _PATTERN.read_text().strip()
     return bool(pattern) and "/" not in pattern and not pattern.startswith("|")
 
 
 @contextlib.contextmanager
 def room_for_core(run_dir: Path, pid: int, how: str) -> Iterator[str]:
-    """A directory in which process `pid`, and nobody else, can leave a core meanwhile; "" where it should not."""
+    """Yield a temporary directory, private to process `pid`, for its core file; "" if it should dump none."""
     room = run_dir / f"{ROOM_PREFIX}{pid}"
     if how != "core" or not is_left_in_place():
         yield ""

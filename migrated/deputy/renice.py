@@ -1,6 +1,6 @@
-"""What somebody at home sets for a process that is away, by `renice`, `taskset` or `prlimit`: it is meant for the body.
+"""Forwards to the body what `renice`, `taskset` or `prlimit` have set on its deputy.
 
-Nothing tells of it, so home looks at the deputies whenever it grants a lease, and passes on what has changed.
+No event announces such a change, so home polls the deputies whenever it grants a lease.
 """
 
 from __future__ import annotations
@@ -28,32 +28,32 @@ _Value = TypeVar("_Value")
 
 
 class HomeSteering:
-    """Of the originals `pids`, from now on."""
+    """Detects changes of nice value, CPU affinity and resource limits in the deputies `pids`."""
 
     def __init__(self, pids: Callable[[], Collection[int]]) -> None:
         self._pids = pids
         self._known = self._read()
 
     def changes(self) -> dict[int, Settings]:
-        """What has changed since the last time, by PID."""
+        """The changes since the last call, by PID."""
         before, self._known = self._known, self._read()
         return {pid: _changed(before[pid], now) for pid, now in self._known.items() if before.get(pid, now) != now}
 
     def _read(self) -> dict[int, Settings]:
         found = {}
         for pid in self._pids():
-            with contextlib.suppress(ProcessGone, ProcessLookupError):  # it has ended, which others notice
+            with contextlib.suppress(ProcessGone, ProcessLookupError):  # it has ended, which is handled elsewhere
                 processors = {tid: sorted(os.sched_getaffinity(tid)) for tid in read_threads(pid)}
                 found[pid] = Settings(os.getpriority(os.PRIO_PROCESS, pid), processors, read_limits(pid))
         return found
 
 
 def steer(bodies: Mapping[int, int], changes: Mapping[int, Settings]) -> None:
-    """At the guest; `bodies`: PIDs at home -> those on this machine.  Blocks for some ms."""
+    """On the host: apply `changes`.  `bodies`: PID at home -> PID on this machine.  Blocks for some milliseconds."""
     for pid, settings in changes.items():
         try:
             if pid in bodies:
-                _steer(bodies[pid], settings)
+                _apply(bodies[pid], settings)
         except (ProcessGone, ProcessLookupError, FileNotFoundError):
             continue  # it has ended here, and home will hear of it
         except OSError as error:
@@ -68,7 +68,7 @@ def _changed(before: Settings, now: Settings) -> Settings:
     return Settings(nice, differing(before.processors, now.processors), differing(before.limits, now.limits))
 
 
-def _steer(body: int, settings: Settings) -> None:
+def _apply(body: int, settings: Settings) -> None:
     if settings.nice is not None:
         os.setpriority(os.PRIO_PROCESS, body, settings.nice)
     here = set(range(os.cpu_count() or 1))
@@ -82,8 +82,9 @@ def _steer(body: int, settings: Settings) -> None:
 
 
 def _set_limits(body: int, uid: int, gid: int, limits: Mapping[int, tuple[int, int]]) -> int:
-    """In a child: root without CAP_SYS_RESOURCE may do that only with the real ids of the process.  No hard limit is
-    raised: this node may have given less than home for a reason of its own.
+    """Set the body's resource limits.  Runs in a child, as root without CAP_SYS_RESOURCE needs the body's real IDs.
+
+    Hard limits are never raised: this node may have its own reason for a lower limit than home's.
     """
     os.setresgid(gid, -1, -1)
     os.setresuid(uid, -1, -1)

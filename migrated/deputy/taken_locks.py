@@ -1,8 +1,8 @@
-"""Locks that a body has taken while away, on their way to its next place.
+"""Hands over the file locks that a body took while away to their next holder.
 
-Until then descriptions of its file server hold them (`migrated.mfs.server.locks`).  A description keeps its locks as long as
-anybody has it open, so copies of its descriptors bridge the gap between two holders.  Only a record lock that the
-process is to have as itself again must be taken anew, which `take_over` does without letting others in.
+While the body is away, open file descriptions in its file server hold them (`migrated.mfs.server.locks`).  A
+description keeps its locks as long as any descriptor refers to it, so duplicates bridge the gap between two holders.
+Only a record lock that the process must own again has to be retaken, which `take_over` does without a gap.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from migrated.linux.syscalls import pidfd_getfd
 from migrated.ptrace.tracee import Tracee
 
 _MIDDLE: Final = 1 << 62
-"""No file has bytes behind it, and every lock to the end of a file reaches over it."""
-_PATIENCE_S, _PAUSE_S = 5.0, 0.001
+"""An offset beyond the data of any file.  Every lock that extends to the end of a file covers it."""
+_TIMEOUT_S, _PAUSE_S = 5.0, 0.001
 
 
 class TakenLock(NamedTuple):
-    """`lock`: with PID and descriptor of the body; `fd`: our copy of the descriptor that holds it at home."""
+    """One lock of the body.  `lock` has the body's PID and descriptor; `fd` is our duplicate of its holder at home."""
 
     lock: FileLock
     fd: int
@@ -38,17 +38,17 @@ class TakenLock(NamedTuple):
 
     @property
     def fits_process(self) -> bool:
-        """Whether the process can have it as itself, at home: see take_over."""
+        """Whether the process itself can take over the lock at home; see `take_over`."""
         return self.lock.kind == FLOCK or self.lock.type == READ or self.lock.end == TO_THE_END
 
 
 def copy_taken_locks(
     server: int, holders: Mapping[int, int], opened: Mapping[int, Sequence[DumpedFile]]
 ) -> list[TakenLock] | None:
-    """The locks held by the descriptors `holders` (number -> PID in the family) of the file server `server`.
+    """Duplicate the lock-holding descriptors `holders` (number -> PID in the tree) of the file server `server`.
 
-    `opened`: what each process of the body has open.  The body must not run.  None, with nothing open, when one of the
-    locks is of an open file that is not to be told from others.  The caller closes the descriptors.
+    `opened`: the open files of each process of the body, which must not be running.  The caller closes the duplicates.
+    Returns None, and leaves nothing open, if a lock cannot be matched to exactly one open file of the body.
     """
     taken: list[TakenLock] = []
     pidfd = os.pidfd_open(server)
@@ -73,7 +73,7 @@ def copy_taken_locks(
 
 
 def close_taken_locks(taken: Iterable[TakenLock]) -> None:
-    """Whoever else has the descriptions holds the locks now, or nobody."""
+    """Close our duplicates.  Each lock is released unless another process has its description open."""
     for one in taken:
         os.close(one.fd)
 
@@ -81,9 +81,9 @@ def close_taken_locks(taken: Iterable[TakenLock]) -> None:
 def _descriptor_of(
     held: FileLock, pid: int, opened: Mapping[int, Sequence[DumpedFile]], path: str, inode: int
 ) -> tuple[int, int] | None:
-    """PID and number of a descriptor by which the body has this lock."""
-    families = [pid, *opened] if held.kind == FLOCK else [pid]
-    for owner in families:
+    """The PID and descriptor through which the body holds this lock; None if that is unknown or ambiguous."""
+    owners = [pid, *opened] if held.kind == FLOCK else [pid]
+    for owner in owners:
         files = [one for one in opened.get(owner, ()) if (one.inode == inode if one.inode else one.path == path)]
         if held.kind == FLOCK and len({one.description for one in files}) > 1:
             return None
@@ -95,10 +95,11 @@ def _descriptor_of(
 
 
 def take_over(tracee: Tracee, scratch: int, taken: TakenLock) -> None:
-    """Have the stopped process itself take a record lock, in the place of the description behind `taken.fd`.
+    """Transfer a record lock from the description `taken.fd` to the stopped process.
 
-    Nobody gets between: a lock to read is held by both for a moment; one to write, which must reach to the end of the
-    file, changes hands in two parts, and whoever wants the same needs both.  Raises OSError; take_back() then.
+    No other process can take it in between.  A read lock is briefly held by both.  A write lock, which must extend to
+    the end of the file, is transferred in two parts, and a competitor for the same range needs both.  Raises OSError;
+    call `take_back` then.
     """
     lock = taken.lock
     if lock.type == READ:
@@ -110,11 +111,11 @@ def take_over(tracee: Tracee, scratch: int, taken: TakenLock) -> None:
 
 
 def take_back(tracee: Tracee, scratch: int, taken: TakenLock) -> None:
-    """Undo take_over, also half of it.  Blocks for seconds at most; raises OSError when the lock is lost."""
+    """Undo a complete or partial `take_over`.  Blocks for a few seconds at most; raises OSError if the lock is lost."""
     lock = taken.lock
     with contextlib.suppress(OSError):
         set_lock(tracee, scratch, replace(lock, type=NONE))
-    deadline = time.monotonic() + _PATIENCE_S
+    deadline = time.monotonic() + _TIMEOUT_S
     while True:
         try:
             fcntl.fcntl(taken.fd, OFD_SETLK, to_kernel(lock.type, lock.start, lock.end))

@@ -1,4 +1,4 @@
-"""The state that a restored tree gets by injected system calls before it runs, because no image holds it."""
+"""Restores the state that no CRIU image holds, by injecting system calls into the tree before it runs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
     """Adjust the frozen tree, and let it run.  Raises MosixError, OSError, TimeoutError."""
     jail, attributes = guest.jail, arrival.prepare.attributes
     held = seize_tree(guest.pids(), jail)
-    everyone = [tracee for tracees in held.values() for tracee in tracees]
+    threads = [tracee for tracees in held.values() for tracee in tracees]
     try:
         # Its own seccomp filters may kill a process for the calls that are injected here.
         is_confined = os.path.exists(os.path.join(jail.spec.images_dir, GUESTS_FILTERS))
@@ -38,18 +38,18 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
             if one.is_stopped and not is_confined and arrival.host_pids.get(pid) in held:
                 _stop_again(held, arrival.host_pids[pid], pid, is_told=one.is_stop_told)
         if needs_other_personality(jail.spec.personality, attributes):
-            for tracee in everyone:
+            for tracee in threads:
                 tracee.prepare()
                 wanted = attributes.get(innermost_tid(f"/proc/{tracee.tid}"))
                 tracee.call(Call.PERSONALITY, wanted.personality if wanted is not None else 0)
                 tracee.put_back()
     finally:
-        release_all(everyone)
+        release_all(threads)
 
 
 def _stop_again(held: Mapping[int, list[Tracee]], host_pid: int, pid: int, *, is_told: bool) -> None:
     if (parent := parent_of(host_pid)) not in held:
-        return  # the head: its stop is reported to home like any other
+        return  # the root: its stop is reported to home like any other
     both = [held[parent][0], *held[host_pid]]
     for tracee in both:
         tracee.prepare()

@@ -33,7 +33,7 @@ class Dispatcher:
         self._holds_packets = False
 
     async def run(self) -> None:
-        """Read until the link is lost, which `order` raises in its turn.  Cancel to stop."""
+        """Read messages until cancelled.  An error is queued, and `order` raises it after the earlier messages."""
         try:
             while True:
                 message = await self._guest.link.receive()
@@ -47,7 +47,7 @@ class Dispatcher:
             await self._waiting.put(error)
 
     async def order(self) -> Message:
-        """The next order for the shim itself.  To ask for it says that the last one is done."""
+        """Return the next order for the shim itself.  Calling this marks the previous order as complete."""
         while True:
             self._is_idle = self._waiting.empty()
             self._holds_packets &= not self._is_idle

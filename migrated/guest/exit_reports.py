@@ -1,4 +1,4 @@
-"""What becomes of a body, as the jail notices it, told to home after everything that the body had said before."""
+"""Reports the body's stops and exit to home, always after the output that preceded them."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ _log = logging.getLogger(__name__)
 
 
 async def report(event: dict[str, Any], guest: GuestState, root: GuestRoot) -> int | None:
-    """Tell home of an event of the jail.  Returns how many descendants the body has left behind, None while it lives.
+    """Tell home of an event of the jail.  Returns how many descendants outlive the body; None while it lives.
 
-    At its end home has what it wrote, too: its files go down with the guest.  Raises LinkLost.
+    On an exit, also waits until home has the body's writes, since the file system ends with the guest.  Raises
+    LinkLost.
     """
     link = guest.link
     match event["ev"]:

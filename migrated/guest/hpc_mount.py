@@ -1,7 +1,7 @@
 """A FUSE mount that replaces the hpc tree in a jail: it blocks a thread that enters it until the process is recalled.
 
-A seccomp filter cannot see paths, so the FUSE request is held instead.  A look at the mount point itself, as df(1)
-takes, is answered.
+A seccomp filter cannot see paths, so the FUSE request is held instead.  Requests for the mount point itself, as from
+df(1), are answered.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, error_reply, pack_attr
 from migrated.mfs.protocol.mount import mount_fuse, open_device
 
 Enter = Callable[[int, Callable[[int], None]], None]
-"""Gets the thread, as this machine counts, and a function that ends its call with an errno."""
+"""Called with a thread's ID on this machine, and a function that ends its system call with an errno."""
 _CLONE_FS: Final = 0x200
 _CHOICE: Final = InitChoice(flags=InitFlag(0), max_write=4096)
 _REQUEST_BYTES: Final = 16384
@@ -33,7 +33,7 @@ _ROOT: Final = pack_attr_out(0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, stat.S_IFDIR | 0o5
 
 
 class GuestHpc:
-    """For one jail.  Needs a running loop."""
+    """The hpc mount of one jail.  Needs a running loop."""
 
     def __init__(self, on_enter: Enter) -> None:
         self._on_enter = on_enter
@@ -41,9 +41,9 @@ class GuestHpc:
         self._serving: asyncio.Task[None] | None = None
 
     async def mount(self, init_pid: int, path: Path) -> None:
-        """In the jail of this init.  Raises OSError, FileNotFoundError if home has no such directory."""
+        """Mount at `path` in the jail of `init_pid`.  Raises OSError; FileNotFoundError if home lacks the directory."""
         self._device = device = FuseDevice(open_device(), _REQUEST_BYTES, self._take)
-        # A thread of its own, which stays in that mount namespace until it ends.
+        # Use a separate thread, because it stays in the jail's mount namespace until it ends.
         thread = ThreadPoolExecutor(1)
         try:
             await asyncio.wrap_future(thread.submit(_mount, os.dup(device.fd), init_pid, path))
@@ -52,7 +52,7 @@ class GuestHpc:
         self._serving = asyncio.create_task(device.run(), name="hpc")
 
     def close(self) -> None:
-        """Idempotent."""
+        """Stop serving and close the FUSE device.  Idempotent."""
         if self._serving is not None:
             self._serving.cancel()
         if self._device is not None:
@@ -79,11 +79,11 @@ class GuestHpc:
 
     def _fail(self, unique: int, error: int) -> None:
         if self._device is not None:
-            self._device.send(error_reply(unique, error or errno.EREMOTE))  # it cannot run here
+            self._device.send(error_reply(unique, error or errno.EREMOTE))  # the call cannot succeed on the host
 
 
 def _mount(fd: int, init_pid: int, path: Path) -> None:
-    """Closes `fd`."""
+    """Enter the jail's mount namespace and mount the FUSE device `fd`, which is then closed."""
     try:
         with open(f"/proc/{init_pid}/ns/mnt", "rb", buffering=0) as namespace:
             fs_syscalls.unshare(_CLONE_FS)

@@ -1,7 +1,7 @@
-"""The guest's side of the lease at work: asks home for the next one, holds the body when it lapses, gives it up.
+"""The host's side of the lease: renews it, freezes the body when it lapses, and gives up after the grace time.
 
-A task of its own beside whatever the shim is doing, so that a link that takes nothing more cannot keep a body running.
-Giving up means closing the link: everything that waits for home then ends, and the guest with it.
+It runs as a separate task, so that a blocked link cannot keep a body running.  Giving up closes the link, which ends
+everything that waits for home, and with that the guest.
 """
 
 from __future__ import annotations
@@ -21,23 +21,26 @@ _ASKED_MAX = 64
 
 
 class LeaseKeeper:
-    """One per running guest.  `hold` and `let_go` stop the body and let it go on; neither may wait for home."""
+    """Keeps the lease of one running guest.
+
+    `hold` freezes the body and `thaw` resumes it; neither may wait for home.
+    """
 
     def __init__(
-        self, pid: int, lease: GuestLease, link: Link, hold: Callable[[], None], let_go: Callable[[], None]
+        self, pid: int, lease: GuestLease, link: Link, hold: Callable[[], None], thaw: Callable[[], None]
     ) -> None:
         self._pid = pid
         self._lease = lease
         self._link = link
         self._hold = hold
-        self._let_go = let_go
+        self._thaw = thaw
         self._asked: dict[int, float] = {}
         self._number = 0
         self._kept_s = now()
         self.held = False
 
     async def run(self, on_tick: Callable[[], bool]) -> None:
-        """Keep it until `on_tick` is false or it cannot be kept; the link is closed then.  Cancel to stop."""
+        """Renew the lease until it has ended or `on_tick` returns False, then close the link.  Cancel to stop."""
         try:
             while self._keep() and on_tick():
                 await asyncio.sleep(renew_after_s(self._lease.lease_s))
@@ -68,12 +71,12 @@ class LeaseKeeper:
         if standing is LeaseAction.KILL and awake:
             _log.error("guest.lease_ended", extra={"pid": self._pid})
             return False
-        # Not awake: it is us who slept (a busy or suspended machine), and home may never have been asked.
+        # If not `awake`, this shim was delayed (a busy or suspended machine) and may not have asked home at all.
         if standing is not LeaseAction.RUN and not self.held:
             _log.warning("guest.held", extra={"pid": self._pid})
             self.held = True
             self._hold()
         elif standing is LeaseAction.RUN and self.held:
             self.held = False
-            self._let_go()
+            self._thaw()
         return True

@@ -1,8 +1,8 @@
-"""Start of a guest shim: `python -m migrated.guest.main`, its specification as JSON on standard input.
+"""Entry point of a guest shim: `python -m migrated.guest.main`, with a GuestSpec as JSON on standard input.
 
-Opens three listeners on this node's cluster address (control, pages, files), says their ports as one JSON line on
-standard output, forks the page receiver and the file pump, and then is the guest shim until the guest is gone.
-What became of the guest stays readable under the run directory for home to ask (`guest-fate`).
+Opens three listeners on this node's cluster address (control, pages, files) and prints their ports as one JSON line.
+Then it forks the page receiver and the FUSE proxy, and serves the guest until that is gone.  The outcome stays in the
+run directory, where the daemon reads it to answer home's `guest-fate` request.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def main() -> int:
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=GuestSpec)
     set_title("guest", f"for PID {spec.pid} of node {spec.home}")
     for signo in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(signo, _not_now)  # not ignored: that would be inherited by CRIU, which ends its own by SIGTERM
+        signal.signal(signo, _ignore_signal)  # not SIG_IGN: CRIU would inherit it, and it needs SIGTERM
     os.umask(0o077)
     log_to_syslog("omdiscd-guest")
     directory = Path(spec.run_dir) / "guests" / spec.migration_id
@@ -65,7 +65,7 @@ def main() -> int:
     listeners = {name: _listen(spec.address, spec.ports) for name in ("control", "pages", "files")}
     answer_daemon(json.dumps({name: listener.getsockname()[1] for name, listener in listeners.items()}))
     hello = Hello(migration_id=spec.migration_id, token=spec.token, protocol=spec.protocol)
-    server_context(identity)  # made before the forks, which then have it too
+    server_context(identity)  # cached before the forks, so that the children inherit it
     fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
     memory: Memory
     if spec.streamed:
@@ -78,7 +78,7 @@ def main() -> int:
                 lambda: _receive_pages(spec, identity, hello, listeners["pages"], directory),
             )
         )
-    carrier: Child | None = None
+    proxy: Child | None = None
     tell_mounted = -1
     order: Order | None = None
     if fuse_fd is not None:
@@ -86,7 +86,7 @@ def main() -> int:
         mounted, tell_mounted = os.pipe()
         order = writes = Order()
         keep = {files.fileno(), fuse, mounted, writes.tell}
-        carrier = fork_child("files", keep, lambda: _carry_files(spec, identity, hello, files, fuse, mounted, writes))
+        proxy = fork_child("files", keep, lambda: _run_fuse_proxy(spec, identity, hello, files, fuse, mounted, writes))
         os.close(mounted)
         os.close(writes.tell)
     listeners["files"].close()
@@ -94,7 +94,7 @@ def main() -> int:
         listeners["pages"].close()
     write_guest(directory, spec, os.getpid(), 0)
     try:
-        files_of_home = GuestRoot(fuse_fd, carrier, tell_mounted)
+        files_of_home = GuestRoot(fuse_fd, proxy, tell_mounted)
         asyncio.run(_serve(spec, identity, hello, listeners["control"], directory, files_of_home, memory, order))
     finally:
         fate = RAN if (directory / "ran").exists() else NEVER_RAN
@@ -159,7 +159,7 @@ def _receive_pages(spec: GuestSpec, identity: Identity, hello: Hello, listener: 
     return 0
 
 
-def _carry_files(
+def _run_fuse_proxy(
     spec: GuestSpec,
     identity: Identity,
     hello: Hello,
@@ -176,12 +176,12 @@ def _carry_files(
         )
     if not os.read(mounted, 1):
         return 0
-    set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: the end of the pipe stops it, and it frees who waits
+    set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
     end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order)
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,
-    )  # home goes when the process has left, too
+    )  # home also disconnects when the process has left
     _log.log(
         logging.DEBUG if is_usual else logging.WARNING,
         "guest.files_end",
@@ -209,8 +209,8 @@ def _listen(address: str, ports: tuple[int, int]) -> socket.socket:
     raise MosixError("no-port", f"All TCP ports from {first} to {last} are taken by guests.")
 
 
-def _not_now(_signo: int, _frame: object) -> None:
-    """A shim ends with its process, not when it is told to."""
+def _ignore_signal(_signo: int, _frame: object) -> None:
+    """Ignore a termination signal: a shim lives as long as its process needs it."""
 
 
 if __name__ == "__main__":

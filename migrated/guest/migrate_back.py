@@ -1,6 +1,6 @@
-"""The body and its descendants, stopped and readable, while their originals are refilled at home.
+"""Migrate back, on the host: captures the state and memory of a tree while home restores it in place.
 
-They are held by ptrace from `take` until `release` (they go on here) or `kill` (they live at home now).
+The processes are held by ptrace from `take` until `release` (they resume here) or `kill` (they now run at home).
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from migrated.wire.link import Link
 from migrated.wire.messages import Captured, Failed, Pages, PagesEnd
 
 _CALL_TRIES = 5
-"""To find a moment at which nobody waits for them to accept a call, which home could not make again."""
+"""Attempts to freeze the tree while it has no connection waiting to be accepted, which home could not recreate."""
 
 
 class GuestCapture:
-    """A stopped family, the body first."""
+    """A process tree held by ptrace, the root first."""
 
     def __init__(self, guest: GuestState, snapshots: dict[int, BodySnapshot], zombies: dict[int, int]) -> None:
         """`snapshots`: by PID on this machine; `zombies`: PID in the jail -> wait status."""
@@ -49,7 +49,10 @@ class GuestCapture:
 
     @classmethod
     async def take(cls, guest: GuestState, calls: GuestCalls) -> GuestCapture:
-        """Stop all processes at one moment.  Raises MosixError, OSError, TimeoutError with all of them running on."""
+        """Stop all processes at one moment.
+
+        Raises MosixError, OSError or TimeoutError, and the tree then stays here.
+        """
         jail = guest.jail
         for kind in guest.kinds:
             await kind.before_capture()
@@ -57,7 +60,7 @@ class GuestCapture:
         body = jail.host_pids_with_guest()[guest.spec.pid]
         if not kernel_features.has(Feature.PAGEMAP_SCAN) and (why := reserved_reason(jail.pids(), PAGEMAP_LIMIT_BYTES)):
             raise Stays(why)
-        await until_passed(jail)  # or a signal would end with the body, also one that lets it go on
+        await until_passed(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
         waits = await freeze_settled(jail, body, calls)
         for _ in range(_CALL_TRIES):
             if not guest.is_unsettled(jail.pids()):
@@ -65,8 +68,8 @@ class GuestCapture:
             thaw_and_resume(jail.pids(), jail, waits)
             await until_settled(guest.is_unsettled, jail.pids())
             waits = await freeze_settled(jail, body, calls)
-        everyone = [body, *(pid for pid in jail.pids() if pid != body)]
-        living = [pid for pid in everyone if read_stat(pid)[0] not in "ZX"]
+        all_pids = [body, *(pid for pid in jail.pids() if pid != body)]
+        living = [pid for pid in all_pids if read_stat(pid)[0] not in "ZX"]
         if any(map(is_32_bit, living)):  # reading its state takes 64-bit system calls, which would kill it
             thaw_and_resume(jail.pids(), jail, waits)
             raise Stays(RUNS_32_BIT)
@@ -77,11 +80,11 @@ class GuestCapture:
         snapshots = BodySnapshot.of_tree(living, jail)
         snapshots[body].state.forked = forked
         snapshots[body].state.kin = kin
-        _go_on_waiting(snapshots, waits)
+        _set_remaining_timeouts(snapshots, waits)
         return cls(guest, snapshots, zombies)
 
     async def message(self) -> Captured:
-        """What home needs first.  Posts what the tree has written, and takes back what it has not read."""
+        """Build the answer to Capture.  Posts the tree's remaining output, and takes back its unread input."""
         states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
         answer = Captured(b"", {}, {}, {}, zombies=self._zombies, processors=os.cpu_count() or 1)
         departure = Departure(list(states), answer, states=states)
@@ -95,7 +98,7 @@ class GuestCapture:
         return answer
 
     async def send_pages(self, link: Link) -> None:
-        """Send all of the memory, or say why not: they go on here then.  Raises LinkLost."""
+        """Send all memory, or Failed if it cannot be read.  Raises LinkLost."""
         told: set[tuple[int, int]] = set()
         try:
             for snapshot in self._snapshots.values():
@@ -107,12 +110,12 @@ class GuestCapture:
             await link.send(PagesEnd())
 
     def release(self) -> None:
-        """Let them go on."""
+        """Resume the tree on this host."""
         self._guest.reattach()
         self._end(kill=False)
 
     def kill(self) -> None:
-        """End them."""
+        """Kill the tree."""
         self._end(kill=True)
 
     def _end(self, *, kill: bool) -> None:
@@ -121,8 +124,8 @@ class GuestCapture:
         self._snapshots = {}
 
 
-def _go_on_waiting(snapshots: dict[int, BodySnapshot], waits: list[Wait]) -> None:
-    """Give calls that are begun again, at home or here, the time they have left."""
+def _set_remaining_timeouts(snapshots: dict[int, BodySnapshot], waits: list[Wait]) -> None:
+    """Set the remaining timeout of each interrupted system call, for its restart at home or here."""
     by_thread = {(wait.pid, wait.own_tid): wait for wait in waits}
     for pid, snapshot in snapshots.items():
         snapshot.waits = waits
@@ -132,7 +135,7 @@ def _go_on_waiting(snapshots: dict[int, BodySnapshot], waits: list[Wait]) -> Non
 
 
 def _zombies(living: list[int]) -> dict[int, int]:
-    """PID in the jail -> wait status of the children of `living` that nobody has waited for."""
+    """The zombie children of `living`: PID in the jail -> wait status."""
     found = {}
     for child in (child for pid in living for child in children_or_empty(pid)):
         with contextlib.suppress(ProcessGone):
@@ -143,5 +146,5 @@ def _zombies(living: list[int]) -> dict[int, int]:
 
 
 def _own_number(pid: int, what: str) -> int:
-    """A number of a process as it sees it itself."""
+    """An ID of the process, such as NSpid, as seen in its own PID namespace."""
     return own_id(read_status(pid), what)

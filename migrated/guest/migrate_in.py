@@ -1,4 +1,4 @@
-"""What a guest shim does around a restore: signs of life for home, an eye on the link, the images on their way in."""
+"""Helpers for a restore on the host: receiving the images, sending heartbeats, and watching the link."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from migrated.wire.link import CalledOff, Link, LinkLost
 from migrated.wire.messages import BadMessage, Images, LeaseAsked, Message, Prepare, Refuse
 from omprotocol.timeouts import scaled
 
-PULSE_S = 1.0
+HEARTBEAT_S = 1.0
 PREPARE_TIMEOUT_S = scaled(180.0)
 _Order = TypeVar("_Order", Prepare, Images)
 
 
 async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
-    """What home is to send next.  Images, parts of which may come before it, are written into that directory.
+    """Receive home's next order, which must be a `kind`.  Images that arrive meanwhile are written to `images`.
 
     Raises LinkLost, TimeoutError, and what `write_images` raises.
     """
@@ -35,35 +35,37 @@ async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
 
 
 async def show_life(link: Link) -> None:
-    """Home waits for a body that is frozen: it must know whether that is worth it.  Until cancelled."""
+    """Send heartbeats until cancelled, so that home does not keep the process frozen for a dead host."""
     with contextlib.suppress(LinkLost):
         while True:
             link.post(LeaseAsked(number=0))
-            await asyncio.sleep(PULSE_S)
+            await asyncio.sleep(HEARTBEAT_S)
 
 
 async def while_linked(link: Link, work: Coroutine[Any, Any, None]) -> asyncio.Task[Message]:
-    """Do `work`; returns the task that waits for what home says next.  When that comes before the end of the work, home
-    has changed its mind or is gone: the work is given up.  Raises LinkLost then, and what `work` raises.
+    """Run `work`, and return a task that receives home's next message.
+
+    If that task ends first, home has cancelled the move or is gone: `work` is cancelled and LinkLost is raised.  Errors
+    of `work` propagate.
     """
-    word = asyncio.create_task(link.receive(), name="the word of home")
+    decision = asyncio.create_task(link.receive(), name="the word of home")
     doing = asyncio.create_task(work, name="restore")
     try:
-        await asyncio.wait({word, doing}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({decision, doing}, return_when=asyncio.FIRST_COMPLETED)
         if not doing.done():
             raise LinkLost("home gave up")
         await doing
     except BaseException:
-        word.cancel()
+        decision.cancel()
         raise
     finally:
         doing.cancel()
         await asyncio.wait({doing})
-    return word
+    return decision
 
 
 async def until_hung_up(link: Link, timeout_s: float) -> None:
-    """Hear home out, at most `timeout_s`: closed in the middle of what it says, the link would lose our last word."""
+    """Discard messages until home closes the link, for at most `timeout_s`.  Closing first could lose our last one."""
     with contextlib.suppress(LinkLost, BadMessage, TimeoutError):
         async with asyncio.timeout(timeout_s):
             while True:
@@ -72,7 +74,7 @@ async def until_hung_up(link: Link, timeout_s: float) -> None:
 
 @contextlib.asynccontextmanager
 async def beside(work: Coroutine[Any, Any, None]) -> AsyncIterator[asyncio.Task[None]]:
-    """Have `work` done meanwhile.  Whoever needs it awaits the task, and hears of its errors; at the end it is over."""
+    """Run `work` as a task that is cancelled when the context ends.  Its errors are seen only by awaiting the task."""
     doing = asyncio.create_task(work, name="beside")
     try:
         yield doing
@@ -82,7 +84,7 @@ async def beside(work: Coroutine[Any, Any, None]) -> AsyncIterator[asyncio.Task[
 
 
 def write_images(directory: Path, images: Mapping[str, bytes]) -> None:
-    """Append to the images of these names.  Raises ValueError for a name that is none of an image, OSError."""
+    """Append to the named image files.  Raises ValueError for an invalid name, and OSError."""
     for name, content in images.items():
         if "/" in name or not name.endswith(".img"):
             raise ValueError(f"{name!r} is not the name of an image")

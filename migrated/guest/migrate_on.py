@@ -1,6 +1,6 @@
-"""A guest that goes on to another node: frozen, dumped from inside its jail, its pages sent straight there.
+"""Migrate on, on the old host: freeze the guest, dump it inside its jail, and send its pages to the next host.
 
-The body stays frozen here until home says Finish (it runs there) or Resume (it goes on here: `undo`).
+The body stays frozen until home sends Finish (it runs on the next host) or Resume (it continues here; see `undo`).
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ from omprotocol.timeouts import scaled
 FREEZE_TIMEOUT_S = scaled(10.0)
 DUMP_TIMEOUT_S = scaled(120.0)
 PAGES_TIMEOUT_S = scaled(60.0)
-_TRIES, _PAUSE_S, _LOOK_S = 100, 0.01, 0.001
+_TRIES, _PAUSE_S, _POLL_S = 100, 0.01, 0.001
 
 
 class OnwardMove:
-    """One attempt to go on."""
+    """One attempt to move the guest to another node."""
 
     def __init__(
         self, guest: GuestState, calls: GuestCalls, directory: Path, events: asyncio.Queue[dict[str, Any]]
@@ -63,7 +63,7 @@ class OnwardMove:
         self._jail = guest.jail
         self._spec = guest.spec
         self._calls = calls
-        # Its own, so that what is late of an earlier attempt is not taken for this one's.
+        # A new directory, so that late results of an earlier attempt are not mistaken for this one's.
         self._images = directory / "jail" / f"onward-{secrets.token_hex(4)}"
         self._events = events
         self._waits: list[Wait] | None = None
@@ -113,7 +113,7 @@ class OnwardMove:
         remote_end.close()
         try:
             external = [name for key in keys.values() if (name := external_name(key))]
-            self._calls.go_on()  # CRIU has the stopped processes map its parasite, and that call is heard
+            self._calls.accept()  # CRIU maps its parasite with a system call that is intercepted
             self._jail.send("dump", [local.fileno()], name=self._images.name, external=external, leave_running=True)
             local.close()
             await fault_point(self._spec.run_dir, "guest-dumping")
@@ -129,30 +129,30 @@ class OnwardMove:
             child.kill()
 
     async def _freeze(self, body: int) -> list[Wait]:
-        """As `freeze_settled`, but not at a moment that passes, and when it has accepted all connections with itself:
-        home cannot make those again.
+        """Like `freeze_settled`, but also avoid transient states and the obstacles that the resource kinds report.
 
-        Those that it is making would be forgotten: if that does not take long, it has them, too.
+        One obstacle is an unaccepted connection within the tree, which home cannot recreate.  Connections in progress
+        would be lost too, so they get up to SETTLING_S to complete.
         """
         loop = asyncio.get_running_loop()
         soon_s = loop.time() + SETTLING_S
         for _ in range(_TRIES):
             waits = await freeze_settled(self._jail, body, self._calls)
-            family = self._jail.pids()
-            obstacles = [why for kind in self._guest.kinds if (why := await kind.obstacle(family))]
-            everybody = [*family, *(child for pid in family for child in children_or_empty(pid))]
-            passing = passing_reason(everybody)
-            if not passing and restricted_ids(family):
-                passing = unasked_status_reason(everybody)
-            obstacles = [passing] if passing else obstacles
-            if not (obstacles or (loop.time() < soon_s and self._guest.is_unsettled(family))):
+            tree_pids = self._jail.pids()
+            obstacles = [why for kind in self._guest.kinds if (why := await kind.obstacle(tree_pids))]
+            with_zombies = [*tree_pids, *(child for pid in tree_pids for child in children_or_empty(pid))]
+            transient = passing_reason(with_zombies)
+            if not transient and restricted_ids(tree_pids):
+                transient = unasked_status_reason(with_zombies)
+            obstacles = [transient] if transient else obstacles
+            if not (obstacles or (loop.time() < soon_s and self._guest.is_unsettled(tree_pids))):
                 return waits
-            thaw_and_resume(family, self._jail, waits)
-            await until_settled(self._guest.is_unsettled, family)
+            thaw_and_resume(tree_pids, self._jail, waits)
+            await until_settled(self._guest.is_unsettled, tree_pids)
         raise Stays(obstacles[0] if obstacles else "its connections do not settle")
 
     def undo(self) -> None:
-        """The body goes on here, as soon as it is thawed."""
+        """Prepare the body to resume on this host when it is thawed."""
         self._guest.reattach()
         if self._waits is not None:
             prepare_resume(self._jail.pids(), self._jail, self._waits)
@@ -160,33 +160,32 @@ class OnwardMove:
 
 
 async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]:
-    """Freeze the family, `body` being its head, but not at a moment that passes: in the middle of a vfork, in which its
-    parent cannot be held, or while somebody lives whose parent has ended, and who would be left without home.
+    """Freeze the tree of `body` at a moment when it can move, and return the timed waits that this interrupted.
 
-    Returns who was waiting for a time.  Who waits for an answer of this shim has it before that.  Raises Stays,
-    MosixError, TimeoutError.
+    It cannot move during a vfork, whose parent cannot be stopped, or while it has an orphan, which would be left
+    behind.  Intercepted system calls are answered first.  Raises Stays, MosixError, TimeoutError.
     """
-    for look in range(_TRIES):
-        # It may be so for long: nobody is stopped to find that out.
+    for attempt in range(_TRIES):
+        # Check before freezing too, since the obstacle may last long.
         if not (why := _why_not_now(jail.pids(), body)):
             waits = read_waits(jail.pids())
-            await _stand_still(jail, calls)
+            await _freeze_jail(jail, calls)
             waits = write_time_left(waits)
             why = _why_not_now(jail.pids(), body)
-            if not why and not (look < COMPARING_LOOKS and may_compare_files(jail.pids())):
+            if not why and not (attempt < COMPARING_LOOKS and may_compare_files(jail.pids())):
                 if finish_transfers([body, *(pid for pid in jail.pids() if pid != body)], jail):
-                    await _stand_still(jail, calls)
+                    await _freeze_jail(jail, calls)
                 return waits
             thaw_and_resume(jail.pids(), jail, waits)
-        await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_LOOK_S))
+        await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_POLL_S))
     raise Stays(why)
 
 
-def _why_not_now(family: list[int], body: int) -> str:
-    """Empty when these processes can go."""
-    if any(map(waits_in_vfork, family)):
+def _why_not_now(tree_pids: list[int], body: int) -> str:
+    """Why these processes cannot move at this moment; empty if they can."""
+    if any(map(waits_in_vfork, tree_pids)):
         return "a child of it has not yet begun its own program"
-    left = set(family) - {body, *descendants(body)}
+    left = set(tree_pids) - {body, *descendants(body)}
     names = set()
     for pid in left:
         with contextlib.suppress(OSError):  # it has ended
@@ -194,13 +193,13 @@ def _why_not_now(family: list[int], body: int) -> str:
     return f"it has started {', '.join(sorted(names))} in the background, which cannot come along" if names else ""
 
 
-async def _stand_still(jail: Jail, calls: GuestCalls) -> None:
+async def _freeze_jail(jail: Jail, calls: GuestCalls) -> None:
     jail.hold()
     try:
         async with asyncio.timeout(FREEZE_TIMEOUT_S):
             while not jail.is_frozen:
                 calls.recalls.restart(for_a_move=True)
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
     except BaseException:
         jail.thaw()
         raise

@@ -1,6 +1,6 @@
-"""Which of a guest's heard calls may not be right on its host.
+"""Decides which of a guest's intercepted system calls may need a recall.
 
-Reads only, but asks the guest's file system and so may block.  Numbers and arguments are those of x86-64.
+Changes nothing, but accesses the guest's file system and so may block.  Numbers and arguments are those of x86-64.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ _ALWAYS: Final = {
 }
 _ELF_32_BIT: Final = b"\x7fELF\x01"
 _INSTALLED: Final = "/usr/"
-"""Read-only mappings below it, such as glibc's gconv cache, are too common to ask home, and nobody writes to them."""
+"""Read-only mappings below it, such as glibc's gconv cache, are not checked: they are common, and never written."""
 
 
 def cause_of(call: InterceptedCall) -> RecallWanted | None:
-    """What to ask home; None if the call may run here.  Raises OSError, ValueError, OverflowError, ProcessGone."""
+    """The recall request, or None if the call may run here.  Raises OSError, ValueError, OverflowError, ProcessGone."""
     if call.number in _ALWAYS:
         return _wanted(call.tid, _ALWAYS[call.number])
     if call.number == calls.GETSID:
@@ -54,7 +54,7 @@ def cause_of(call: InterceptedCall) -> RecallWanted | None:
 
 
 def hpc_entry(tid: int) -> RecallWanted:
-    """For a thread that enters the hpc tree.  Raises ProcessGone."""
+    """The recall request for a thread that enters the hpc tree.  Raises ProcessGone."""
     return _wanted(tid, Cause.HPC_TREE)
 
 
@@ -92,7 +92,7 @@ def _program(call: InterceptedCall) -> RecallWanted | None:
         name = os.readlink(link)
     finally:
         os.close(fd)
-    # Its parent cannot be stopped before this call has run.
+    # After a vfork no recall is possible: the parent cannot be stopped until this call has run.
     is_vforked = in_vfork(int(read_status(call.tid)["PPid"]), call.tid)
     return None if is_vforked else _wanted(call.tid, Cause.PROGRAM_32_BIT, name)
 

@@ -1,9 +1,9 @@
-"""The host's half of a recall: a call that may not be right here is held until home has decided.
+"""The host's half of a recall: holds a system call that may not work here until home has decided.
 
-Home either declines, or moves the process.  A thread whose call is held cannot be frozen, so `restart` ends the call
-with ERESTARTNOINTR once the freezer has signalled the thread: it freezes before it executes an instruction, and makes
-the call again wherever it goes on.  No signal handler can turn that into EINTR.  FUSE cannot return that errno, so
-a call into the hpc tree is ended with EINTR, and restarted like the others of ENDED_BY_STOPS.
+Home either declines or moves the process.  A thread in a held call cannot be frozen, so once the freezer has signalled
+it, `restart` ends the call with ERESTARTNOINTR.  The thread freezes before its next instruction and repeats the call
+wherever it resumes; no signal handler can turn that into EINTR.  FUSE cannot return this errno, so a call into the hpc
+tree ends with EINTR, and is restarted like the other calls in ENDED_BY_STOPS.
 """
 
 from __future__ import annotations
@@ -26,38 +26,38 @@ from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 
 _READING_ALLOWED_S: Final = 1.0
-"""How long home's permission to map a file read-only is reused: as long as a change at home may take to be seen."""
+"""How long home's permission to map a file read-only is cached.  Changes at home may take as long to be seen."""
 
 
 class GuestRecalls(OpenAnswers):
-    """For one guest.  Every call runs unchecked until `begin`: CRIU makes them, too."""
+    """The recalls of one guest.  Calls run unchecked until `begin`, because CRIU makes them too."""
 
     def __init__(self, post: Callable[[Message], None]) -> None:
         super().__init__()
         self._post = post
         self._listener = -1
-        self._family: Callable[[], list[int]] = list
+        self._tree_pids: Callable[[], list[int]] = list
         self._has_remote_files = False
         self._held: dict[RecallWanted, Callable[[int], None]] = {}
-        """What ends each call with an errno, or with 0 lets it run."""
+        """For each held call, a function that ends it with an errno, or lets it run if given 0."""
         self._asked: set[RecallWanted] = set()
         self._declined: dict[RecallWanted, int] = {}
         """Answers that came while their calls were being restarted."""
         self._readable: dict[int, float] = {}
 
-    def begin(self, listener: int, family: Callable[[], list[int]], *, has_remote_files: bool) -> None:
-        """The guest is about to run.  Without `has_remote_files` it is at home behind its deputy."""
-        self._listener, self._family, self._has_remote_files = listener, family, has_remote_files
-        for wanted in mapped_files(family()) if has_remote_files else ():
+    def begin(self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool) -> None:
+        """Start checking calls: the guest is about to run.  A local guest has no remote files."""
+        self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
+        for wanted in mapped_files(tree_pids()) if has_remote_files else ():
             self._post(wanted)
 
     def end(self) -> None:
-        """The listener is closed."""
+        """Stop checking calls: the seccomp listener has been closed."""
         self._listener = -1
         self._held.clear()
 
     def take(self, listener: int, call: InterceptedCall) -> None:
-        """Let one of RECALLING run, or hold it and ask home."""
+        """Handle a system call listed in RECALLING: let it run, or hold it and ask home."""
         if self._listener >= 0 and (self._has_remote_files or call.number == GETSID):
             self._begin(listener, lambda own: self._examine(own, call), f"call {call.number}")
         else:
@@ -66,7 +66,7 @@ class GuestRecalls(OpenAnswers):
     def enter_hpc(self, tid: int, end: Callable[[int], None]) -> None:
         """Hold a thread that enters the hpc tree; see GuestHpc."""
         try:
-            is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._family()
+            is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._tree_pids()
             wanted = hpc_entry(tid) if is_guest else None
         except ProcessGone:
             wanted = None
@@ -76,7 +76,7 @@ class GuestRecalls(OpenAnswers):
             self._hold(wanted, end)
 
     def declined(self, message: RecallDeclined) -> None:
-        """Home has answered."""
+        """Home has declined the recall: fail the held call or let it run, as the message says."""
         wanted = message.wanted
         self._asked.discard(wanted)
         if wanted.cause is Cause.MAPPING and not wanted.is_writable and not message.error:
@@ -89,9 +89,10 @@ class GuestRecalls(OpenAnswers):
             self._declined[wanted] = message.error
 
     def restart(self, *, for_a_move: bool) -> None:
-        """Only while the jail is told to freeze: without that pending, the errno would reach the program.
+        """End the held calls so that they restart.  Only while a freeze is pending, or the program would see the errno.
 
-        `for_a_move`: it is certain to be frozen, and to be thawed by code that restarts ENDED_BY_STOPS.
+        `for_a_move`: the freeze is certain to complete, and the code that thaws will restart the calls in
+        ENDED_BY_STOPS.
         """
         for wanted in list(self._held):
             if wanted.cause is not Cause.HPC_TREE:

@@ -1,6 +1,6 @@
-"""A guest's part after a connection to home has broken: wait for home to connect again, unless it has given up.
+"""The host's side of a broken connection: wait for home to reconnect, unless home has given the guest up.
 
-Only the daemon of home can say that it has.  While that does not answer, the guest waits, up to its grace time.
+Only home's daemon can confirm that.  While it does not answer, the guest waits for up to its grace time.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _ASK_TIMEOUT_S = scaled(1.5)
-"""Shorter than the shim waits for its pump to stop."""
+"""Shorter than the time for which the shim waits for its FUSE proxy to stop."""
 _ACCEPT_S = 0.01
-_PUMP_PAUSE_S = 0.5
-"""At the ordinary end of a guest its pump is stopped sooner, and so asks nobody."""
+_PROXY_PAUSE_S = 0.5
+"""The delay before the FUSE proxy first asks home.  When a guest ends normally, the proxy is stopped sooner."""
 GIVEN_UP = "home has given the guest up"
 
 
@@ -39,9 +39,9 @@ async def until_given_up(spec: GuestSpec) -> str:
 
 
 def answer_again(spec: GuestSpec, hello: Hello, listener: socket.socket, stop_fd: int) -> ssl.SSLSocket:
-    """In the pump: the file server's next connection.  Blocks.  Raises StreamLost, also when `stop_fd` is readable."""
+    """In the FUSE proxy: block until the file server reconnects.  Raises StreamLost, also if `stop_fd` is readable."""
     end_s = time.monotonic() + spec.silence_s
-    for pause_s in pauses(_PUMP_PAUSE_S):
+    for pause_s in pauses(_PROXY_PAUSE_S):
         ready = readable([listener.fileno(), stop_fd], pause_s)
         if stop_fd in ready or time.monotonic() > end_s:
             break

@@ -1,4 +1,4 @@
-"""The guest's root file system as the guest shim holds it: the FUSE descriptor and the process that pumps it."""
+"""The guest shim's handle on the guest's root file system: the FUSE device and the FUSE proxy process."""
 
 from __future__ import annotations
 
@@ -14,19 +14,21 @@ from migrated.linux.fork_child import Child
 from migrated.linux.procfs import status_fields
 from omprotocol.timeouts import scaled
 
-KILL_PATIENCE_S = scaled(1.0)
+KILL_TIMEOUT_S = scaled(1.0)
 CLOSING_PATIENCE_S = scaled(2.0)
-STOPPING_PATIENCE_S = scaled(2.0)
+STOP_TIMEOUT_S = scaled(2.0)
 
 
 @dataclass
 class GuestRoot:
-    """`device`: /dev/fuse, to be mounted in the jail, None for a root of this node; `tell_mounted` starts the pump,
-    and stops it when it is closed.
+    """The root file system of one guest.
+
+    `device`: /dev/fuse, to be mounted in the jail; None for a local guest.  `tell_mounted`: a pipe to the FUSE proxy,
+    which starts on the first byte and stops on EOF.
     """
 
     device: int | None
-    carrier: Child | None
+    proxy: Child | None
     tell_mounted: int = -1
     killed_since_s: float | None = None
     root: str = ""
@@ -39,28 +41,31 @@ class GuestRoot:
         self.root = f"/proc/{jail.init_pid}/root"
 
     def close_device(self) -> None:
-        """Close our copy: the pump's must be the last, so that its end frees whoever waits for home."""
+        """Close our copy of the device.
+
+        The proxy must hold the last one, so that its exit fails all blocked requests.
+        """
         if self.device is not None:
             os.close(self.device)
             self.device = None
 
     def lost(self, body: int) -> bool:
-        """Home's files are gone: the pump has ended, or `body` was killed and still waits for them."""
-        if self.carrier is None:
+        """Whether home's files are unavailable: the FUSE proxy has ended, or `body` was killed and is still blocked."""
+        if self.proxy is None:
             return False
         if not _cannot_die(body):
             self.killed_since_s = None
         elif self.killed_since_s is None:
             self.killed_since_s = time.monotonic()
-        elif time.monotonic() - self.killed_since_s > KILL_PATIENCE_S:
+        elif time.monotonic() - self.killed_since_s > KILL_TIMEOUT_S:
             return True
-        return self.carrier.ended()
+        return self.proxy.ended()
 
     async def all_closed(self) -> None:
-        """Return when home has closed what an ended process had open.
+        """Wait until home has closed the files of an ended process.
 
-        Nobody there could execute a program before that which it has written.  The kernel tells of the closing without
-        waiting for an answer, but everything is dealt with in order.
+        Until then, a program that the process wrote cannot be executed at home.  The kernel sends FUSE releases
+        asynchronously, but requests are handled in order, so one round trip is enough.
         """
         if self.root:
             with contextlib.suppress(OSError, TimeoutError):
@@ -68,17 +73,17 @@ class GuestRoot:
                     await asyncio.to_thread(os.statvfs, self.root)
 
     def end(self) -> None:
-        """Stop the pump and drop everything.  Idempotent."""
+        """Stop the FUSE proxy and close all descriptors.  Idempotent."""
         if self.tell_mounted >= 0:
             os.close(self.tell_mounted)
             self.tell_mounted = -1
-        if self.carrier is not None:
-            self.carrier.kill(after_s=STOPPING_PATIENCE_S if self.root else 0.0)
+        if self.proxy is not None:
+            self.proxy.kill(after_s=STOP_TIMEOUT_S if self.root else 0.0)
         self.close_device()
 
 
 def _cannot_die(pid: int) -> bool:
-    """Whether a SIGKILL has reached the process and it is still there: it waits for home, or its cgroup is frozen."""
+    """Whether the process lives on with SIGKILL pending: it is blocked on home, or its cgroup is frozen."""
     try:
         fields = status_fields(pid)
     except OSError:

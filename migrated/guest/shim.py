@@ -1,8 +1,8 @@
-"""The guest shim: one process per guest, which outlives the daemon of its node.
+"""The guest shim: one helper process per guest, which outlives its node's daemon.
 
-Owns the jail, the guest ends of the relays and the lease.  Never decides that its copy runs: it waits at the gate
-for home's GO and kills the copy when that does not come; it freezes the body when the lease lapses and kills it
-after the grace time, or when home has given it up.
+It owns the jail, the host's ends of the relays and the lease.  It never starts a copy on its own: it waits at the
+post-restore barrier for home's Go, and kills the copy if none comes.  It freezes the body when the lease lapses, and
+kills it after the grace time or when home has given it up.
 """
 
 from __future__ import annotations
@@ -75,11 +75,11 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 PAGES_TIMEOUT_S = scaled(120.0)
 GATE_TIMEOUT_S = scaled(30.0)
-_FAREWELL_S = scaled(3.0)
+_CLOSE_TIMEOUT_S = scaled(3.0)
 
 
 class GuestShim:
-    """The life of one guest on this node."""
+    """Restores, supervises and finally removes one guest on this node."""
 
     def __init__(
         self, spec: GuestSpec, identity: Identity, directory: Path, link: Link, root: GuestRoot, memory: Memory
@@ -94,7 +94,7 @@ class GuestShim:
         self._guest = GuestState(spec, link)
         self._lease = GuestLease(valid_from_s=now())
         self._keeper: LeaseKeeper | None = None
-        self._family = GuestDescendants()
+        self._descendants = GuestDescendants()
         self._calls = GuestCalls(self._guest)
         self._captured: GuestCapture | None = None
         self._departing: OnwardMove | None = None
@@ -103,15 +103,15 @@ class GuestShim:
         self._events: JailEvents | None = None
 
     async def run(self) -> None:
-        """From the first message to the end of the guest.  Leaves nothing behind."""
+        """Serve the guest from home's first message to its end, and then clean up."""
         try:
-            pulse = asyncio.create_task(show_life(self._link), name="signs of life")
+            heartbeat = asyncio.create_task(show_life(self._link), name="signs of life")
             try:
                 arrived = await self._arrive()
             finally:
-                pulse.cancel()
+                heartbeat.cancel()
             if arrived:
-                await self._live()
+                await self._supervise()
         except (MosixError, OSError, TimeoutError) as error:
             level = logging.DEBUG if isinstance(error, CalledOff) else logging.WARNING
             _log.log(
@@ -119,10 +119,10 @@ class GuestShim:
             )
         finally:
             self._clean_up()
-            await self._link.finish(_FAREWELL_S)
+            await self._link.finish(_CLOSE_TIMEOUT_S)
 
     async def _arrive(self) -> bool:
-        """Restore up to the gate and wait for the word; True when the body runs."""
+        """Restore up to the post-restore barrier and wait for home's decision.  Returns whether the body runs."""
         arrival = Arrival(await next_order(self._link, Prepare, self._images), str(self._images))
         await self._at("guest-prepare")
         try:
@@ -134,26 +134,26 @@ class GuestShim:
             ):
                 await next_order(self._link, Images, self._images)
                 adapt_droppable(arrival.images_dir)
-                word = await while_linked(self._link, self._restore(arrival, built))
+                decision = await while_linked(self._link, self._restore(arrival, built))
             for pid in self._guest.jail.pids():
                 complete_proxy(pid)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {error}"
             await self._link.send(Failed(why=why))
-            await until_hung_up(self._link, _FAREWELL_S)
+            await until_hung_up(self._link, _CLOSE_TIMEOUT_S)
             return False
-        return await self._wait_and_go(arrival, word)
+        return await self._wait_and_go(arrival, decision)
 
-    async def _wait_and_go(self, arrival: Arrival, word: asyncio.Task[Message]) -> bool:
+    async def _wait_and_go(self, arrival: Arrival, decision: asyncio.Task[Message]) -> bool:
         await self._at("guest-gate")
-        said_s = now()
+        ready_at_s = now()
         await self._link.send(AtGate())
         async with asyncio.timeout(GATE_TIMEOUT_S):
-            go = await word
+            go = await decision
         if not isinstance(go, Go):
             return False
         await self._at("guest-go")
-        self._lease = GuestLease(said_s, go.lease_s, go.grace_s)
+        self._lease = GuestLease(ready_at_s, go.lease_s, go.grace_s)
         if self._lease.standing(now()) is not LeaseAction.RUN:
             return False  # the order is too old: home may have given this copy up
         self._link.survive_outages(lambda: until_given_up(self._spec))
@@ -211,30 +211,33 @@ class GuestShim:
         await self._expect("made")
         arrival.host_pids = jail.host_pids_with_guest()
         guest.body = arrival.host_pids[self._spec.pid]
-        self._family.take(jail, arrival.prepare.members, arrival.host_pids)
+        self._descendants.take(jail, arrival.prepare.members, arrival.host_pids)
         for kind in guest.kinds:
             kind.restored(arrival)
         for relay in guest.relays:
             relay.begin()
-        # Home says when it takes too long.
+        # The overall deadline is home's.
         await asyncio.gather(self._expect("gate"), self._memory.at_barrier(guest.body), arrival.configured)
         await self._at("guest-made")
         check_files(self._images, arrival.host_pids, jail.init_pid if self._spec.root == "mfs" else None)
         for kind in guest.kinds:
             await kind.at_barrier(arrival)
-        self._link.updates = lambda: (*(one for kind in guest.kinds for one in kind.updates()), *self._family.births())
+        self._link.updates = lambda: (
+            *(one for kind in guest.kinds for one in kind.updates()),
+            *self._descendants.new_child_reports(),
+        )
 
     async def _expect(self, wanted: str) -> None:
         assert self._events is not None
         await self._events.expect(wanted, GATE_TIMEOUT_S * 2)
 
-    async def _live(self) -> None:
+    async def _supervise(self) -> None:
         assert self._events is not None
-        self._keeper = LeaseKeeper(self._spec.pid, self._lease, self._link, self._hold, self._let_go)
+        self._keeper = LeaseKeeper(self._spec.pid, self._lease, self._link, self._hold, self._thaw)
         dispatcher = Dispatcher(self._guest, self._lease_granted)
-        beside: set[asyncio.Task[Any]] = {
+        tasks: set[asyncio.Task[Any]] = {
             asyncio.create_task(self._keeper.run(self._tick), name="lease"),
-            asyncio.create_task(self._family.watch(self._link.post), name="family"),
+            asyncio.create_task(self._descendants.watch(self._link.post), name="family"),
             asyncio.create_task(dispatcher.run(), name="from home"),
             asyncio.create_task(
                 self._guest.relays.shared_input.run(self._guest.jail.pids, self._link.post), name="shared input"
@@ -255,13 +258,13 @@ class GuestShim:
                         return
                     order = asyncio.create_task(dispatcher.order(), name="order")
         finally:
-            beside |= {order, event} if self._leaving is None else {order, event, self._leaving}
-            for task in beside:
+            tasks |= {order, event} if self._leaving is None else {order, event, self._leaving}
+            for task in tasks:
                 task.cancel()
-            await asyncio.wait(beside)
+            await asyncio.wait(tasks)
 
     def _tick(self) -> bool:
-        """Between two leases: tell what the body uses; false when it cannot go on."""
+        """Between two lease renewals: report the body's resource usage.  Returns False if the guest must end."""
         assert self._keeper is not None
         if self._was_killed and self._keeper.held and not self._guest.jail.pids():
             return False  # home reports SIGKILL for a guest that is gone, so nothing is left to tell it
@@ -273,7 +276,7 @@ class GuestShim:
         for kind in self._guest.kinds:
             kind.poll()
         if self._link.is_connected:
-            self._link.post(usage_of(self._guest.body, self._family.host_pids))
+            self._link.post(usage_of(self._guest.body, self._descendants.host_pids))
         return True
 
     async def _leave(self) -> None:
@@ -281,22 +284,22 @@ class GuestShim:
         self._link.close()
 
     def _hold(self) -> None:
-        if self._departing is None:  # otherwise it is frozen, and CRIU needs to move it
+        if self._departing is None:  # during a move it is already frozen, and CRIU must be able to thaw it
             self._guest.jail.hold()
             self._calls.recalls.restart(for_a_move=False)
 
-    def _let_go(self) -> None:
+    def _thaw(self) -> None:
         if self._departing is None:
             thaw_and_resume(self._guest.jail.pids() if self._guest.jail.is_frozen else (), self._guest.jail)
 
-    def _go_on(self) -> None:
-        """Let the family run, unless the lease forbids it."""
-        (self._hold if self._keeper is not None and self._keeper.held else self._let_go)()
+    def _thaw_if_leased(self) -> None:
+        """Thaw the tree, or keep it frozen if the lease has lapsed."""
+        (self._hold if self._keeper is not None and self._keeper.held else self._thaw)()
 
     async def _jail_event(self, event: dict[str, Any]) -> bool:
-        """Report what happened to the body; True when that was its end, and nobody is left."""
+        """Report an event of the body to home.  Returns True if the body has ended and left no descendants."""
         if event["ev"] in ("told", "refused-op"):
-            self._go_on()
+            self._thaw_if_leased()
         self._was_killed |= event["ev"] == "gone" or (event["ev"] == "signaled" and event["signo"] == signal.SIGKILL)
         left = await report(event, self._guest, self._root)
         if left is not None:
@@ -306,12 +309,12 @@ class GuestShim:
         return left == 0
 
     async def _from_home(self, message: Message) -> bool:
-        """Do what home says; False when the guest is to end."""
+        """Carry out an order from home.  Returns False if the guest is to end."""
         match message:
             case Signal():
-                if self._family.goes_on(message) and self._guest.jail.pids():
-                    self._hold()  # nobody before all of the job may: a reader in the background stops all of it again
-                for one in self._family.addressed(message):
+                if self._descendants.continues_job(message) and self._guest.jail.pids():
+                    self._hold()  # continue the job as a whole, or a background reader could stop it again halfway
+                for one in self._descendants.addressed(message):
                     pass_signal(self._guest.jail, one, self._guest.body, self._guest.relays.master)
             case RecallDeclined():
                 self._calls.recalls.declined(message)
@@ -335,16 +338,16 @@ class GuestShim:
     def _lease_granted(self, lease: LeaseGranted) -> None:
         assert self._keeper is not None
         self._keeper.granted(lease.number)
-        steer({self._spec.pid: self._guest.body, **self._family.host_pids}, lease.changes)
+        steer({self._spec.pid: self._guest.body, **self._descendants.host_pids}, lease.changes)
 
     async def _capture(self) -> None:
         try:
-            self._go_on()
+            self._thaw_if_leased()
             self._captured = await GuestCapture.take(self._guest, self._calls)
             await self._at("guest-captured")
             captured = await self._captured.message()
         except Exception as error:
-            await self._go_on_here(error, f"The body of process {self._spec.pid} cannot be captured")
+            await self._abort_move(error, f"The body of process {self._spec.pid} cannot be captured")
             return
         await self._link.send(captured)
 
@@ -355,12 +358,12 @@ class GuestShim:
             await self._calls.settle()
             answer = await self._departing.send(order, self._identity)
         except Exception as error:
-            await self._go_on_here(error, f"Process {self._spec.pid} could not be sent on")
+            await self._abort_move(error, f"Process {self._spec.pid} could not be sent on")
             return
         await self._link.send(answer)
 
-    async def _go_on_here(self, error: Exception, what: str) -> None:
-        """Whatever it was, the process goes on here, and home hears why."""
+    async def _abort_move(self, error: Exception, what: str) -> None:
+        """After any failure of a move: resume the process here, and send home the reason."""
         if isinstance(error, Stays):
             what = f"Process #{self._spec.pid} is unmovable"
         else:
@@ -369,7 +372,7 @@ class GuestShim:
         await self._link.send(Failed(why=f"{what}: {error}"))
 
     def _release(self) -> None:
-        self._calls.go_on()
+        self._calls.accept()
         for kind in self._guest.kinds:
             kind.resume()
         if self._departing is not None:
@@ -378,10 +381,10 @@ class GuestShim:
         if self._captured is not None:
             self._captured.release()
             self._captured = None
-        self._go_on()  # also when it was frozen and then not captured
+        self._thaw_if_leased()  # also when it was frozen and then not captured
 
     def _clean_up(self) -> None:
-        self._root.end()  # first: a dying process closes its files, and the pump would wait for home to answer
+        self._root.end()  # first: a dying process closes its files, and the FUSE proxy would wait for home
         if self._captured is not None:
             self._captured.kill()
         if self._events is not None:
@@ -390,7 +393,7 @@ class GuestShim:
             self._guest.jail.kill()
         self._calls.close()
         self._memory.end()
-        self._family.close()
+        self._descendants.close()
         for kind in self._guest.kinds:
             kind.close()
         self._guest.relays.close()

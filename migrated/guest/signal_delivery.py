@@ -1,4 +1,4 @@
-"""A signal that reached an original at home, on its last steps to the body."""
+"""Delivers to the body a signal that home has forwarded from the deputy."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from migrated.wire.messages import Signal
 
 _SIGINFO_BYTES = 128
 _SI_TKILL = -6
-_PASSING_S, _LOOK_S = 10.0, 0.001
+_DELIVERY_TIMEOUT_S, _POLL_S = 10.0, 0.001
 
 
 def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
-    """Have the jail send it: with its siginfo when a program sent it, plain when the kernel did.
+    """Have the jail deliver the signal: with its siginfo if a process sent it, without if the kernel did.
 
-    What a key has sent goes to everybody in the foreground, and what lets a job go on to all of that at once, also to
-    children that home knows nothing of.  `body`: its PID on this machine; `master`: the terminal's, if there is one.
+    A terminal signal goes to the foreground group, and a job's SIGCONT to its whole group, including children unknown
+    to home.  `body`: the root's PID on this machine.  `master`: the pty master, if there is one.
     """
     if message.group and message.signo == signal.SIGCONT:
         jail.send("signal", signo=message.signo, pid=message.pid or jail.spec.pid, group=True, turn=message.turn)
@@ -45,15 +45,15 @@ def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
 
 
 async def until_passed(jail: Jail) -> None:
-    """Wait until the jail has sent all that it was told to.  Raises MosixError, TimeoutError."""
+    """Wait until the jail has delivered all queued signals.  Raises MosixError, TimeoutError."""
     jail.send("mark")
-    async with asyncio.timeout(_PASSING_S):
+    async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
         while any(fcntl.ioctl(jail.fileno(), termios.TIOCOUTQ, bytes(4))):
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
 
 def _group_of_job(jail: Jail, body: int) -> int:
-    """That of the body, or of another if that has ended or left the session; 0 for none."""
+    """The job's process group on this machine, or 0.  Taken from another member if the body has ended or left."""
     for pid in sorted(jail.pids(), key=lambda pid: pid != body):
         with contextlib.suppress(ProcessGone, ProcessLookupError):
             status = read_status(pid)

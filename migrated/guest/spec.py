@@ -1,6 +1,6 @@
-"""What home tells of the process so that its jail can look as home did, and what the guest's node makes of it.
+"""Builds a jail's specification from home's description of the process.
 
-Home sends facts (numbers, names); directories, what any guest may take and what is mounted are this node's policy.
+Home supplies only facts such as IDs and names.  Directories, mounts and what a guest may use are this node's policy.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the steps of a guest shim share.  To the resource kinds it is their `Guest`, which documents its members."""
+"""The state of a guest shim.  Implements `Guest` of the resource interface; see there for its members."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from migrated.wire.messages import Message
 
 
 class GuestState:
-    """The one guest of this shim."""
+    """The state of this shim's guest, shared by all steps of a move."""
 
     def __init__(self, spec: GuestSpec, link: Link) -> None:
         self.spec = spec
@@ -61,7 +61,7 @@ class GuestState:
         departure.answer.unread = self.relays.take_unread(departure.pids)
 
     def reattach(self) -> None:
-        """Undo `detach`, also half of it: the body stays."""
+        """Undo a complete or partial `detach`, because the body stays."""
         self.relays.give_back()
         for kind in self.kinds:
             kind.cancel()

@@ -1,8 +1,8 @@
-"""The calls of the guest that are heard before this node's kernel acts on them, and who answers which.
+"""Dispatches the guest's intercepted system calls to the resource kinds and to the recall logic.
 
-What has been taken up must be answered before anybody may be stopped for a move: `settle` sees to that.  A signal would
-be sent again at the next place otherwise, and a thread cannot be stopped while it waits.  Calls that are held for a
-recall are the exception: they are restarted when the jail freezes.
+Every accepted call must be answered before the tree is stopped for a move; `settle` waits for that.  A waiting thread
+cannot be stopped, and a repeated call could send a signal twice.  Calls held for a recall are the exception: they are
+restarted when the jail freezes.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _SETTLE_S = scaled(5.0)
-_LOOK_S = 0.001
+_POLL_S = 0.001
 
 
 class GuestCalls:
-    """For one guest.  Needs a running loop from `listen` on."""
+    """The system call dispatcher of one guest.  Needs a running loop from `listen` on."""
 
     def __init__(self, guest: GuestState) -> None:
         self._guest = guest
@@ -38,45 +38,45 @@ class GuestCalls:
     def listen(self, listener: int, _: Jail) -> None:
         """Own the seccomp listener, and answer what it reports."""
         self._listener = listener
-        self.go_on()
+        self.accept()
 
     async def cover_hpc(self, jail: Jail, path: Path) -> None:
         """Have the guest recalled when it enters the hpc tree, which home does not export."""
         if jail.spec.root == "mfs":
             try:
                 await self._hpc.mount(jail.init_pid, path)
-            except OSError as error:  # the guest finds no tree then
+            except OSError as error:  # the guest then has no hpc tree
                 _log.info("guest.hpc_not_covered", extra={"pid": jail.spec.pid, "why": str(error)})
 
     def begin_recalls(self) -> None:
-        """The guest is about to run, and its home shim understands recalls."""
+        """Enable recalls.  Call this just before the guest runs, if its home shim supports them."""
         if self._listener >= 0:
             self.recalls.begin(self._listener, self._guest.jail.pids, has_remote_files=self._guest.spec.root == "mfs")
 
-    def go_on(self) -> None:
-        """Take up what waits.  Idempotent."""
+    def accept(self) -> None:
+        """Start or resume accepting intercepted calls.  Idempotent."""
         if self._listener >= 0:
-            asyncio.get_running_loop().add_reader(self._listener, self._hear)
+            asyncio.get_running_loop().add_reader(self._listener, self._on_notification)
 
     async def settle(self) -> None:
         """Accept no more calls, and wait until the accepted ones are answered.
 
-        Raises TimeoutError, OSError.  If the guest is to run on, `go_on` must follow.
+        Raises TimeoutError, OSError.  If the guest is to keep running, `accept` must follow.
         """
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
         async with asyncio.timeout(_SETTLE_S):
             while self.recalls.is_busy or any(kind.is_busy for kind in self._guest.kinds):
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(_POLL_S)
 
     async def serve_for(self, seconds: float) -> None:
         """After `settle`: answer calls for a moment more.  A parent in vfork(2) waits for its child's execve(2)."""
-        self.go_on()
+        self.accept()
         await asyncio.sleep(seconds)
         await self.settle()
 
     def close(self) -> None:
-        """The guest has ended.  Idempotent."""
+        """Close the seccomp listener and the hpc mount.  Idempotent."""
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
             os.close(self._listener)
@@ -84,14 +84,14 @@ class GuestCalls:
         self.recalls.end()
         self._hpc.close()
 
-    def _hear(self) -> None:
+    def _on_notification(self) -> None:
         call = next_call(self._listener)
         if call is not None:
-            self._deal_with(call)
+            self._dispatch(call)
         elif any(event & select.POLLHUP for _, event in _poll(self._listener)):
             self.close()
 
-    def _deal_with(self, call: InterceptedCall) -> None:
+    def _dispatch(self, call: InterceptedCall) -> None:
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
             if call.number in RECALLING:

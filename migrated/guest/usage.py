@@ -14,9 +14,9 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 def usage_of(pid: int, members: Mapping[int, int]) -> Usage:
-    """Processor time and resident memory of the process `pid` of this machine; zero when it is gone.
+    """CPU time and resident memory of the process `pid` on this machine; zero if it is gone.
 
-    `members`: PIDs of its family at home -> those on this machine.
+    `members`: for each descendant, its PID at home -> its PID on this machine.
     """
     cpu_s, rss_bytes = _use(pid)
     uses = {inner: _use(outer) for inner, outer in members.items()}
@@ -31,7 +31,7 @@ def _use(pid: int) -> tuple[float, int]:
 
 
 def _run_delay_s(pid: int) -> float:
-    """Time its main thread stood in a run queue (Documentation/scheduler/sched-stats.rst); 0 where that is not told."""
+    """Time that the main thread has waited in a run queue (Documentation/scheduler/sched-stats.rst); 0 if unknown."""
     with contextlib.suppress(OSError, ValueError, IndexError):
         return read_schedstat(pid)[1] * 1e-9
     return 0.0

@@ -1,7 +1,7 @@
-"""The home shim's half of the talk with one guest shim: one reader, answers handed to whoever asked.
+"""The home shim's message dispatcher: the only reader of the link to one guest shim.
 
-Relay bytes, leases and the body's events are dealt with at once, in order; everything else is an answer to the
-step that is under way and waits in a short queue (a full queue makes TCP slow the other side down).
+Relay data, lease requests and the body's events are handled at once, in order.  Any other message answers the current
+step of a move and waits in a short queue; when that is full, TCP slows the sender down.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ _Answer = TypeVar("_Answer", bound=Message)
 
 
 class GuestFailed(MosixError):
-    """The guest's node could not do what was asked; the body is as it was before."""
+    """The host could not carry out an order; the body is as it was before."""
 
     def __init__(self, why: str) -> None:
         super().__init__("guest-failed", why)
 
 
 class Dispatcher:
-    """Reads one link until it is lost; `lost` is set then.  `patience_s`: a silence as long counts as lost, too."""
+    """Reads one link until it is lost, and then sets `lost`.  Silence for `silence_timeout_s` also counts as lost."""
 
     def __init__(self, shim: HomeState, session: Session) -> None:
         self._shim = shim
@@ -53,10 +53,10 @@ class Dispatcher:
         self.lost = asyncio.Event()
         self.why_lost = ""
         self._why_failed = ""
-        self._patience_s: float | None = None
+        self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
-        self._steering = HomeSteering(lambda: {shim.pid, *shim.family.born})
+        self._settings_watch = HomeSteering(lambda: {shim.pid, *shim.descendants.start_ticks})
         for kind in shim.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(shim.relays.handles, shim.relays.handle)
@@ -68,13 +68,13 @@ class Dispatcher:
             self._handlers[message].append(handler)
 
     @property
-    def patience_s(self) -> float | None:
-        """None: for ever.  Holds from now on, also for what is being waited for."""
-        return self._patience_s
+    def silence_timeout_s(self) -> float | None:
+        """How long the peer may be silent; None for no limit.  A change also applies to the receive in progress."""
+        return self._silence_timeout_s
 
-    @patience_s.setter
-    def patience_s(self, seconds: float | None) -> None:
-        self._patience_s = seconds
+    @silence_timeout_s.setter
+    def silence_timeout_s(self, seconds: float | None) -> None:
+        self._silence_timeout_s = seconds
         if self._limit is not None and not self._limit.expired():
             self._limit.reschedule(None if seconds is None else asyncio.get_running_loop().time() + seconds)
 
@@ -83,13 +83,13 @@ class Dispatcher:
         try:
             while True:
                 try:
-                    async with asyncio.timeout(self._patience_s) as self._limit:
+                    async with asyncio.timeout(self._silence_timeout_s) as self._limit:
                         message = await self._link.receive()
                 finally:
                     self._limit = None
                 await self._take(message)
         except TimeoutError:
-            self.why_lost = f"no sign of life for {self._patience_s} s"
+            self.why_lost = f"no sign of life for {self._silence_timeout_s} s"
         except (LinkLost, BadMessage) as error:
             self.why_lost = str(error)
         finally:
@@ -122,16 +122,16 @@ class Dispatcher:
             raise GuestFailed(message.why)
         return message
 
-    def blame(self) -> None:
-        """A step has failed: raises GuestFailed when the guest had said why, however that was noticed here."""
+    def raise_reported_failure(self) -> None:
+        """After a failed step: raise GuestFailed if the guest reported a cause, which explains more than our error."""
         if self._why_failed:
             raise GuestFailed(self._why_failed)
 
-    async def let_go_on(self) -> None:
-        """Call off what was ordered: the body runs on where it is, and answers to earlier orders are dropped.
+    async def resume_guest(self) -> None:
+        """Cancel the pending orders: the body resumes on its host, and answers to those orders are dropped.
 
-        They would be taken for answers to later ones, or fill the queue, and nobody would hear the guest ask for its
-        lease.  Raises LinkLost.
+        They could otherwise be mistaken for answers to later orders, or fill the queue and block the guest's lease
+        requests.  Raises LinkLost.
         """
         if self.lost.is_set():
             raise LinkLost(self.why_lost)
@@ -144,7 +144,7 @@ class Dispatcher:
     async def _take(self, message: Message) -> None:
         if handlers := self._handlers.get(type(message)):
             if message.is_effect:  # before any handler, so that a process can never run twice
-                self._shim.claim.effect()
+                self._shim.lock.effect()
             for handler in handlers:
                 handler(message)
         elif not self._resuming:
@@ -155,15 +155,15 @@ class Dispatcher:
     def _handle(self, message: Message) -> None:
         match message:
             case ChildBorn():
-                self._shim.born_away.are_there = True
+                self._shim.remote_children.exist = True
                 if self._shim.is_away:
-                    self._shim.born_away.stand_in()
+                    self._shim.remote_children.ensure_proxy()
             case RecallWanted():
                 self._shim.recalls.put_nowait((self._link, message, now()))
             case LeaseAsked(number=number):
                 self._shim.lease.answered(now())
                 if number:
-                    self._link.post(LeaseGranted(number=number, changes=self._steering.changes()))
+                    self._link.post(LeaseGranted(number=number, changes=self._settings_watch.changes()))
             case Usage():
                 self._shim.usage = message
             case Resumed():

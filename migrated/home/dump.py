@@ -1,4 +1,4 @@
-"""The dump of a frozen family at home, while its jail is built at the other node."""
+"""The CRIU dump of a frozen process tree at home, which runs while the host builds the jail."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from omprotocol.timeouts import scaled
 
 DUMP_TIMEOUT_S: Final = scaled(10)
 Dump = asyncio.Task[tuple[dict[str, bytes], list[Run]]]
-"""Its result: the small images, and the memory that is still to be carried."""
+"""A running dump.  Its result: the images without pages, and the memory ranges that remain to be streamed."""
 
 
 @contextlib.asynccontextmanager
 async def dumping(
     shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper
 ) -> AsyncIterator[Dump]:
-    """Have it done meanwhile.  The end waits for it, whatever has happened: nobody may thaw under CRIU's hands."""
+    """Run the dump in the background.  Leaving the context always waits for it: CRIU needs the tree to stay frozen."""
     dump = asyncio.create_task(_dump(shim, session, freezer, helper), name="dump")
     try:
         yield dump
@@ -49,7 +49,7 @@ async def _dump(
         images_dir=str(images),
         freeze_cgroup=str(freezer.path),
         external=[relay.descriptor.external for relay in shim.relays.relays if relay.descriptor.external],
-        hold_fds=[shim.claim.fd, *(one.claim.fd for one in shim.family.members.values())],
+        hold_fds=[shim.lock.fd, *(one.lock.fd for one in shim.descendants.members.values())],
         timeout_s=DUMP_TIMEOUT_S,
     )
     memory: list[Run] = []
@@ -62,9 +62,9 @@ async def _dump(
             else:
                 await dump_with_memory(shim, session, request, helper)
         refresh_images(images, [one.facts.pid for one in shim.tree.all_processes], shim.record.waits)
-        shim.family.read_images(images)
+        shim.descendants.read_images(images)
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
-        shim.stopped_in_image = {pid for pid in (shim.pid, *shim.family.members) if is_stopped(str(images), pid)}
+        shim.stopped_in_image = {pid for pid in (shim.pid, *shim.descendants.members) if is_stopped(str(images), pid)}
         files = list_files({one.facts.pid: one.facts.pid for one in shim.tree.all_processes})
         return read_images(images) | files, memory
     finally:

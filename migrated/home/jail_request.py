@@ -20,7 +20,7 @@ from migrated.wire.messages import Prepare
 
 def preparation(shim: HomeState, move: Move) -> Prepare:
     """The message for the target of `move`; the tree is frozen.  Raises OSError."""
-    prepare, dumped = Prepare(_jail_facts(shim), [], shim.family.pids), move.dumped
+    prepare, dumped = Prepare(_jail_facts(shim), [], shim.descendants.pids), move.dumped
     if dumped is None:
         prepare.relays = shim.relays.specs()
         prepare.attributes = read_attributes(one.facts.pid for one in shim.tree.all_processes)
@@ -34,7 +34,7 @@ def preparation(shim: HomeState, move: Move) -> Prepare:
 
 
 def _jail_facts(shim: HomeState) -> dict[str, Any]:
-    """The part of a JailSpec that only home knows."""
+    """The fields of a JailSpec that home supplies."""
     facts = shim.tree.facts
     groups = {one.facts.pgid for one in shim.tree.all_processes}
     return {

@@ -1,9 +1,8 @@
-"""The home node's durable memory of its processes that are moving or away: one file per process.
+"""The journal: home's record on disk of each process that is moving or away, one file per process.
 
-Written by the home shim before every step that changes who may run (the commit protocol's journal), read by
-the daemon at its start.  A record is replaced atomically and is on the disk, with its directory, when
-`Journal.write` returns, unless that was told not to wait.  Blocking; never used inside the daemon's loop except at
-start.
+The home shim writes it before every step that changes which copy may run; the daemon reads it at startup.  A record is
+replaced atomically, and by default `Journal.write` syncs the file and its directory.  All calls block, so the daemon's
+loop uses them only at startup.
 """
 
 from __future__ import annotations
@@ -19,22 +18,22 @@ from migrated.linux.records import UnreadableRecord, read_record
 from migrated.probe.timed_waits import Wait
 
 VERSION = 1
-"""Of a record.  Raise it with a change that an older release would misread; a new field with a default is none."""
+"""The record format.  Raise it for a change that an older release would misread, not for a new field with a default."""
 _SUFFIX = ".json"
 
 
 class Ending(msgspec.Struct, frozen=True):
-    """How the body's life ended: by itself with exit status `status`, or by the signal `status`."""
+    """How the body ended: with exit status `status` if `exited`, otherwise by the signal `status`."""
 
     exited: bool
     status: int
 
 
 class Record(msgspec.Struct):
-    """What must survive a crash about one process.  `freezer` and `hollow` are the deputy room's own records.
+    """The state of one process that must survive a crash.
 
-    `members`: its descendants that live away as well, PID -> start time in ticks; `waits`: those of the
-    originals while they are frozen.
+    `freezer`, `hollow`: the serialized Freezer and Deputy.  `members`: the descendants that are away too, PID -> start
+    time in ticks.  `waits`: the timed system calls that the freeze interrupted in the originals.
     """
 
     pid: int
@@ -64,9 +63,9 @@ class Journal:
         self.directory = directory
 
     def write(self, record: Record, *, sync: bool = True) -> None:
-        """Make `record` durable.  Raises OSError when it cannot be: then nothing may be decided on it.
+        """Store `record` durably.  Raises OSError if that fails; the caller must then not act on the record.
 
-        Without `sync` whoever reads it sees it at once, but after a loss of power perhaps the one before.
+        Without `sync`, readers see the record at once, but a power failure may bring back the previous one.
         """
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         final = self.directory / f"{record.pid}{_SUFFIX}"
@@ -83,7 +82,7 @@ class Journal:
             self._sync_directory()
 
     def remove(self, pid: int) -> None:
-        """Forget the process; quiet when it is not known."""
+        """Delete the record of `pid`, if there is one."""
         try:
             (self.directory / f"{pid}{_SUFFIX}").unlink()
         except (FileNotFoundError, NotADirectoryError):

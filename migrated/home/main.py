@@ -1,7 +1,7 @@
-"""Start of a home shim: `python -m migrated.home.main`, its specification as JSON on standard input.
+"""Entry point of a home shim: `python -m migrated.home.main`, with a HomeSpec as JSON on standard input.
 
-The daemon starts it in a session of its own.  It says one line, "ready", on standard output when its request
-socket can be connected to, and keeps nothing of the daemon after that.
+The daemon starts it in a new session.  It prints "ready" once its request socket accepts connections, and does not
+depend on the daemon after that.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from migrated.probe.status import ProcessVanished, boot_id, read_facts
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
-_CLAIM_TIMEOUT_S = scaled(10.0)
+_LOCK_TIMEOUT_S = scaled(10.0)
 
 
 def main() -> int:
@@ -34,18 +34,18 @@ def main() -> int:
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=HomeSpec)
     set_title("home", f"for PID {spec.pid}")
     for signo in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(signo, _not_now)  # not ignored: that would be inherited by CRIU, which ends its own by SIGTERM
+        signal.signal(signo, _ignore_signal)  # not SIG_IGN: CRIU would inherit it, and it needs SIGTERM
     os.umask(0o077)
     log_to_syslog("omdiscd-home")
     paths = Paths(run_dir=Path(spec.run_dir), state_dir=Path(spec.state_dir))
-    claim = ProcessLock.take(paths.run_dir / "away" / str(spec.pid), spec.pid, _CLAIM_TIMEOUT_S)
+    lock = ProcessLock.take(paths.run_dir / "away" / str(spec.pid), spec.pid, _LOCK_TIMEOUT_S)
     try:
         pidfd = os.pidfd_open(spec.pid)
         facts = read_facts(spec.pid)
     except (ProcessLookupError, ProcessVanished):
         facts = None
     if facts is None or facts.start_ticks != spec.start_ticks:
-        claim.release()  # it has ended: the daemon sees that, too
+        lock.release()  # the process has ended, which the daemon notices too
         return 1
     record = Record(
         pid=spec.pid,
@@ -65,7 +65,7 @@ def main() -> int:
         identity=spec.identity,
         journal=Journal(paths.journal_dir),
         record=record,
-        claim=claim,
+        lock=lock,
         pidfd=pidfd,
     )
     asyncio.run(_serve(shim, shim.work_dir / "control"))
@@ -81,8 +81,8 @@ async def _serve(shim: HomeState, socket_path: Path) -> None:
     await serving
 
 
-def _not_now(_signo: int, _frame: object) -> None:
-    """A shim ends with its process, not when it is told to."""
+def _ignore_signal(_signo: int, _frame: object) -> None:
+    """Ignore a termination signal: a shim lives as long as its process needs it."""
 
 
 if __name__ == "__main__":

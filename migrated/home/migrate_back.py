@@ -1,9 +1,9 @@
-"""Coming home in place: the deputy is refilled with the body's memory and state, and is the process again.
+"""Migrate back, at home: write the body's memory and state into the deputy, which becomes the process again.
 
-A family comes as it left, as a whole.  The body stays stopped on its host until the original is complete; only then is
-HOME journaled, the original released and the body killed.  Every failure before that hollows the original again and
-lets the body go on where it is, under the same epoch.  There are no two generals here: decider and new owner are the
-same node.
+The whole tree returns together.  The body stays stopped on its host until the restore is complete.  Only then is HOME
+journaled, the process released and the body killed.  After an earlier failure the process becomes a deputy again, and
+the body resumes on its host in the same epoch.  The commit is never in doubt, since the node that decides is also the
+one that will run the process.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ from omprotocol.timeouts import scaled
 
 CAPTURE_TIMEOUT_S = scaled(30.0)
 OUTPUT_TIMEOUT_S = scaled(0.5)
-"""For readers that are merely slow; afterwards the pipes are made larger, which lasts."""
+"""How long to wait for slow readers of the body's output.  After that their pipes are enlarged, permanently."""
 
 PAGE_TIMEOUT_S = scaled(30.0)
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
 async def migrate_back(
-    shim: HomeState, dispatcher: Dispatcher, progress: Progress, *, with_newborns: bool
+    shim: HomeState, dispatcher: Dispatcher, progress: Progress, *, with_new_children: bool
 ) -> MoveReport:
     """Restore the body into its deputy.  On success the process runs at home, and the state is HOME.
 
-    `with_newborns`: also if children that were forked on the host still live.  Raises NotInPlace or another MosixError
-    with the body running on at its host.
+    `with_new_children`: proceed even if children forked on the host are still alive.  Raises NotInPlace or another
+    MosixError, and the body then keeps running on its host.
     """
     session = shim.session
     assert session is not None
@@ -56,14 +56,14 @@ async def migrate_back(
     shim.pause()
     restore: TreeRestore | None = None
     sides: list[ReturnSide] = []
-    newborns = NewChildren()
+    new_children = NewChildren()
     try:
         await progress({"phase": "freeze"})
         back = await _capture(shim, session, dispatcher)
         for kind in shim.kinds:
             sides.append(kind.returning(back))
-        _give_all_deputies(shim, back, sides, newborns if with_newborns else None)
-        planned = plan_restore(shim, back, sides, newborns)
+        _give_all_deputies(shim, back, sides, new_children if with_new_children else None)
+        planned = plan_restore(shim, back, sides, new_children)
         if reasons := planned.plan():
             raise NotInPlace(shim.pid, reasons)
         restore = planned
@@ -71,19 +71,19 @@ async def migrate_back(
             raise NotInPlace(shim.pid, ["a reader of its output does not read"])
         await progress({"phase": "copy"})
         await shim.at("home-captured")
-        newborns.send(shim.born_away.last_signals(), os.getpgid(shim.pid))
+        new_children.send(shim.remote_children.last_signals(), os.getpgid(shim.pid))
         await _fill(shim, session, dispatcher, restore)
-        groups = {one.facts.pgid for one in shim.tree.all_processes} | set(newborns.groups.values())
+        groups = {one.facts.pgid for one in shim.tree.all_processes} | set(new_children.groups.values())
         for side in sides:
             side.fill(restore, groups)
-        await _commit(shim, back, sides, restore, newborns)
+        await _commit(shim, back, sides, restore, new_children)
     except BaseException as failure:
-        await _stay_away(shim, restore, newborns, dispatcher)
+        await _stay_away(shim, restore, new_children, dispatcher)
         if isinstance(failure, TimeoutError):
             raise MosixError(
                 "timeout", f"The guest's node took too long; process {shim.pid} goes on there.", 5
             ) from None
-        if isinstance(failure, InPlaceRestoreFailed):  # there is another way home
+        if isinstance(failure, InPlaceRestoreFailed):  # it can still come home as a local guest
             raise NotInPlace(shim.pid, [failure.why]) from failure
         raise
     finally:
@@ -116,7 +116,7 @@ async def _fill(shim: HomeState, session: HostSession, dispatcher: Dispatcher, r
 
 
 async def _commit(
-    shim: HomeState, back: Return, sides: list[ReturnSide], restore: TreeRestore, newborns: NewChildren
+    shim: HomeState, back: Return, sides: list[ReturnSide], restore: TreeRestore, new_children: NewChildren
 ) -> None:
     await shim.at("home-refilled")
     shim.step(State.HOME)
@@ -126,27 +126,32 @@ async def _commit(
     for side in sides:
         side.requeue()
     restore.finish()
-    newborns.close()
+    new_children.close()
     if back.source.file_server is not None:
-        back.source.file_server.kill()  # it has open, and perhaps locked, what the process itself has now
+        back.source.file_server.kill()  # it holds open, and may have locked, the process's files
     for side in sides:
         side.finish()
-    sync_attributes([*shim.pids, *newborns.deputies], back.captured.attributes, back.captured.processors)
+    sync_attributes([*shim.pids, *new_children.deputies], back.captured.attributes, back.captured.processors)
     await shim.at("home-finished")
 
 
-def _give_all_deputies(shim: HomeState, back: Return, sides: list[ReturnSide], newborns: NewChildren | None) -> None:
-    """Fork deputies for the children born on the host, unless `newborns` is None or the return fails anyway."""
+def _give_all_deputies(
+    shim: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren | None
+) -> None:
+    """Fork deputies for the children forked on the host.
+
+    Raises NotInPlace first if the tree cannot be restored in place, or has such children and `new_children` is None.
+    """
     born = born_away(shim, back)
     reasons = [reason for side in sides for reason in side.reasons()]
-    if born and newborns is None:
+    if born and new_children is None:
         reasons.insert(0, f"{len(born)} of its child processes were born away")
     if back.states[0].forked.would_multiply:
         reasons.append("its processes share memory since their fork, of which each would get a copy")
     if reasons:
         raise NotInPlace(shim.pid, reasons)
-    if newborns is not None:
-        newborns.create_deputies(born, back.states[0].kin, shim.deputies)
+    if new_children is not None:
+        new_children.create_deputies(born, back.states[0].kin, shim.deputies)
 
 
 def _decoded(pid: int, raw: bytes) -> BodyState:
@@ -157,15 +162,15 @@ def _decoded(pid: int, raw: bytes) -> BodyState:
 
 
 async def _stay_away(
-    shim: HomeState, refill: TreeRestore | None, newborns: NewChildren, dispatcher: Dispatcher
+    shim: HomeState, restore: TreeRestore | None, new_children: NewChildren, dispatcher: Dispatcher
 ) -> None:
-    """The homecoming failed: hollow again, and let the body run on."""
-    if refill is not None:
-        refill.abort()
-    newborns.give_up()
+    """Roll back a failed restore in place: make the process a deputy again, and resume the body."""
+    if restore is not None:
+        restore.abort()
+    new_children.give_up()
     if shim.state is State.HOME:
         shim.record.state = State.RETURNING
     shim.settle(State.AWAY)
     with contextlib.suppress(LinkLost):
-        await dispatcher.let_go_on()
+        await dispatcher.resume_guest()
     shim.resume()

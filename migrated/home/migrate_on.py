@@ -1,10 +1,10 @@
-"""From guest to guest without passing through home, and home behind the deputy.
+"""Migrate on, at home: move a body from one host to another, or to the home node as a local guest.
 
-The body is frozen and dumped on its host, its memory goes straight to the next one; home decides, journals and
-carries only the small images.  Until AWAY is journaled for the new host the old one holds the body and goes on
-when told; afterwards the old one kills it.  The deputy, the terminal and the pipes at home notice nothing but the
-change of the relay's other end.
-A process that cannot be refilled into its deputy comes home the same way, with this node's own root.
+The old host freezes and dumps the body and sends its memory directly to the new host.  Home decides, journals and
+forwards the other images.  Until AWAY is journaled for the new host, the old one keeps the body and can resume it;
+afterwards it kills it.  For the deputy, the terminal and the pipes at home, only the far end of each relay changes.
+
+A process that cannot be restored in place comes home in the same way, with this node's own root file system.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from migrated.wire.messages import AtGate, Dumped, Finish, Go, Images, SendOn
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
-FAREWELL_S = scaled(10.0)
+CLOSE_TIMEOUT_S = scaled(10.0)
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Dispatch = Callable[[HostSession], Dispatcher]
 
 
 class StaysThere(MosixError):
-    """The body could not go on and runs where it was."""
+    """The move failed, and the body runs on its previous host."""
 
     def __init__(self, pid: int, node: int, why: str) -> None:
         super().__init__("stays", f"Process {pid} goes on at node {node}: {why}.", 255)
@@ -52,18 +52,18 @@ async def migrate_on(
     *,
     root: str = "mfs",
 ) -> MoveReport:
-    """Move the body from where it is to `destination`; `root` "local" is this node itself, behind the deputy.
+    """Move the body to `destination`.  With `root` "local" that is this node, and the body becomes a local guest.
 
-    On success the state is AWAY and `shim.session` the new one.  Raises MosixError with the body running where
-    it was, ProcessLost when it is gone.
+    On success the state is AWAY and `shim.session` is the new session.  Raises ProcessLost if the process is gone;
+    after any other MosixError the body runs where it was.
     """
     origin = shim.session
     assert origin is not None
     began = time.monotonic()
     report = MoveReport(pid=shim.pid, origin=origin.destination.node, target=destination.node, in_place=False)
     await progress({"phase": "offer"})
-    booking = await book(shim.spec, shim.tree.facts, shim.hints, destination, root=root, pages_from=report.origin)
-    session = await open_session(shim, booking)
+    reservation = await book(shim.spec, shim.tree.facts, shim.hints, destination, root=root, pages_from=report.origin)
+    session = await open_session(shim, reservation)
     shim.step(State.ONWARD)
     shim.pause()
     move = Move(origin, session)
@@ -72,11 +72,11 @@ async def migrate_on(
         try:
             sent_bytes = await _transfer(shim, move, old, session, dispatcher, progress)
         except (MosixError, OSError):
-            dispatcher.blame()
+            dispatcher.raise_reported_failure()
             raise
     except BaseException as failure:
         close_session(shim, session)
-        await _go_on_there(shim, old)
+        await _resume_on_old_host(shim, old)
         if isinstance(failure, TimeoutError):
             raise StaysThere(shim.pid, report.origin, "the move took too long") from None
         raise
@@ -92,7 +92,7 @@ async def migrate_on(
 async def _transfer(
     shim: HomeState, move: Move, old: Dispatcher, session: HostSession, dispatcher: Dispatcher, progress: Progress
 ) -> int:
-    """Everything up to the barrier; nothing is decided yet.  Returns how many bytes the images have."""
+    """Restore a copy up to the post-restore barrier, without committing.  Returns the size of the images in bytes."""
     assert move.source is not None
     await progress({"phase": "copy"})
     target = session.destination
@@ -129,9 +129,9 @@ async def _commit(
     dispatcher: Dispatcher,
     move: Move,
 ) -> None:
-    """From here on the new copy is the body; only a node that says it never ran gives it back to the old one."""
+    """Make the new copy the body.  The old host gets it back only if the copy fails to start and has had no effect."""
     assert move.dumped is not None
-    shim.claim.forget_effects()
+    shim.lock.forget_effects()
     _settle(shim, session)
     await shim.at("home-onward-committed")
     _switch(shim, session, move.dumped)
@@ -143,23 +143,23 @@ async def _commit(
         await until_running(shim, dispatcher)
     except (MosixError, TimeoutError):
         close_session(shim, session)
-        if shim.claim.had_effect:
-            close_session(shim, origin)  # whoever looks after the process sees that no body is left
+        if shim.lock.had_effect:
+            close_session(shim, origin)  # the supervisor then finds that no body is left
             raise ProcessLost(shim.pid, session.destination.node) from None
         await ask_fate(shim, session)
         _settle(shim, origin)
         _switch(shim, origin, None)
-        await _go_on_there(shim, old)
+        await _resume_on_old_host(shim, old)
         raise StaysThere(shim.pid, origin.destination.node, "the other node did not start it") from None
     shim.session = session
     if origin.file_server is not None:
-        origin.file_server.kill()  # it has open, and perhaps locked, what the next one has now
+        origin.file_server.kill()  # it holds open, and may have locked, files that the new server has now
     for kind in shim.kinds:
         kind.taken_over(move)
     shim.relays.left_behind(move.dumped.keys)
     shim.resume()
-    origin.link.post(Finish())  # a host that does not get it asks, and hears that its copy is not wanted
-    await origin.link.finish(FAREWELL_S)
+    origin.link.post(Finish())  # a host that misses this asks home, and learns that its copy is obsolete
+    await origin.link.finish(CLOSE_TIMEOUT_S)
     close_session(shim, origin)
 
 
@@ -172,7 +172,7 @@ def _switch(shim: HomeState, session: HostSession, dumped: Dumped | None) -> Non
 
 
 def _settle(shim: HomeState, session: HostSession) -> None:
-    """Journal where the body lives now."""
+    """Journal that the body now lives at `session`, in a new epoch."""
     shim.lease.answered(now())
     shim.record.epoch += 1
     shim.record.node = session.destination.node
@@ -184,19 +184,20 @@ def _settle(shim: HomeState, session: HostSession) -> None:
         shim.journal.write(shim.record)
 
 
-async def _go_on_there(shim: HomeState, old: Dispatcher) -> None:
+async def _resume_on_old_host(shim: HomeState, old: Dispatcher) -> None:
     if shim.state is State.ONWARD:
         shim.settle(State.AWAY)
     try:
-        await old.let_go_on()
+        await old.resume_guest()
     except LinkLost:
-        return  # whoever looks after the process sees that the guest is lost
+        return  # the supervisor will find that the guest is lost
     shim.resume()
 
 
 async def receive_dumped(dispatcher: Dispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:
-    """The guest's answer to SendOn and the images that come before it.  Raises as `Dispatcher.next_answer`;
-    `timeout_s` is for each message.
+    """Receive the guest's answer to SendOn, and the images that precede it.
+
+    `timeout_s` applies to each message.  Raises what `Dispatcher.next_answer` raises.
     """
     images: dict[str, list[bytes]] = {}
     while not isinstance(answer := await dispatcher.next_answer(timeout_s), Dumped):

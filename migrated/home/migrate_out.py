@@ -1,10 +1,9 @@
-"""The first move of a process away from home: freeze, dump, restore to the gate, commit, go, hollow.
+"""Migrate out, at home: freeze, dump, restore on the host, commit, and turn the original into the deputy.
 
-Its descendants go with it, under the same decision: all of them live there afterwards, or none does.
-Every failure before COMMIT thaws the original, which goes on as if nothing had been asked.  After COMMIT the
-original stays frozen until the guest's node has said that the copy runs; if that word never comes, the epoch is
-closed first (no effect of the copy can reach home any more) and the guest's node is asked what became of it.
-Source: the commit protocol in docs/ARCHITECTURE.md.
+The process and its descendants move together or not at all.  Any failure before COMMITTED thaws the original, which
+continues unchanged.  After COMMITTED the original stays frozen until the host confirms that the copy runs.  Without
+that confirmation, home first closes the epoch, so that the copy can have no more effects, and then asks the host for
+the outcome.  See docs/dev/commit-protocol.md.
 """
 
 from __future__ import annotations
@@ -61,18 +60,18 @@ from omprotocol.timeouts import scaled
 FREEZE_TIMEOUT_S = scaled(5.0)
 GATE_TIMEOUT_S = scaled(60.0)
 SLOWEST_BYTES_PER_S = 5e6
-"""Memory that travels more slowly is given up: half of a 100 Mbit/s cable."""
+"""A slower memory transfer times out.  This is about half the rate of a 100 Mbit/s link."""
 RUNNING_TIMEOUT_S = scaled(10.0)
-PATIENCE_S = scaled(10.0)
+SILENCE_TIMEOUT_S = scaled(10.0)
 _TRIES = 10
 _PAUSE_S = 0.1
-_LOOKS = 100
+_FREEZE_TRIES = 100
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Dispatch = Callable[[HostSession], Dispatcher]
 
 
 class _NotNow(Exception):
-    """Frozen, the process was found in a state that passes: with a first child, or in the middle of a vfork."""
+    """The frozen tree needs another attempt: it has forked its first child since the survey, or is in vfork(2)."""
 
 
 class ProcessLost(MosixError):
@@ -85,21 +84,21 @@ class ProcessLost(MosixError):
 async def migrate_out(shim: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress) -> MoveReport:
     """Move the process from home to `destination`.
 
-    On success the state is AWAY and `shim.hollow`, `.channel`, `.relays`, `.session` are set.  Raises CannotMove
-    or another MosixError with the process running at home, ProcessLost when it is gone.
+    On success the state is AWAY, and `shim.deputy`, `.channel`, `.relays` and `.session` are set.  Raises ProcessLost
+    if the process is gone; after CannotMove or any other MosixError it runs at home.
     """
     for number in range(_TRIES):
         try:
-            return await _depart_now(shim, destination, dispatch, progress, has_forked=number > 0)
+            return await _attempt_move(shim, destination, dispatch, progress, has_forked=number > 0)
         except _NotNow:
             await asyncio.sleep(_PAUSE_S)
     raise CannotMove(shim.pid, [IN_VFORK])
 
 
-async def _depart_now(
+async def _attempt_move(
     shim: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress, *, has_forked: bool
 ) -> MoveReport:
-    """`has_forked`: it had a child that was not expected; whoever forks once does so again."""
+    """Make one attempt.  `has_forked`: an earlier attempt found an unexpected child, so expect more forks."""
     began = time.monotonic()
     shim.survey = _movable(shim.pid, await survey_patiently(shim.pid))
     if reasons := stop_reasons(stopped_of(shim)):
@@ -117,7 +116,7 @@ async def _depart_now(
         await shim.at("home-offered")
         entering = asyncio.get_running_loop().run_in_executor(None, freezer.enter)
         try:
-            session = await open_session(shim, await _booking(shim, destination, has_forked=has_forked))
+            session = await open_session(shim, await _reservation(shim, destination, has_forked=has_forked))
             shim.record.migration_id = session.migration_id
             helper = local_helper()
         finally:
@@ -142,10 +141,10 @@ async def _depart_now(
     return report
 
 
-async def _booking(shim: HomeState, destination: Destination, *, has_forked: bool) -> Booking:
-    booked, shim.booked = shim.booked, None
-    if booked is not None and (told := await booked()):
-        return as_told(told)
+async def _reservation(shim: HomeState, destination: Destination, *, has_forked: bool) -> Booking:
+    pending_reservation, shim.pending_reservation = shim.pending_reservation, None
+    if pending_reservation is not None and (reply := await pending_reservation()):
+        return as_told(reply)
     streamed = can_be_streamed(shim.tree.facts) and not shim.tree.members and not has_forked
     return await book(shim.spec, shim.tree.facts, shim.hints, destination, streamed=streamed)
 
@@ -168,7 +167,7 @@ async def _move_frozen(
     early = certain(shim.tree.facts) if session.streamed else []
     async with dumping(shim, session, freezer, helper) as dump:
         dispatcher = dispatch(session)
-        dispatcher.patience_s = max(certain_after_s(shim.spec.lease_s), PATIENCE_S)
+        dispatcher.silence_timeout_s = max(certain_after_s(shim.spec.lease_s), SILENCE_TIMEOUT_S)
         try:
             await _copy(shim, session, move, dump, early, dispatcher, progress)
             for kind in shim.kinds:
@@ -176,11 +175,11 @@ async def _move_frozen(
             await _commit(shim, session, move, dispatcher)
             report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=session.destination.node)
             report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
-            _hollow_original(shim, move, freezer)
+            _become_deputies(shim, move, freezer)
             await shim.at("home-away")
             await progress({"phase": "running"})
         except (MosixError, OSError):
-            dispatcher.blame()
+            dispatcher.raise_reported_failure()
             raise
     shim.session = session
     report.bytes = session.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.tree.all_processes)
@@ -200,8 +199,8 @@ async def _take_frozen(shim: HomeState, freezer: Freezer, *, streamed: bool) -> 
     shim.survey = _movable(shim.pid, found)
     if has_amx():
         _refuse_amx(shim.pid, [one.facts.pid for one in found.all_processes], freezer)
-    shim.family = _take_family(shim, shim.survey)
-    shim.record.members = shim.family.born
+    shim.descendants = _lock_descendants(shim, shim.survey)
+    shim.record.members = shim.descendants.start_ticks
     shim.relays.take(shim.survey)
     for kind in shim.kinds:
         kind.take(freezer)
@@ -216,7 +215,7 @@ async def _copy(
     dispatcher: Dispatcher,
     progress: Progress,
 ) -> None:
-    """Until the copy is complete and waits at the barrier."""
+    """Send images and memory, and wait until the copy is complete at the post-restore barrier."""
     async with carried(session, shim.pid, early) as left_in_process:
         images, memory = await dump
         left_in_process(memory)
@@ -226,23 +225,23 @@ async def _copy(
         await send_images(session.link, images)
         await progress({"phase": "restore"})
         await shim.at("home-prepared")
-        patience_s = GATE_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
-        await while_served(session, dispatcher.answer(AtGate, patience_s))
+        timeout_s = GATE_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
+        await while_served(session, dispatcher.answer(AtGate, timeout_s))
 
 
 async def _commit(shim: HomeState, session: HostSession, move: Move, dispatcher: Dispatcher) -> None:
-    """Until it runs."""
+    """Journal the decision, tell the host to start the copy, and wait until it runs."""
     shim.step(State.READY)
     await shim.at("home-ready")
     shim.attach(session)
     shim.lease.answered(now())
     shim.record.epoch += 1
-    shim.claim.forget_effects()
+    shim.lock.forget_effects()
     shim.step(State.COMMITTED)
     await shim.at("home-committed")
     for kind in shim.kinds:
         kind.committed(move)
-    dispatcher.patience_s = None  # from now on it is the lease that counts
+    dispatcher.silence_timeout_s = None  # from now on the lease decides when the guest is lost
     survive_outages(shim, session)
     await session.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
     await shim.at("home-gone")
@@ -251,54 +250,55 @@ async def _commit(shim: HomeState, session: HostSession, move: Move, dispatcher:
 
 
 async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
-    """Freeze the family, but not at a moment that passes; returns who was waiting for a time.  Raises CannotMove when
-    it does not pass.
+    """Freeze the tree outside any transient state, and return the timed waits that this interrupted.
+
+    Raises CannotMove if a transient state persists.
     """
     soon_s = time.monotonic() + SETTLING_S
-    for look in range(_LOOKS):
+    for attempt in range(_FREEZE_TRIES):
         waits = read_waits([pid, *descendants(pid)])
         freezer.freeze_tree(lambda: descendants(pid), FREEZE_TIMEOUT_S)
         waits = write_time_left(waits)
-        family = [pid, *descendants(pid)]
-        if finish_transfers(family, freezer):
+        tree_pids = [pid, *descendants(pid)]
+        if finish_transfers(tree_pids, freezer):
             freezer.freeze(FREEZE_TIMEOUT_S)
-        passing = passing_reason(family)
-        compares = look < COMPARING_LOOKS and may_compare_files(family)
-        if not (passing or compares) and (time.monotonic() > soon_s or not has_transient_socket(family)):
+        transient = passing_reason(tree_pids)
+        compares = attempt < COMPARING_LOOKS and may_compare_files(tree_pids)
+        if not (transient or compares) and (time.monotonic() > soon_s or not has_transient_socket(tree_pids)):
             return waits
-        thaw_and_resume(family, freezer, waits)
-        await until_settled(has_transient_socket, family)
-    raise CannotMove(pid, [passing])
+        thaw_and_resume(tree_pids, freezer, waits)
+        await until_settled(has_transient_socket, tree_pids)
+    raise CannotMove(pid, [transient])
 
 
 async def until_running(shim: HomeState, dispatcher: Dispatcher) -> None:
-    """Wait for RUNNING, or for any effect of the copy, which says the same.  Raises MosixError, TimeoutError."""
+    """Wait for Running, or at the timeout accept any effect of the copy as proof.  Raises MosixError, TimeoutError."""
     try:
         await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(shim.spec.lease_s)))
     except TimeoutError:
-        if not shim.claim.had_effect:
+        if not shim.lock.had_effect:
             raise
 
 
-def _hollow_original(shim: HomeState, move: Move, freezer: Freezer) -> None:
-    shim.claim.effect()  # known to run: from here on the original is history, also for whoever finds it when we die
+def _become_deputies(shim: HomeState, move: Move, freezer: Freezer) -> None:
+    shim.lock.effect()  # the copy runs: the original must never resume, not even in crash recovery
 
     def fault(step: str) -> None:
         fault_point_blocking(shim.spec.run_dir, f"home-hollow-{step}")
 
-    hollows = make_deputies([shim.pid, *shim.family.members], freezer, fault=fault)
-    shim.hollow = hollows[shim.pid]
-    shim.family.hollowed(hollows)
+    deputies = make_deputies([shim.pid, *shim.descendants.members], freezer, fault=fault)
+    shim.deputy = deputies[shim.pid]
+    shim.descendants.set_deputies(deputies)
     for kind in shim.kinds:
         kind.taken_over(move)
-    at_hollowing = zip(shim.hollow.pending, shim.hollow.pending_codes, strict=True)
-    shim.pending = PendingFilter(shim.signals_in_image, at_hollowing)
+    queued = zip(shim.deputy.pending, shim.deputy.pending_codes, strict=True)
+    shim.pending = PendingFilter(shim.signals_in_image, queued)
     after_hollowing(shim)
     shim.record.freezer, shim.record.waits = None, []
-    shim.record.hollow = shim.hollow.to_json()
+    shim.record.hollow = shim.deputy.to_json()
     shim.record.moves += 1
     shim.settle(State.AWAY)
-    shim.channel = DeputyChannel.open_first(shim.pid, shim.hollow)
+    shim.channel = DeputyChannel.open_first(shim.pid, shim.deputy)
     shim.resume()
 
 
@@ -308,15 +308,15 @@ def _movable(pid: int, found: Survey) -> Survey:
     return found
 
 
-def _refuse_amx(pid: int, family: list[int], freezer: Freezer) -> None:
-    uses_amx = is_permitted(family, freezer)
+def _refuse_amx(pid: int, tree_pids: list[int], freezer: Freezer) -> None:
+    uses_amx = is_permitted(tree_pids, freezer)
     freezer.freeze(FREEZE_TIMEOUT_S)
-    until_asleep(family)
+    until_asleep(tree_pids)
     if uses_amx:
         raise CannotMove(pid, [USES_AMX])
 
 
-def _take_family(shim: HomeState, found: Survey) -> Descendants:
+def _lock_descendants(shim: HomeState, found: Survey) -> Descendants:
     try:
         return Descendants.take(found, shim.work_dir.parent)
     except ProcessLocked as error:
@@ -324,12 +324,13 @@ def _take_family(shim: HomeState, found: Survey) -> Descendants:
 
 
 async def _after_commit(shim: HomeState, session: HostSession, freezer: Freezer, failure: BaseException) -> None:
-    """COMMIT is journaled and the copy is not known to run: close the epoch, and wait until it certainly does not.
+    """Resolve an in-doubt commit: close the epoch, and wait until the copy is certain not to run.
 
-    Returns when nothing of the copy has had an effect at home: the original may go on as if there had been none.
+    Returns if the copy has had no effect at home, so that the original may resume.  Otherwise kills the original and
+    raises ProcessLost or ProcessGone.
     """
     close_session(shim, session)
-    if not shim.claim.had_effect:
+    if not shim.lock.had_effect:
         await ask_fate(shim, session)
         return
     shim.close_resources()
@@ -343,20 +344,20 @@ async def _after_commit(shim: HomeState, session: HostSession, freezer: Freezer,
 def _kill_originals(shim: HomeState, freezer: Freezer) -> None:
     with contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(shim.pidfd, signal.SIGKILL)
-    shim.family.kill()
+    shim.descendants.kill()
     freezer.thaw()
     freezer.release()
 
 
 def _undo(shim: HomeState, session: HostSession | None, freezer: Freezer) -> None:
-    """Back to LOCAL: the original runs on, and the copy, if there was one, is fenced off."""
+    """Roll back to LOCAL: fence off the copy, if there is one, and resume the original."""
     if session is not None:
         close_session(shim, session)
     if freezer.frozen:
         thaw_and_resume(freezer.family, freezer, shim.record.waits)
     freezer.release()
     shim.close_resources()
-    shim.family.close()
+    shim.descendants.close()
     shim.record.freezer, shim.record.members, shim.record.waits = None, {}, []
     if shim.state is not State.LOCAL:
         shim.settle(State.LOCAL)

@@ -1,6 +1,6 @@
-"""Notice of who opens certain files at home.
+"""Reports which processes open certain files at home.
 
-Uses fanotify(7), which unlike inotify names the process.  Nobody is held up: the notice comes after the open.
+Uses fanotify(7), which unlike inotify names the process.  The opener is never blocked: the event follows the open.
 """
 
 from __future__ import annotations
@@ -39,8 +39,10 @@ class OpenWatch:
         _checked(libc.fanotify_mark(self._fd, _ADD, _OPEN, _AT_FDCWD, os.fsencode(path)))
 
     def has(self, path: str) -> bool:
-        """Whether the file is watched.  Asks the kernel, as inode numbers are reused: to remove an event that was never
-        added fails only where there is no mark.
+        """Whether the file is watched.
+
+        Inode numbers are reused, so this asks the kernel: removing an event that was never added fails only if the file
+        has no mark.
         """
         return self._fd >= 0 and not libc.fanotify_mark(self._fd, _REMOVE, _ACCESS, _AT_FDCWD, os.fsencode(path))
 
@@ -59,7 +61,7 @@ class OpenWatch:
                 self._on_open((status.st_dev, status.st_ino), pid)
 
     def close(self) -> None:
-        """Idempotent."""
+        """Remove all watches.  Idempotent."""
         if self._fd >= 0:
             asyncio.get_running_loop().remove_reader(self._fd)
             os.close(self._fd)

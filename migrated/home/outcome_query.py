@@ -1,7 +1,7 @@
-"""What became of a copy whose start was ordered and never confirmed.
+"""The outcome of an in-doubt commit: home has sent Go, and the host has not confirmed it.
 
-The guest's node keeps the fate of each migration; home asks until it answers, and otherwise until the copy cannot be
-executing any more: its lease began before the order to go, and home grants no other once it has dropped the link.
+The host records the outcome of each migration.  Home asks until it gets a final answer, or until the copy can no longer
+be running: its lease began before Go, and home grants no new one after closing the link.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _PAUSE_S = 0.2
 
 
 class Fate(StrEnum):
-    """What the guest's node knows of a copy.  Only the first two are an end."""
+    """What the host knows about a copy.  Only NEVER_RAN and RAN are final."""
 
     NEVER_RAN = "never-ran"
     RAN = "ran"
@@ -34,7 +34,7 @@ ENDED = frozenset({Fate.NEVER_RAN, Fate.RAN})
 
 
 async def ask_fate(shim: HomeState, session: HostSession) -> Fate:
-    """Ask the guest's node; the link to it must be closed.  On return the copy does not execute any more."""
+    """Ask the host for the outcome.  The link must already be closed.  On return the copy no longer executes."""
     destination = session.destination
     within_s = certain_after_s(shim.spec.lease_s)
     return await ask_node(
@@ -43,7 +43,7 @@ async def ask_fate(shim: HomeState, session: HostSession) -> Fate:
 
 
 async def ask_node(identity: Identity, address: str, port: int, node: int, migration_id: str, within_s: float) -> Fate:
-    """Ask `node` what became of a migration until it is over or `within_s` have passed; UNKNOWN then."""
+    """Ask `node` repeatedly until the outcome is final.  Returns UNKNOWN after `within_s`."""
     try:
         async with asyncio.timeout(within_s):
             while True:

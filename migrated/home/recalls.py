@@ -32,12 +32,12 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 REQUEST_TIMEOUT_S = scaled(60.0)
-PATIENCE_S = scaled(20.0)
-"""How long a process that cannot come home waits for that to change before its call fails."""
+RETRY_TIMEOUT_S = scaled(20.0)
+"""How long a recall is retried before the system call that caused it fails."""
 _PAUSE_S: Final = 1.0
-"""Between two attempts, each of which stops the process."""
+"""The pause between two attempts, each of which stops the process."""
 _OUTAGES: Final = frozenset({"no-daemon", "bad-answer", "timeout", "waiting"})
-"""Errors that say nothing about the process: they use up no patience."""
+"""Errors that are not caused by the process.  They restart the retry period."""
 _NAME_CHARACTERS: Final = 200
 
 
@@ -49,14 +49,14 @@ async def ask_daemon(shim: HomeState, why: str, caller: int) -> None:
 
 
 class HomeRecalls:
-    """For one process.  `moving` is held during each of its moves."""
+    """Handles the recall requests of one process tree.  The lock `moving` is held during each of its moves."""
 
     def __init__(self, shim: HomeState, moving: asyncio.Lock) -> None:
         self._shim = shim
         self._moving = moving
         self._watch = OpenWatch(self._opened)
         self._watched: dict[FileKey, RecallWanted] = {}
-        """Writable mappings of files that nobody else has opened since they were checked."""
+        """Writable mappings of files that no other process has opened since they were checked."""
         self._failed_at = -_PAUSE_S
         self.is_under_way = False
 
@@ -66,9 +66,9 @@ class HomeRecalls:
             while True:
                 link, wanted, asked_at = await self._shim.recalls.get()
                 try:
-                    must_come = await self._is_current(link) and await self._must_come(wanted)
-                    error = await self._recall(link, wanted, asked_at) if must_come else 0
-                except Exception:  # the end of this task would be that of the shim, and of the process
+                    needs_recall = await self._is_current(link) and await self._needs_recall(wanted)
+                    error = await self._recall(link, wanted, asked_at) if needs_recall else 0
+                except Exception:  # an exception here would end the shim, and with it the process
                     _log.exception("home.recall_broken", extra={"pid": wanted.pid})
                     error = RULES[wanted.cause].error
                 if wanted.cause is not Cause.MAPPED and await self._is_current(link):
@@ -77,14 +77,14 @@ class HomeRecalls:
             self._watch.close()
 
     async def _is_current(self, link: Link) -> bool:
-        """Whether the body is still at the other end, once a move in progress is over."""
+        """Wait for any move in progress, and return whether the body is still at the other end of `link`."""
         if self._moving.locked():
             async with self._moving:
                 pass
         session = self._shim.session
         return self._shim.state is not State.HOME and session is not None and session.link is link
 
-    async def _must_come(self, wanted: RecallWanted) -> bool:
+    async def _needs_recall(self, wanted: RecallWanted) -> bool:
         if wanted.cause not in (Cause.MAPPING, Cause.MAPPED):
             return True
         # The file server has open whatever the guest has, so no name from the host is resolved here.
@@ -113,7 +113,7 @@ class HomeRecalls:
         return is_shared
 
     def _own(self) -> set[int]:
-        """This shim with its file servers, and the deputies."""
+        """The PIDs that do not count as other users of a file: this shim, the deputies, and their descendants."""
         own = {os.getpid(), *self._shim.deputies}
         for pid in list(own):
             with contextlib.suppress(ProcessVanished):
@@ -131,9 +131,9 @@ class HomeRecalls:
         """Bring the process home; if it stays, return the errno for its call."""
         rule = RULES[wanted.cause]
         why = rule.text.format(name=wanted.name[:_NAME_CHARACTERS])
-        deadline = asked_at + (PATIENCE_S if rule.is_retried else 0.0)
+        deadline = asked_at + (RETRY_TIMEOUT_S if rule.is_retried else 0.0)
         obstacle = "an attempt has just failed"
-        while self._shim.state is not State.DEAD:  # else only its orphans are left, which never move
+        while self._shim.state is not State.DEAD:  # if DEAD, only orphans are left, and they never move
             if now() >= self._failed_at + _PAUSE_S:
                 failure = await self._attempt(why, wanted.pid)
                 if not await self._is_current(link):
@@ -141,7 +141,7 @@ class HomeRecalls:
                 self._failed_at = now()
                 obstacle = failure.message if failure is not None else "it cannot come any nearer"
                 if failure is not None and failure.code in _OUTAGES and rule.is_retried:
-                    deadline = now() + PATIENCE_S
+                    deadline = now() + RETRY_TIMEOUT_S
             if now() >= deadline:
                 break
             await asyncio.sleep(_PAUSE_S)

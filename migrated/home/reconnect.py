@@ -24,7 +24,7 @@ _log = logging.getLogger(__name__)
 
 
 def survive_outages(shim: HomeState, session: HostSession) -> None:
-    """The guest is about to be told to run: from now on its link is restored when it breaks."""
+    """Reconnect the link whenever it breaks from now on.  Call this just before sending Go."""
     there = session.destination
 
     async def recover() -> str:
@@ -47,7 +47,7 @@ def survive_outages(shim: HomeState, session: HostSession) -> None:
 
 
 def dial_again(there: Destination, port: int, identity: Identity, hello: Hello) -> ssl.SSLSocket:
-    """In the file server: a new connection to the guest's pump.  Blocks until there is one, or the shim kills us."""
+    """In the file server: reconnect to the guest's FUSE proxy.  Blocks until that succeeds or the shim kills us."""
     waits = pauses()
     while True:
         time.sleep(next(waits))

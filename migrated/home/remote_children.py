@@ -1,4 +1,4 @@
-"""Signals for the children that a family has got while away, as home has them: see migrated.deputy.child_proxy."""
+"""Signals for children forked on the host, received at home by the proxy child (`migrated.deputy.child_proxy`)."""
 
 from __future__ import annotations
 
@@ -17,60 +17,66 @@ from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
 _INFO = struct.Struct("=i4xi4xi")  # si_signo, si_code, si_pid
-_OF_A_HANGUP = (signal.SIGHUP, signal.SIGCONT)
-"""What else the kernel sends to a group is the terminal's, and reaches all of it by the deputy."""
+_HANGUP_SIGNALS = (signal.SIGHUP, signal.SIGCONT)
+"""Other signals that the kernel sends to a group come from the terminal; the deputy forwards those to the group."""
 
 
 class RemoteChildren:
-    """Those of one process; `hollows`: the deputies by PID, its own first; `are_there`: the guest has told of one."""
+    """The children that one tree has forked on its host.
 
-    def __init__(self, hollows: Callable[[], Mapping[int, Deputy]]) -> None:
-        self._hollows = hollows
-        self._stand_in: ProxyChild | None = None
-        self._gets_keys = self.are_there = False
+    `deputies` returns the deputies by PID, the root's first.  `exist` is set once the guest has reported such a child.
+    """
 
-    def are_orphans(self) -> None:
-        """The deputy is about to end, and others live on: the stand-in passes on the terminal's keys instead."""
-        self.are_there = self._gets_keys = True
-        self.stand_in()
+    def __init__(self, deputies: Callable[[], Mapping[int, Deputy]]) -> None:
+        self._deputies = deputies
+        self._proxy: ProxyChild | None = None
+        self._forwards_keys = self.exist = False
 
-    def stand_in(self) -> None:
-        """Have somebody stand for them, if there are any.  Only while the original is a deputy."""
-        if self.are_there and self._stand_in is None:
-            hollow = next(iter(self._hollows().values()))
+    def orphaned(self) -> None:
+        """The deputy is about to exit and leave orphans: from now on the proxy child forwards terminal signals."""
+        self.exist = self._forwards_keys = True
+        self.ensure_proxy()
+
+    def ensure_proxy(self) -> None:
+        """Create the proxy child if it is needed and missing.  Call this only while the original is a deputy."""
+        if self.exist and self._proxy is None:
+            deputy = next(iter(self._deputies().values()))
             try:
-                self._stand_in = ProxyChild(hollow)
+                self._proxy = ProxyChild(deputy)
             except (OSError, MosixError) as error:
-                _log.warning("children.out_of_reach", extra={"pid": hollow.pid, "why": str(error)})
+                _log.warning("children.out_of_reach", extra={"pid": deputy.pid, "why": str(error)})
 
     def signals(self) -> Iterator[Signal]:
-        """What is to be passed on now; not what the family has sent itself, and so has had."""
+        """The signals to forward now.
+
+        Those that the tree itself sent are left out, since the children have had them.
+        """
         try:
-            infos = self._stand_in.take_signals() if self._stand_in is not None else []
+            infos = self._proxy.take_signals() if self._proxy is not None else []
         except ProcessGone:
-            self._stand_in = None
+            self._proxy = None
             yield Signal(signo=signal.SIGKILL, info=b"", pid=BORN_AWAY)
             return
         except OSError:  # it is being killed, or frozen with its cgroup
             return
         for info in infos:
             signo, code, sender = _INFO.unpack_from(info)
-            if code > 0 and signo not in _OF_A_HANGUP:
-                if self._gets_keys and signo in KEYS:
+            if code > 0 and signo not in _HANGUP_SIGNALS:
+                if self._forwards_keys and signo in KEYS:
                     yield Signal(signo=signo, info=info, group=True)
-            elif sender not in (os.getpid(), *self._hollows()):
+            elif sender not in (os.getpid(), *self._deputies()):
                 yield Signal(signo=signo, info=info, pid=BORN_AWAY)
 
     def last_signals(self) -> list[int]:
-        """What their group was sent and they were not, keys included; then as `close`."""
-        gets_keys, self._gets_keys = self._gets_keys, True
+        """Close the proxy child, and return the signals that it had not forwarded yet, terminal signals included."""
+        forwarded_keys, self._forwards_keys = self._forwards_keys, True
         signals = [message.signo for message in self.signals()]
-        self._gets_keys = gets_keys
+        self._forwards_keys = forwarded_keys
         self.close()
         return signals
 
     def close(self) -> None:
-        """Nobody stands for them until the next `stand_in`.  Idempotent."""
-        if self._stand_in is not None:
-            self._stand_in.close()
-            self._stand_in = None
+        """End the proxy child, until the next `ensure_proxy`.  Idempotent."""
+        if self._proxy is not None:
+            self._proxy.close()
+            self._proxy = None

@@ -1,6 +1,6 @@
-"""Opening a place for a body that is booked at a node: the connections, the file server.
+"""Opens and closes a session with a host that has accepted a reservation: the link and the file server.
 
-Shared by the first departure and by going on from guest to guest.  Nothing here touches the original.
+Used by both migrate out and migrate on.  Nothing here touches the original process.
 """
 
 from __future__ import annotations
@@ -33,61 +33,61 @@ from migrated.wire.messages import Hello
 from migrated.wire.tls_streams import dial, notice_outages
 from omprotocol.errors import MosixError
 
-_LOOK_S = 0.2
+_POLL_S = 0.2
 _Answer = TypeVar("_Answer")
 
 
-async def open_session(shim: HomeState, booking: Booking) -> HostSession:
+async def open_session(shim: HomeState, reservation: Booking) -> HostSession:
     """Connect to the guest shim.  Raises PeerUnreachable, PeerRefused; nothing stays open then."""
-    destination, hello, ports = booking.destination, booking.hello, booking.ports
-    news = InvalidationOrder(ServerOptions().attr_timeout_s)
+    destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
+    invalidations = InvalidationOrder(ServerOptions().attr_timeout_s)
     try:
-        link = await connect(destination.address, ports.control, shim.identity, destination.node, hello, news)
+        link = await connect(destination.address, ports.control, shim.identity, destination.node, hello, invalidations)
     except BaseException:
-        os.close(news.tell)
-        news.close()
+        os.close(invalidations.tell)
+        invalidations.close()
         raise
     session = HostSession(
         node=destination.node,
         link=link,
         is_local=destination.node == shim.spec.node,
-        has_file_server=booking.root == "mfs",
+        has_file_server=reservation.root == "mfs",
         destination=destination,
         migration_id=hello.migration_id,
         token=hello.token,
-        news=news,
+        invalidations=invalidations,
         control_port=ports.control,
         pages_port=ports.pages,
         files_port=ports.files,
-        streamed=booking.streamed,
+        streamed=reservation.streamed,
     )
     for_server = [end for kind in shim.kinds for end in kind.open_session(session)]
     if session.has_file_server:
-        keep = {shim.claim.fd, news.asked, news.tell, *(end.fileno() for end in for_server)}
+        keep = {shim.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
         session.file_server = fork_child("files", keep, partial(_serve_files, shim, session, hello))
-        news.server_pid = session.file_server.pid
+        invalidations.server_pid = session.file_server.pid
     for end in for_server:
         end.close()
-    os.close(news.tell)
+    os.close(invalidations.tell)
     shim.sessions = [*(other for other in shim.sessions if other.is_open), session]
     return session
 
 
 async def while_served(session: HostSession, waiting: Coroutine[Any, Any, _Answer]) -> _Answer:
-    """The result of `waiting`, which depends on the body's files; MosixError as soon as nobody serves them."""
+    """Await `waiting`, which needs the body's files.  Raises MosixError as soon as the file server has ended."""
     task = asyncio.create_task(waiting, name="an answer that needs files")
     try:
         while not task.done():
             if session.file_server is not None and session.file_server.ended():
                 raise MosixError("files-lost", "Its file server has ended; the process goes on where it is.")
-            await asyncio.wait({task}, timeout=_LOOK_S)
+            await asyncio.wait({task}, timeout=_POLL_S)
         return await task
     finally:
         task.cancel()
 
 
 def file_server_of(shim: HomeState) -> int | None:
-    """PID of the process that serves the body's files now; None before it has left."""
+    """The PID of the body's current file server; None if it has none."""
     session = shim.session
     return session.file_server.pid if session is not None and session.file_server is not None else None
 
@@ -99,11 +99,11 @@ def close_session(shim: HomeState, session: HostSession) -> None:
     for kind in shim.kinds:
         kind.close_session(session)
     session.link.close()
-    session.news.close()
+    session.invalidations.close()
 
 
 def clear_directory(directory: Path) -> None:
-    """Remove `directory` with its files; quiet when there is nothing."""
+    """Remove `directory` and the files in it, if it exists."""
     with contextlib.suppress(FileNotFoundError):
         for path in list(directory.iterdir()):
             path.unlink()
@@ -114,16 +114,25 @@ def _serve_files(shim: HomeState, session: HostSession, hello: Hello) -> int:
     facts, destination, port = shim.tree.facts, session.destination, session.files_port
     connection = notice_outages(dial(destination.address, port, shim.identity, destination.node, hello))
     stream = ResumableStream(connection, partial(dial_again, destination, port, shim.identity, hello), leads=True)
-    whose = Credentials(*facts.file_ids, facts.groups)
-    # It opens files and has children until it is frozen; the first request comes after that.
+    credentials = Credentials(*facts.file_ids, facts.groups)
+    # Until it is frozen the process may open files and fork.  The first request arrives after the freeze.
     stream.wait_for_bytes()
     in_use = [use for pid in (facts.pid, *descendants(facts.pid), *shim.local_pids()) for use in uses_of(pid)]
-    grants = Grants.collect(in_use, whose.uid, whose.gid, whose.groups, file_server_of(shim))
-    local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))  # most likely there as well
+    grants = Grants.collect(in_use, credentials.uid, credentials.gid, credentials.groups, file_server_of(shim))
+    # The host probably has them too.
+    local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))
     paths = [use.path for use in in_use if not (use.path.startswith(local) or use.path.endswith(DELETED))]
     foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
     arguments = {name: value for kind in shim.kinds for name, value in kind.file_server_arguments(session).items()}
-    # The whole tree is exported, also for a process with another root: its copy gets that from its images.
-    serve(stream, Export(credentials=whose), options, shim.claim.effect, grants, news=session.news, **arguments)
+    # Export the whole file system even for a chrooted process: its copy gets its root directory from the images.
+    serve(
+        stream,
+        Export(credentials=credentials),
+        options,
+        shim.lock.effect,
+        grants,
+        news=session.invalidations,
+        **arguments,
+    )
     return 0

@@ -1,7 +1,7 @@
-"""Asking a node for a place for a body: the offer, and the ports of the guest shim that it starts.
+"""Reserves a place on a node: sends the offer, and gets the ports of the guest shim that the node starts.
 
-For the first move of a single process the daemon asks, so that both shims start at the same time, and tells the home
-shim the answer when it has come.  For all other moves the home shim asks itself.
+For the first move of a single process the daemon sends the offer, so that both shims start in parallel, and passes the
+answer to the home shim.  For all other moves the home shim sends it.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from omprotocol.peer import call
 from omprotocol.timeouts import scaled
 
 OFFER_TIMEOUT_S: Final = scaled(10.0)
-_CALL_OFF_TIMEOUT_S: Final = scaled(1.0)
+_CANCEL_TIMEOUT_S: Final = scaled(1.0)
 _IMAGED_LIMIT_BYTES: Final = 16 << 20
 _Port = Annotated[int, msgspec.Meta(gt=0, lt=65536)]
 
 
 class Ports(msgspec.Struct, frozen=True):
-    """Those of a guest shim."""
+    """The ports on which a guest shim listens."""
 
     control: _Port
     pages: _Port
@@ -41,7 +41,10 @@ class Ports(msgspec.Struct, frozen=True):
 
 
 class Booking(msgspec.Struct, frozen=True):
-    """A guest shim that waits, for half a minute, for who says `hello`.  `streamed`: see guest_memory."""
+    """An accepted offer: a guest shim waits 30 seconds for a connection that sends `hello`.
+
+    `streamed`: the memory goes by the page stream (`migrated.memory.stream`) and not through CRIU's images.
+    """
 
     destination: Destination
     hello: Hello
@@ -51,7 +54,7 @@ class Booking(msgspec.Struct, frozen=True):
 
 
 def can_be_streamed(facts: ProcessFacts) -> bool:
-    """Whether next to all of the memory of a process without children can be left in it by the dump."""
+    """Whether a process without children can use the page stream: it has little shared or locked memory."""
     return facts.shared_bytes + facts.locked_bytes <= _IMAGED_LIMIT_BYTES
 
 
@@ -67,7 +70,7 @@ async def book(
 ) -> Booking:
     """Ask the node to take the process.  `pages_from` is the node that will send the memory, 0 for this one.
 
-    Raises MosixError as the node refuses, PeerUnreachable, PeerRefused.
+    Raises the node's refusal as a MosixError, PeerUnreachable or PeerRefused.
     """
     hello = Hello(migration_id=secrets.token_hex(16), token=secrets.token_hex(16), protocol=PROTOCOL)
     offer = {
@@ -109,7 +112,7 @@ def _users(facts: ProcessFacts) -> list[tuple[int, str]]:
 
 
 def _has_guard_regions(root: int) -> bool:
-    """Whether the process or a descendant has any.  Walks their page tables."""
+    """Whether the process or a descendant has guard regions.  Walks their page tables."""
     for pid in (root, *descendants(root)):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
             if read_guards(pid):
@@ -121,38 +124,43 @@ def _has_guard_regions(root: int) -> bool:
 async def booked_ahead(
     home: HomeSpec, facts: ProcessFacts, hints: dict[str, Any], destination: Destination
 ) -> AsyncIterator[asyncio.Task[dict[str, Any]]]:
-    """In the daemon: book meanwhile; the result is for `as_told`.  After a MosixError the place is given back."""
+    """In the daemon: send the offer in the background.  The task's result is for `reservation_from_reply`.
+
+    A MosixError inside the context cancels the reservation.
+    """
 
     async def ask() -> dict[str, Any]:
         try:
-            booking = await book(home, facts, hints, destination, streamed=can_be_streamed(facts))
+            reservation = await book(home, facts, hints, destination, streamed=can_be_streamed(facts))
         except MosixError as error:
             return {"refusal": error.to_wire()}
-        return {"booking": msgspec.to_builtins(booking)}
+        return {"booking": msgspec.to_builtins(reservation)}
 
     asking = asyncio.create_task(ask(), name=f"offer to node {destination.node}")
     try:
         yield asking
     except MosixError:
-        # A guest shim that is not reached ends by itself, and one that was used listens no more.
+        # Errors are harmless: an unreachable guest shim times out, and one that was used no longer listens.
         with contextlib.suppress(MosixError, TimeoutError):
-            await _call_off(home, as_told(await asking))
+            await _cancel(home, as_told(await asking))
         raise
     finally:
         asking.cancel()
         await asyncio.wait({asking})
 
 
-def as_told(told: dict[str, Any]) -> Booking:
-    """What the daemon has booked.  Raises what `book` has raised there."""
-    if "refusal" in told:
-        raise MosixError.from_wire(told["refusal"])
-    return msgspec.convert(told["booking"], Booking)
+def as_told(reply: dict[str, Any]) -> Booking:
+    """Decode the reservation that the daemon has made, or raise the error that `reserve` raised there."""
+    if "refusal" in reply:
+        raise MosixError.from_wire(reply["refusal"])
+    return msgspec.convert(reply["booking"], Booking)
 
 
-async def _call_off(home: HomeSpec, booking: Booking) -> None:
-    there = booking.destination
-    async with asyncio.timeout(_CALL_OFF_TIMEOUT_S):
-        link = await connect(there.address, booking.ports.control, home.identity, there.node, booking.hello, None)
+async def _cancel(home: HomeSpec, reservation: Booking) -> None:
+    there = reservation.destination
+    async with asyncio.timeout(_CANCEL_TIMEOUT_S):
+        link = await connect(
+            there.address, reservation.ports.control, home.identity, there.node, reservation.hello, None
+        )
         link.post(Refuse())
-        await link.finish(_CALL_OFF_TIMEOUT_S)
+        await link.finish(_CANCEL_TIMEOUT_S)

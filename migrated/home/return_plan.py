@@ -18,19 +18,21 @@ from migrated.resources.interface import ProcessReturn, Return, ReturnSide
 
 
 def born_away(shim: HomeState, back: Return) -> list[int]:
-    """The returning processes, living or zombie, that have no deputy."""
+    """The returning processes, living or zombie, that were forked on the host and so have no deputy."""
     zombies, living = back.captured.zombies, [state.pid for state in back.states]
-    for pid in shim.family.pids:
+    for pid in shim.descendants.pids:
         if pid not in zombies and pid not in living:
-            shim.member_gone(pid)  # the message about it may still be queued
-    return [pid for pid in living if pid not in shim.deputies] + [pid for pid in zombies if pid not in shim.family.pids]
+            shim.descendant_gone(pid)  # the message about it may still be queued
+    return [pid for pid in living if pid not in shim.deputies] + [
+        pid for pid in zombies if pid not in shim.descendants.pids
+    ]
 
 
-def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborns: NewChildren) -> TreeRestore:
-    """The restore of a tree in which every process has a deputy.  Raises OSError, ProcessVanished."""
-    hollows, kin = shim.deputies | newborns.deputies, back.states[0].kin
-    states = sorted(back.states, key=lambda state: state.pid in newborns.deputies)
-    inherited = first_holders(states, newborns.deputies)
+def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren) -> TreeRestore:
+    """Plan the restore of a tree in which every process has a deputy.  Raises OSError, ProcessVanished."""
+    deputies, kin = shim.deputies | new_children.deputies, back.states[0].kin
+    states = sorted(back.states, key=lambda state: state.pid in new_children.deputies)
+    inherited = first_holders(states, new_children.deputies)
     surveys = {one.facts.pid: one for one in shim.tree.all_processes}
     present = {state.pid: read_descriptors(state.pid) for state in states}
     mark_unshared(states, present)
@@ -38,14 +40,14 @@ def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborn
         side.prepare(present)
     restores = {}
     for state in states:
-        pid, original = state.pid, surveys[newborns.ancestors.get(state.pid, state.pid)]
+        pid, original = state.pid, surveys[new_children.ancestors.get(state.pid, state.pid)]
         shared = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
         files = [file for file in state.files if file.fd not in shared]
         process = ProcessReturn(state, original, present[pid], files, inherited, _relayed(shim, back, original))
         _match(process, sides)
         restores[pid] = InPlaceRestore(
             pid,
-            hollows[pid],
+            deputies[pid],
             state,
             process.kept,
             process.injected,
@@ -54,14 +56,14 @@ def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], newborn
             process.mapped,
             shared,
         )
-    ended = {pid: (hollows[pid], status) for pid, status in back.captured.zombies.items() if pid in hollows}
-    followed = {pid for pid, halt in shim.halts.items() if halt.follows_body}
+    ended = {pid: (deputies[pid], status) for pid, status in back.captured.zombies.items() if pid in deputies}
+    followed = {pid for pid, stop_state in shim.stop_states.items() if stop_state.follows_body}
     stops = {one.pid: BodyStop(one.stop_signal, kin[one.pid].is_stop_told, one.pid in followed) for one in states}
-    return TreeRestore(restores, ended, kin, newborns.ancestors, stops)
+    return TreeRestore(restores, ended, kin, new_children.ancestors, stops)
 
 
 def _relayed(shim: HomeState, back: Return, original: Survey) -> dict[str, int]:
-    """The body's link of each relay -> the deputy's descriptor for it."""
+    """For each relay: its /proc/PID/fd link in the body -> the deputy's descriptor for it."""
     numbers = {relay.number: relay.numbers.get(original.facts.pid) for relay in shim.relays.relays}
     return {link: fds[0] for number, link in back.captured.links.items() if (fds := numbers.get(number))}
 

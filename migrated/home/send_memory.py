@@ -1,6 +1,7 @@
-"""How the memory of a process leaves home: out of the frozen original by `memory_stream`, or as CRIU writes it.
+"""Sends a process's memory to the host, by the page stream (`migrated.memory.stream`) or through CRIU's page server.
 
-The second way is for what a dump cannot leave in the process, shared and locked memory; home would hold a copy of it.
+The page stream reads directly from the frozen original.  A dump cannot leave shared or locked memory in the process, so
+a process with much of it uses the page server; otherwise home would have to store a copy.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ async def dump_leaving_memory(
     changed = [
         (one.start, one.end - one.start)
         for one in read_mappings(request.pid)
-        # What only looks like a file, huge pages for one, has pages of its own kind.
+        # Mappings that only look like files, such as huge pages, have a different kind of pages.
         if one.is_file and not one.is_shared and one.flags[1] == "w" and not one.name.endswith(DELETED)
     ]
     memory = take_lazy_pages(request.images_dir, request.pid, changed)
@@ -66,12 +67,13 @@ async def dump_leaving_memory(
 
 @contextlib.asynccontextmanager
 async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIterator[Callable[[list[Run]], None]]:
-    """Send the memory of the frozen process, and be done with it at the end: what is `certain` at once, the rest when
-    the dump has told where it is.  Yields whom to tell that.
+    """Stream the memory of the frozen process while the context is open.
+
+    The ranges `early` are sent at once.  Yields a function that takes the ranges found by the dump, and sends the rest.
     """
-    told: Future[list[Run]] = Future()
+    remaining: Future[list[Run]] = Future()
     if not session.streamed:
-        yield told.set_result
+        yield remaining.set_result
         return
     place = (session.destination.address, session.pages_port)
     keys = stream_keys(session.token, session.migration_id)
@@ -80,11 +82,11 @@ async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIter
 
     def memory() -> Iterator[Run]:
         yield from early
-        yield from without(told.result(), early)
+        yield from without(remaining.result(), early)
 
     def send(number: int) -> None:
         if not early:
-            told.result()  # who connects must have something to say
+            remaining.result()  # do not connect before there is data to send
         with socket.create_connection(place, CONNECT_TIMEOUT_S) as stream:
             streams.append(stream)
             if over.is_set():
@@ -94,11 +96,11 @@ async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIter
 
     sending = asyncio.gather(*(asyncio.to_thread(send, number) for number in range(STREAMS)), return_exceptions=True)
     try:
-        yield told.set_result
-    finally:  # the copy is complete, or of no use: what went wrong here, the guest's node has noticed and said
+        yield remaining.set_result
+    finally:  # the copy is complete or abandoned; the host notices and reports any error of the streams
         over.set()
-        if not told.done():
-            told.set_exception(StreamBroken("there is no dump"))
+        if not remaining.done():
+            remaining.set_exception(StreamBroken("there is no dump"))
         for stream in streams:
             with contextlib.suppress(OSError):
                 stream.shutdown(socket.SHUT_RDWR)
@@ -106,9 +108,9 @@ async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIter
 
 
 def certain(facts: ProcessFacts) -> list[Run]:
-    """Large memory that a dump leaves as it is: only where code is, CRIU puts some of its own for a moment.
+    """Large anonymous ranges that can be sent during the dump: CRIU temporarily changes only executable memory.
 
-    The page tables of terabytes that a program has merely reserved are not looked at: it stands still meanwhile.
+    Mappings far larger than the resident size are skipped, since walking their page tables would prolong the freeze.
     """
     plain, room = [], 2 * facts.rss_bytes
     for one in read_mappings(facts.pid):

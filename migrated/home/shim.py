@@ -1,8 +1,8 @@
-"""The home shim: one process per process away, which outlives the daemon.
+"""The home shim: one helper process per migrated tree, which outlives the daemon.
 
-Serves requests of the daemon on a socket of its own under the run directory (one JSON object per line; progress
-lines, then one result), does one move at a time, and looks after the process while its body is away.  Ends when
-the process is home again or has ended.
+It serves the daemon's requests on its own socket in the run directory, with one JSON object per line: progress reports,
+then a result.  It makes one move at a time and supervises the process while it is away.  It exits when the process is
+home again or has ended.
 """
 
 from __future__ import annotations
@@ -38,30 +38,30 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 IDLE_S = scaled(20.0)
 PINNED_TIMEOUT_S = scaled(5.0)
-"""How long a process may hold a lock before a move is given up for it."""
+"""How long a move waits for a process to release a resource that cannot be handed over, such as a lock."""
 PINNED_TRIES = 30
-"""Moves that may begin between two locks and find the process with the second."""
+"""How often a move is retried when the process has acquired such a resource again."""
 DUMP_TRIES, DUMP_PAUSE_S = 4, 0.02
 REJOIN_TRIES, REJOIN_PAUSE_S = 5, 0.1
 _REQUEST_BYTES = 65536
-_FAREWELL_S = scaled(5.0)
+_CLOSE_TIMEOUT_S = scaled(5.0)
 _Move = Callable[[], Awaitable[dict[str, Any]]]
 
 
 class HomeShim:
-    """Composes the steps of a journey around one HomeState."""
+    """Serves requests, and runs the moves and the supervisor on one HomeState."""
 
     def __init__(self, shim: HomeState) -> None:
         self._shim = shim
         self._busy = asyncio.Lock()
-        self._life = Supervisor(shim)
+        self._supervisor = Supervisor(shim)
         self._recalls = HomeRecalls(shim, self._busy)
         self._dispatcher: Dispatcher | None = None
         self._requests = 0
         self._over = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
         self._clients: dict[asyncio.Task[None] | None, asyncio.StreamWriter] = {}
-        self._lives: asyncio.Task[None] | None = None
+        self._supervising: asyncio.Task[None] | None = None
 
     async def run(self, on_ready: Path) -> None:
         """Serve until the process needs no shim any more.  `on_ready`: the path of the request socket."""
@@ -71,7 +71,7 @@ class HomeShim:
             on_ready.chmod(0o600)
             helpers = [
                 tasks.create_task(self._end_when_idle(), name="idle"),
-                tasks.create_task(self._come_when_called(), name="called home"),
+                tasks.create_task(self._recall_when_needed(), name="called home"),
                 tasks.create_task(self._recalls.run(), name="recalls"),
             ]
             try:
@@ -81,50 +81,50 @@ class HomeShim:
                 on_ready.unlink(missing_ok=True)
                 for helper in helpers:
                     helper.cancel()
-            await self._farewell()
+            await self._shut_down()
             for writer in self._clients.values():
                 writer.close()
             if clients := [client for client in self._clients if client is not None]:
-                await asyncio.wait(clients, timeout=_FAREWELL_S)
+                await asyncio.wait(clients, timeout=_CLOSE_TIMEOUT_S)
 
-    async def _farewell(self) -> None:
+    async def _shut_down(self) -> None:
         await self._shim.at("home-over")
-        # First what another shim of the same process needs: this one may still have a pipe to feed for long.
+        # First release what a new shim for this process would need: this one may go on feeding a pipe for long.
         with contextlib.suppress(OSError):
             self._shim.journal.remove(self._shim.pid)
         clear_directory(self._shim.work_dir / "images")
-        self._shim.claim.release()
+        self._shim.lock.release()
         session = self._shim.session
         if self._shim.state is State.DEAD:
             for kind in self._shim.kinds:
                 await kind.flush()
         if session is not None:
-            await session.link.finish(_FAREWELL_S)
+            await session.link.finish(_CLOSE_TIMEOUT_S)
             close_session(self._shim, session)
         self._shim.close_resources()
-        self._shim.family.close()
+        self._shim.descendants.close()
         if self._shim.channel is not None:
             self._shim.channel.close()
         await asyncio.gather(*(kind.linger() for kind in self._shim.kinds))
 
     async def _end_when_idle(self) -> None:
-        """A shim that nobody gives a move must not stay."""
+        """Exit if the process is at home and no request has arrived for IDLE_S."""
         while True:
             seen = self._requests
             await asyncio.sleep(IDLE_S)
             if self._shim.state is State.LOCAL and seen == self._requests and not self._busy.locked():
                 self._over.set()
 
-    async def _come_when_called(self) -> None:
-        """Have the daemon bring the process home, so that it knows of it."""
+    async def _recall_when_needed(self) -> None:
+        """Whenever `recall_needed` is set, bring the process home.  This goes through the daemon, so that it knows."""
         while True:
-            await self._shim.called_home.wait()
+            await self._shim.recall_needed.wait()
             try:
                 await ask_daemon(self._shim, "input waited for it that cannot be relayed", self._shim.pid)
             except MosixError as error:
                 _log.warning("home.called_in_vain", extra={"pid": self._shim.pid, "why": error.message})
                 self._shim.relays.call_no_more()
-            self._shim.called_home.clear()  # a try that failed has set it again
+            self._shim.recall_needed.clear()  # a failed attempt has set it again
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         client: asyncio.Task[None] | None = asyncio.current_task()
@@ -134,11 +134,11 @@ class HomeShim:
                 self._requests += 1
                 request = json.loads(line)
                 if request.get("has_sequel"):
-                    self._shim.booked = partial(_sequel, reader)
-                if "op" in request:  # else the sequel to one that was refused before it was needed
+                    self._shim.pending_reservation = partial(_read_reservation, reader)
+                if "op" in request:  # otherwise it is the reservation for a request that was already refused
                     await self._answer(request, writer)
         except (ValueError, OSError):
-            pass  # the daemon went away, or it was not the daemon
+            pass  # the client has gone, or was not the daemon
         finally:
             del self._clients[client]
             writer.close()
@@ -154,7 +154,7 @@ class HomeShim:
             answer = {"ok": False, "error": error.to_wire()}
         except Exception as error:
             _log.exception("shim.request_failed", extra={"pid": self._shim.pid})
-            message = f"Moving process {self._shim.pid} failed ({error}); it is {self._whereabouts()}."
+            message = f"Moving process {self._shim.pid} failed ({error}); it is {self._location()}."
             answer = {"ok": False, "error": MosixError("internal", message, 255).to_wire()}
         ended = self._shim.state in (State.LOCAL, State.HOME, State.DEAD)
         over = ended and request.get("op") != "status" and not self._busy.locked()
@@ -176,83 +176,88 @@ class HomeShim:
             self._shim.hints = request.get("hints") or {}
             if request.get("op") == "home":
                 try:
-                    return await self._when_unpinned(lambda: self._copied(lambda: self._home(destination, progress)))
+                    return await self._when_unpinned(
+                        lambda: self._retry_transient(lambda: self._home(destination, progress))
+                    )
                 except Pinned:
                     return await self._home_as_guest(destination, progress)
             if request.get("op") == "move":
-                return await self._when_unpinned(lambda: self._copied(lambda: self._move(destination, progress)))
+                return await self._when_unpinned(
+                    lambda: self._retry_transient(lambda: self._move(destination, progress))
+                )
         raise MosixError("bad-request", "The shim knows no such request.")
 
-    async def _copied(self, move: _Move) -> dict[str, Any]:
-        """Move; when CRIU cannot do that at this moment, in the middle of a call to itself say, at others."""
+    async def _retry_transient(self, move: _Move) -> dict[str, Any]:
+        """Run `move`, and retry if CRIU fails on a transient state, such as a half-made connection within the tree."""
 
-        async def has_passed(error: MosixError) -> bool:
+        async def may_retry(error: MosixError) -> bool:
             return any(part in error.message for part in TRANSIENT_FAILURES) and await asyncio.sleep(DUMP_PAUSE_S, True)
 
-        return await _again(move, DUMP_TRIES, has_passed)
+        return await _retry(move, DUMP_TRIES, may_retry)
 
     async def _when_unpinned(self, move: _Move) -> dict[str, Any]:
-        """Move; when the process has a lock that cannot be handed over, then at a moment at which it has none."""
+        """Run `move`.  If the process holds a resource that cannot be handed over, retry when it has released it."""
 
-        async def has_passed(error: MosixError) -> bool:
+        async def may_retry(error: MosixError) -> bool:
             return isinstance(error, Pinned) and await error.until_released(PINNED_TIMEOUT_S)
 
-        return await _again(move, PINNED_TRIES, has_passed)
+        return await _retry(move, PINNED_TRIES, may_retry)
 
     async def _move(self, destination: Destination, progress: Any) -> dict[str, Any]:
         if self._shim.state is not State.LOCAL:
             return await self._move_on(destination, progress)
         report = await migrate_out(self._shim, destination, self._dispatch, progress)
-        report.members = self._shim.family.born
-        self._look_after()
+        report.members = self._shim.descendants.start_ticks
+        self._start_supervisor()
         return _as_dict(report)
 
     async def _move_on(self, destination: Destination, progress: Any, root: str = "mfs") -> dict[str, Any]:
         old = self._current_dispatcher()
-        await self._leave_alone()
+        await self._stop_supervisor()
         try:
             report = await migrate_on(self._shim, destination, old, self._dispatch, progress, root=root)
         except BaseException:
             self._dispatcher = old
-            self._look_after()
+            self._start_supervisor()
             raise
-        report.members = self._shim.family.born
-        self._look_after()
+        report.members = self._shim.descendants.start_ticks
+        self._start_supervisor()
         return _as_dict(report)
 
     async def _home(self, here: Destination, progress: Any) -> dict[str, Any]:
         try:
             if self._recalls.is_under_way:
                 return await self._rejoin(progress)
-            return await self._in_place(progress, with_newborns=False)
+            return await self._in_place(progress, with_new_children=False)
         except NotInPlace as reasons:
             if self._shim.record.node == here.node:
-                return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))  # all that can be had
+                # Already a local guest.
+                return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))
             _log.info("home.behind_the_deputy", extra={"pid": self._shim.pid, "why": reasons.message})
             return await self._move_on(here, progress, root="local")
 
     async def _rejoin(self, progress: Any) -> dict[str, Any]:
-        """Home in place, children born away included, or not at all.  Much of what hinders that passes."""
+        """Restore in place, including children forked on the host, or fail.  Retries, as many obstacles are brief."""
 
-        async def has_passed(error: MosixError) -> bool:
+        async def may_retry(error: MosixError) -> bool:
             return isinstance(error, NotInPlace) and await asyncio.sleep(REJOIN_PAUSE_S, True)
 
-        return await _again(lambda: self._in_place(progress, with_newborns=True), REJOIN_TRIES, has_passed)
+        return await _retry(lambda: self._in_place(progress, with_new_children=True), REJOIN_TRIES, may_retry)
 
-    async def _in_place(self, progress: Any, *, with_newborns: bool) -> dict[str, Any]:
+    async def _in_place(self, progress: Any, *, with_new_children: bool) -> dict[str, Any]:
         dispatcher = self._current_dispatcher()
-        await self._leave_alone()
+        await self._stop_supervisor()
         try:
-            report = await migrate_back(self._shim, dispatcher, progress, with_newborns=with_newborns)
+            report = await migrate_back(self._shim, dispatcher, progress, with_new_children=with_new_children)
         except BaseException as error:
-            self._look_after()
+            self._start_supervisor()
             if isinstance(error, GuestFailed) and error.message.endswith(RUNS_32_BIT):
                 raise NotInPlace(self._shim.pid, [RUNS_32_BIT]) from error
             raise
         return _as_dict(report)
 
     async def _home_as_guest(self, here: Destination, progress: Any) -> dict[str, Any]:
-        """It runs here, as the guest of this node that it is of others: its files still come from its file server."""
+        """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""
         if self._shim.record.node == here.node:
             return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))
         return await self._move_on(here, progress)
@@ -272,20 +277,20 @@ class HomeShim:
         self._dispatcher = dispatcher
         return dispatcher
 
-    def _look_after(self) -> None:
+    def _start_supervisor(self) -> None:
         assert self._tasks is not None
         assert self._dispatcher is not None
-        self._lives = self._tasks.create_task(self._live(self._dispatcher), name="away")
+        self._supervising = self._tasks.create_task(self._supervise(self._dispatcher), name="away")
 
-    async def _live(self, dispatcher: Dispatcher) -> None:
-        await self._life.run(dispatcher)
+    async def _supervise(self, dispatcher: Dispatcher) -> None:
+        await self._supervisor.run(dispatcher)
         self._over.set()
 
-    async def _leave_alone(self) -> None:
-        if self._lives is not None:
-            self._lives.cancel()
-            await asyncio.wait({self._lives})
-            self._lives = None
+    async def _stop_supervisor(self) -> None:
+        if self._supervising is not None:
+            self._supervising.cancel()
+            await asyncio.wait({self._supervising})
+            self._supervising = None
 
     def _status(self) -> dict[str, Any]:
         shim = self._shim
@@ -296,7 +301,7 @@ class HomeShim:
             "node": shim.session.destination.node if shim.session is not None else 0,
             "address": shim.session.destination.address if shim.session is not None else "",
             "moves": shim.record.moves,
-            "members": shim.family.born,
+            "members": shim.descendants.start_ticks,
             "uid": shim.record.uid,
             "command": facts.comm if facts is not None else shim.record.command,
             "cpu_s": shim.usage.cpu_s,
@@ -309,24 +314,24 @@ class HomeShim:
             "migrations": [session.migration_id for session in shim.sessions if session.is_open],
         }
 
-    def _whereabouts(self) -> str:
+    def _location(self) -> str:
         node = self._shim.session.destination.node if self._shim.session is not None else 0
         words = {State.AWAY: f"running on node {node}", State.DEAD: "gone"}
         return words.get(self._shim.state, "running at home")
 
 
-async def _again(move: _Move, times: int, has_passed: Callable[[MosixError], Awaitable[bool]]) -> dict[str, Any]:
-    """Move; after an error up to so many times more, when `has_passed` has waited and thinks that worth it."""
+async def _retry(move: _Move, times: int, may_retry: Callable[[MosixError], Awaitable[bool]]) -> dict[str, Any]:
+    """Run `move`, and retry it up to `times` times.  `may_retry` waits, and says whether to retry after an error."""
     for _ in range(times):
         try:
             return await move()
         except MosixError as error:
-            if not await has_passed(error):
+            if not await may_retry(error):
                 raise
     return await move()
 
 
-async def _sequel(reader: asyncio.StreamReader) -> dict[str, Any]:
+async def _read_reservation(reader: asyncio.StreamReader) -> dict[str, Any]:
     with contextlib.suppress(ValueError, OSError):  # the daemon went away
         return dict(json.loads(await reader.readline()))
     return {}

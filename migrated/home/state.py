@@ -1,6 +1,6 @@
-"""Everything a home shim knows about its one process, and the journal that makes it durable.
+"""The state of a home shim, and the journaling of its steps.
 
-Owns no I/O but the journal's.  The steps of a journey (`departure`, `away_life`, `homecoming`, `onward`) share it.
+Shared by `migrate_out`, `migrate_on`, `migrate_back` and `supervise`.
 """
 
 from __future__ import annotations
@@ -75,10 +75,10 @@ class Destination(msgspec.Struct, frozen=True):
 
 
 class MoveReport(msgspec.Struct):
-    """What a finished move cost.  Times in milliseconds, bytes as sent between the nodes.
+    """The result of a finished move.  Times are in milliseconds; `bytes` counts what was sent between the nodes.
 
-    `members`: the descendants that are there too, PID -> start time in ticks; `terminal`: its path, for one that is
-    home.
+    `members`: the descendants that moved too, PID -> start time in ticks.  `terminal`: the path of the process's
+    terminal, after a return home.
     """
 
     pid: int
@@ -95,12 +95,12 @@ class MoveReport(msgspec.Struct):
 
 @dataclass(eq=False)
 class HostSession(Session):
-    """A session with what only the moves need of it."""
+    """A Session with the additional fields that only the moves need."""
 
     destination: Destination
     migration_id: str
     token: str
-    news: InvalidationOrder
+    invalidations: InvalidationOrder
     control_port: int
     pages_port: int
     files_port: int
@@ -114,45 +114,48 @@ class HostSession(Session):
 
 @dataclass
 class HomeState:
-    """The one process of this shim.  To the resource kinds it is their `Home`, where those members are documented."""
+    """The state of this shim's process tree.
+
+    Implements `Home` of the resource interface; see there for its members.
+    """
 
     spec: HomeSpec
     identity: Identity
     journal: Journal
     record: Record
-    claim: ProcessLock
+    lock: ProcessLock
     pidfd: int
     survey: Survey | None = None
-    hollow: Deputy | None = None
+    deputy: Deputy | None = None
     channel: DeputyChannel | None = None
     relays: HomeRelays = field(default_factory=HomeRelays)
     kinds: list[HomeSide] = field(init=False)
-    family: Descendants = field(default_factory=Descendants)
+    descendants: Descendants = field(default_factory=Descendants)
     session: HostSession | None = None
     sessions: list[HostSession] = field(default_factory=list)
-    """That one, and the one that a move under way has opened."""
+    """The current session, and the one opened by a move in progress."""
     lease: HomeLease = field(init=False)
-    halt: StopState = field(default_factory=StopState)
+    stop_state: StopState = field(default_factory=StopState)
     stopped_in_image: set[int] = field(default_factory=set)
     signals_in_image: list[int] = field(default_factory=list)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
     usage: Usage = field(default_factory=lambda: Usage(0.0, 0))
-    born_away: RemoteChildren = field(init=False)
+    remote_children: RemoteChildren = field(init=False)
     remote_pids: range = field(default_factory=unused_pid_range)
     events: asyncio.Queue[Event] = field(default_factory=asyncio.Queue)
-    """For the supervisor, which takes none during a move."""
-    called_home: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when something waits here that only the process itself can take."""
+    """The supervisor's queue.  It is not read during a move."""
+    recall_needed: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when input has arrived that cannot be relayed, so that the process must come home to read it."""
     recalls: asyncio.Queue[tuple[Link, RecallWanted, float]] = field(default_factory=asyncio.Queue)
-    """What guest shims have asked, over which link, and when."""
+    """Recall requests from guest shims, each with its link and time of arrival."""
     hints: dict[str, Any] = field(default_factory=dict)
-    """What the balancer that asked for the present move wants its colleague at the destination to know."""
-    booked: Callable[[], Awaitable[dict[str, Any]]] | None = None
-    """Waits for what the daemon tells of its booking for the present move; empty when it has died first."""
+    """Data from the balancer that requested this move, for the balancer at the destination."""
+    pending_reservation: Callable[[], Awaitable[dict[str, Any]]] | None = None
+    """Waits for the reservation that the daemon makes for this move.  The result is empty if the daemon dies first."""
 
     def __post_init__(self) -> None:
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
-        self.born_away = RemoteChildren(lambda: self.deputies)
+        self.remote_children = RemoteChildren(lambda: self.deputies)
         self.kinds = [resource.home(self) for resource in RESOURCES]
 
     @property
@@ -163,7 +166,7 @@ class HomeState:
     @property
     def pids(self) -> list[int]:
         """The root and the descendants that left with it, zombies included."""
-        return [self.pid, *self.family.pids]
+        return [self.pid, *self.descendants.pids]
 
     @property
     def tree(self) -> Survey:
@@ -185,29 +188,29 @@ class HomeState:
 
     @property
     def state(self) -> State:
-        """Where it is in its journey."""
+        """The state in the commit protocol."""
         return self.record.state
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the body stands still because its host and home cannot reach each other."""
+        """Whether the body is frozen because its host and home cannot reach each other."""
         return self.session is not None and self.lease.has_lapsed(now())
 
     @property
     def work_dir(self) -> Path:
-        """Our directory for this process, on a tmpfs."""
+        """This shim's directory, on a tmpfs."""
         return self.run_dir / "away" / str(self.pid)
 
     @property
-    def halts(self) -> dict[int, StopState]:
-        """Of the process itself and of each member of its family, by PID."""
-        return {self.pid: self.halt} | {pid: one.halt for pid, one in self.family.members.items()}
+    def stop_states(self) -> dict[int, StopState]:
+        """The stop states of the root and its descendants, by PID."""
+        return {self.pid: self.stop_state} | {pid: one.stop_state for pid, one in self.descendants.members.items()}
 
     @property
     def deputies(self) -> dict[int, Deputy]:
-        """The deputies of the family by PID, that of the process itself first."""
-        own = {} if self.hollow is None else {self.pid: self.hollow}
-        return own | {pid: one.hollow for pid, one in self.family.members.items() if one.hollow is not None}
+        """The deputies by PID, the root's first."""
+        own = {} if self.deputy is None else {self.pid: self.deputy}
+        return own | {pid: one.deputy for pid, one in self.descendants.members.items() if one.deputy is not None}
 
     @property
     def user(self) -> Credentials:
@@ -222,19 +225,19 @@ class HomeState:
         return [pid for body in bodies for pid in (body, *descendants(body))]
 
     def mark_effect(self) -> None:
-        self.claim.effect()
+        self.lock.effect()
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         self.events.put_nowait(job)
 
     def close_in_deputies(self, numbers: Mapping[int, list[int]]) -> None:
-        hollows = self.deputies
-        for pid in numbers.keys() & hollows.keys():
-            close_descriptors(pid, hollows[pid], numbers[pid])
+        deputies = self.deputies
+        for pid in numbers.keys() & deputies.keys():
+            close_descriptors(pid, deputies[pid], numbers[pid])
 
     def attach(self, session: HostSession) -> None:
         """The body is about to run at `session`: accept its output."""
-        self.relays.attach(session.link.post, None if session.is_local else self.called_home.set)
+        self.relays.attach(session.link.post, None if session.is_local else self.recall_needed.set)
         session.link.updates = lambda: [one for kind in self.kinds for one in kind.updates()] if self.is_away else ()
         for kind in self.kinds:
             kind.attach(session)
@@ -247,26 +250,26 @@ class HomeState:
 
     def resume(self) -> None:
         """The body runs: send it input."""
-        self.born_away.stand_in()
+        self.remote_children.ensure_proxy()
         self.relays.resume_input()
         for kind in self.kinds:
             kind.resume()
 
     def close_resources(self) -> None:
-        """Nothing of the body has an effect at home any more."""
+        """Close all resources and relays, so that the body can have no more effects at home."""
         for kind in self.kinds:
             kind.close()
         self.relays.close()
-        self.born_away.close()
+        self.remote_children.close()
 
-    def member_gone(self, pid: int) -> None:
-        """The body of a descendant has ended and was waited for."""
-        self.family.body_gone(pid, self.deputies)
+    def descendant_gone(self, pid: int) -> None:
+        """Forget a descendant whose body has been reaped on the host."""
+        self.descendants.body_gone(pid, self.deputies)
         left = [one for one in self.tree.members if one.facts.pid != pid]
         self.survey = msgspec.structs.replace(self.tree, members=left)
 
     def has_new_parent(self) -> bool:
-        """Whether the parent of the original has died since this was asked last."""
+        """Whether the deputy has been reparented since the last call.  Records the new parent."""
         with contextlib.suppress(ProcessVanished):
             parent = parent_of(self.pid)
             if parent != self.tree.facts.ppid:
@@ -275,12 +278,13 @@ class HomeState:
                 return True
         return False
 
-    def tells_of_orphaning(self, forwarded: ForwardedSignal) -> bool:
-        """Whether the signal is that of its parent's death, of which the body is to be told instead: it gets its own.
-        As `has_new_parent` then.
+    def is_parent_death_signal(self, forwarded: ForwardedSignal) -> bool:
+        """Whether this is the deputy's parent-death signal.  If so, records the new parent.
+
+        The signal is not forwarded: the body is reparented instead, and gets its own from the host's kernel.
         """
-        assert self.hollow is not None
-        is_parents = (forwarded.signo, forwarded.sender_pid) == (self.hollow.death_signal, self.tree.facts.ppid)
+        assert self.deputy is not None
+        is_parents = (forwarded.signo, forwarded.sender_pid) == (self.deputy.death_signal, self.tree.facts.ppid)
         return is_parents and self.has_new_parent()
 
     def is_in_foreground(self) -> bool:
@@ -289,7 +293,7 @@ class HomeState:
             facts = read_facts(self.pid)
         except ProcessVanished:
             return False
-        # Who leads the session decides itself which of its groups that is.
+        # A session leader chooses the foreground group itself, so any group counts.
         return facts.foreground_pgid == facts.pgid or (facts.sid == facts.pid and facts.foreground_pgid > 0)
 
     def step(self, wanted: State) -> None:
@@ -299,14 +303,14 @@ class HomeState:
         """
         before, self.record.state = self.record.state, advance(self.record.state, wanted)
         try:
-            # The process stands still: it need not wait for the disk where either record leads to the same.
+            # The process is frozen, so skip the sync where recovery treats the old and the new state alike.
             self.journal.write(self.record, sync=recovery(wanted) is not recovery(before))
         except OSError as error:
             self.record.state = before
             raise JournalUnwritable(self.pid, self.journal.directory, error) from error
 
     def settle(self, wanted: State) -> None:
-        """Take a step that is true whether it can be written down or not: the end, or back where nothing moved."""
+        """Take a step that holds even if the journal cannot be written: the process's end, or a rollback."""
         self.record.state = advance(self.record.state, wanted)
         try:
             self.journal.write(self.record)
@@ -314,7 +318,7 @@ class HomeState:
             _log.error("journal.unwritable", extra={"pid": self.pid, "why": str(error)})
 
     async def at(self, step: str) -> None:
-        """Be at a named step (see `fault_points`)."""
+        """Pass a fault point (see `migrated.wire.fault_points`)."""
         await fault_point(self.spec.run_dir, step)
 
 

@@ -1,7 +1,7 @@
-"""Those of a family that are stopped when it leaves home: deputy and body are both stopped, and go on together.
+"""Processes that are stopped when their tree leaves home.  Deputy and body both stay stopped, and continue together.
 
-A SIGCONT that comes in the middle of the move leaves no signal behind in who has no handler for it, and is undone by
-CRIU, which sends a stop to whom it has found stopped.  So it is sent once more.
+A SIGCONT that arrives during the move leaves no pending signal in a process without a handler, and CRIU undoes it by
+stopping again every process that it found stopped.  So the SIGCONT is sent a second time.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _SI_QUEUE = -1
 
 
 def stopped_of(shim: HomeState) -> list[int]:
-    """Those who were stopped when the family was last surveyed."""
+    """The PIDs that were stopped at the last survey."""
     return [one.facts.pid for one in shim.tree.all_processes if one.facts.state == "T"]
 
 
 def stop_reasons(stopped: Iterable[int]) -> list[str]:
-    """Why these, which are not frozen, cannot be dumped.  Only a tracer is told what has stopped a process."""
+    """Reasons not to dump these stopped, unfrozen processes.  Attaches briefly: only a tracer sees the stop signal."""
     for pid in stopped:
         with contextlib.suppress(ProcessGone):
             held = seize_all(pid)
@@ -38,23 +38,26 @@ def stop_reasons(stopped: Iterable[int]) -> list[str]:
 
 
 def after_dump(stopped: Iterable[int]) -> None:
-    """Who of these is stopped no more stays so.  Blocks until they are back from CRIU's hands; they stay frozen."""
+    """Send SIGCONT again to those that were continued during the dump.
+
+    Blocks until they have settled after CRIU's detach.  They stay frozen.
+    """
     for pid in stopped:
         until_asleep([pid])
         if state_of(pid) == "S":
-            _let_go_on(pid)
+            _send_sigcont(pid)
 
 
 def after_hollowing(shim: HomeState) -> None:
-    """The deputies of stopped bodies know that, and pass on a SIGCONT that was too late for the images."""
-    halts, hollows = shim.halts, shim.deputies
-    for pid in shim.stopped_in_image & hollows.keys():
-        halts[pid].body(stopped=True)
-        (shim.pending if pid == shim.pid else shim.family.members[pid].pending).forget_stops()
-        if not hollows[pid].was_stopped and signal.SIGCONT not in hollows[pid].pending:
-            _let_go_on(pid)
+    """Record which bodies were restored stopped, and repeat any SIGCONT that came too late for the images."""
+    stop_states, deputies = shim.stop_states, shim.deputies
+    for pid in shim.stopped_in_image & deputies.keys():
+        stop_states[pid].body(stopped=True)
+        (shim.pending if pid == shim.pid else shim.descendants.members[pid].pending).forget_stops()
+        if not deputies[pid].was_stopped and signal.SIGCONT not in deputies[pid].pending:
+            _send_sigcont(pid)
 
 
-def _let_go_on(pid: int) -> None:
-    with contextlib.suppress(ProcessLookupError):  # from nobody: what is ours is not passed on
+def _send_sigcont(pid: int) -> None:
+    with contextlib.suppress(ProcessLookupError):  # sender PID 0, since signals from this shim are not forwarded
         queue_signal(pid, signal.SIGCONT, user_siginfo(signal.SIGCONT, _SI_QUEUE, 0, 0))

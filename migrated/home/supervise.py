@@ -1,8 +1,7 @@
-"""A process's life while its body is away, seen from home.
+"""Supervises a process from home while its body is away.
 
-Carries signals from the deputy to the body, the body's stops and its end to the deputy, the terminal's size and
-foreground to the guest, and answers leases.  Ends when the body has ended, when the original was killed, when the
-guest is certainly gone, or when a homecoming has finished.
+Forwards signals from the deputy to the body, mirrors the body's stops and exit in the deputy, and polls the resource
+kinds.  Ends when the body has ended, the deputy was killed or the guest is certainly gone.  A move cancels it.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ _TERMINAL_STOPS = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 
 
 class Supervisor:
-    """One per process away; `ended` is set when there is nothing left to look after."""
+    """Supervises one process tree.  `ended` is set when nothing is left to supervise."""
 
     def __init__(self, shim: HomeState) -> None:
         self._shim = shim
@@ -53,7 +52,7 @@ class Supervisor:
         self._pidfd = -1
         self._stopped_by_group = False
         self._is_job_stopped = False
-        """By its terminal: that has stopped children, too, of which home may not have heard yet."""
+        """Whether the terminal has stopped the whole job, which may include children that home does not know yet."""
         self._turn = 0
         self._closed: set[int] = set()
         self._begun: Event | None = None
@@ -61,7 +60,7 @@ class Supervisor:
         self.ended = asyncio.Event()
 
     async def run(self, dispatcher: Dispatcher) -> None:
-        """Look after the process at this session until it ends or leaves it; cancel to stop looking after it."""
+        """Supervise the process on its current host until it ends.  Cancel this before a move."""
         assert self._shim.channel is not None
         self._turn = 0
         self._pidfd = os.dup(self._shim.pidfd)
@@ -69,11 +68,13 @@ class Supervisor:
         self._loop.add_reader(self._shim.channel.fileno(), self._signals)
         self._signals()
         assert self._shim.session is not None
-        self._shim.family.watch(self._shim.session.link.post, self._going_on, self._shim.channel, self._signals)
+        self._shim.descendants.watch(
+            self._shim.session.link.post, self._note_sigcont, self._shim.channel, self._signals
+        )
         try:
             await self._until_over(dispatcher)
         finally:
-            self._shim.family.unwatch()
+            self._shim.descendants.unwatch()
             self._loop.remove_reader(self._pidfd)
             self._loop.remove_reader(self._shim.channel.fileno())
             os.close(self._pidfd)
@@ -110,14 +111,14 @@ class Supervisor:
             _log.warning(event, extra={"pid": self._shim.pid, "node": self._shim.record.node})
 
     async def _next_event(self) -> Event:
-        """One that was begun when a move came in between is the next one again: it may be the end of the process."""
+        """The next event.  One whose handling a move interrupted is returned again: it may be the process's exit."""
         if self._begun is None:
             self._begun = await self._shim.events.get()
         return self._begun
 
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
-        if not self._shim.family.members and self._shim.state is State.AWAY:
+        if not self._shim.descendants.members and self._shim.state is State.AWAY:
             for kind in self._shim.kinds:
                 kind.killed()
         self._killed.set()
@@ -126,43 +127,43 @@ class Supervisor:
         channel, session = self._shim.channel, self._shim.session
         if channel is None or session is None:
             return
-        has_gone_on = False
+        has_continued = False
         for forwarded in channel.receive():
             if is_ours(forwarded) or not self._shim.pending.passes(forwarded.signo, forwarded.code):
                 continue
             if any(kind.intercept(forwarded) for kind in self._shim.kinds):
                 continue
             for_group = forwarded.is_from_key
-            if for_group and not self._shim.family.speaks_for_group(self._shim.pid):
+            if for_group and not self._shim.descendants.forwards_for_group(self._shim.pid):
                 continue
             self._is_job_stopped |= for_group and forwarded.signo == signal.SIGTSTP
             turn = 0
             with contextlib.suppress(LinkLost):
-                if self._shim.tells_of_orphaning(forwarded):
+                if self._shim.is_parent_death_signal(forwarded):
                     session.link.post(Orphaned())
                     continue
                 if forwarded.signo == signal.SIGCONT:
-                    for_group = self._shim.family.goes_on_with_group(self._shim.pid) or self._is_job_stopped
-                    has_gone_on |= for_group
-                    turn = self._going_on(True)
+                    for_group = self._shim.descendants.take_group_sigcont(self._shim.pid) or self._is_job_stopped
+                    has_continued |= for_group
+                    turn = self._note_sigcont(True)
                 elif forwarded.signo in _TERMINAL_STOPS:
                     self._stopped_by_group = True
                 session.link.post(Signal(signo=forwarded.signo, info=forwarded.raw, group=for_group, turn=turn))
-        self._signal_born_away(but=signal.SIGCONT if has_gone_on else 0)
+        self._signal_remote_children(but=signal.SIGCONT if has_continued else 0)
         if channel.ended:
             self._loop.remove_reader(channel.fileno())
 
-    def _signal_born_away(self, but: int = 0) -> None:
-        for message in self._shim.born_away.signals():
+    def _signal_remote_children(self, but: int = 0) -> None:
+        for message in self._shim.remote_children.signals():
             if self._shim.session is not None and message.signo != but:
                 self._before_continue()
                 self._shim.session.link.post(message)
 
-    def _going_on(self, itself: bool) -> int:
-        """A SIGCONT is about to be passed on to the process `itself`, or a member of its family; returns its turn."""
+    def _note_sigcont(self, itself: bool) -> int:
+        """Prepare to forward a SIGCONT to the root (`itself`) or to a descendant.  Returns its `Signal.turn`."""
         if itself:
             self._turn += 1
-            self._shim.halt.continued()
+            self._shim.stop_state.continued()
             self._stopped_by_group = self._is_job_stopped = False
         self._before_continue()
         return self._turn
@@ -176,11 +177,11 @@ class Supervisor:
                 await self._shim.relays.written(_LAST_OUTPUT_S)
                 self._body_stopped(signo, turn)
             case BodyContinued():
-                self._shim.halt.body(stopped=False)
+                self._shim.stop_state.body(stopped=False)
             case MemberStopped(pid=pid, stopped=stopped):
-                self._shim.family.body_stopped(pid, self._keep_foreground, stopped=stopped)
+                self._shim.descendants.body_stopped(pid, self._keep_foreground, stopped=stopped)
             case MemberGone(pid=pid):
-                self._shim.member_gone(pid)
+                self._shim.descendant_gone(pid)
                 self._keep_foreground()
             case EndOfInput(relay=number) | Broken(relay=number) | Closed(relay=number):
                 self._closed.add(number)
@@ -189,7 +190,7 @@ class Supervisor:
         return False
 
     def _body_stopped(self, signo: int, turn: int) -> None:
-        """The deputy stops as well, unless a SIGCONT has reached it meanwhile: a stop would take that back."""
+        """Stop the deputy too, unless a SIGCONT has reached it meanwhile, which the stop would undo."""
         channel = self._shim.channel
         assert channel is not None
         channel.fetch()
@@ -198,26 +199,29 @@ class Supervisor:
             return
         is_in_background = signo in _TERMINAL_STOPS and not self._stopped_by_group
         if is_in_background and self._shim.is_in_foreground() and self._shim.session is not None:
-            # Its whole job has stopped for want of the terminal, and has that now: at home it would have gone on.
-            turn = self._going_on(True)
+            # The job stopped on a background access to the terminal, but is in the foreground by now: continue it.
+            turn = self._note_sigcont(True)
             self._shim.session.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
             return
-        if self._shim.halt.body(stopped=True):
+        if self._shim.stop_state.body(stopped=True):
             channel.stop(signo)
         if is_in_background:
             self._is_job_stopped = True
-            with contextlib.suppress(ProcessLookupError):  # so are those of the job that are elsewhere
+            with contextlib.suppress(ProcessLookupError):  # stop the job's other processes too
                 os.killpg(os.getpgid(self._shim.pid), signo)
 
     def _keep_foreground(self) -> bool:
-        """Give the terminal's keys to its leader when the foreground group is gone or stopped; whether that was so."""
-        relay, hollow = self._shim.relays.terminal, self._shim.hollow
+        """If the root leads its session and the foreground group is gone or stopped, make the root's group foreground.
+
+        Returns whether that was the case.
+        """
+        relay, deputy = self._shim.relays.terminal, self._shim.deputy
         with contextlib.suppress(ProcessVanished):
             facts = read_facts(self._shim.pid)
-            if facts.sid != facts.pid or self._shim.family.has_group(facts.foreground_pgid):
+            if facts.sid != facts.pid or self._shim.descendants.has_group(facts.foreground_pgid):
                 return False
-            if relay is not None and hollow is not None and (numbers := relay.numbers.get(facts.pid)):
-                give_foreground(facts.pid, hollow, numbers[0], facts.pgid)
+            if relay is not None and deputy is not None and (numbers := relay.numbers.get(facts.pid)):
+                give_foreground(facts.pid, deputy, numbers[0], facts.pgid)
         return True
 
     async def _body_ended(self, event: BodyEnded, dispatcher: Dispatcher) -> None:
@@ -235,43 +239,43 @@ class Supervisor:
         channel = self._shim.channel
         assert channel is not None
         if not event.orphans:
-            self._shim.born_away.close()
+            self._shim.remote_children.close()
             self._shim.relays.close()
-            self._shim.family.kill()
+            self._shim.descendants.kill()
         else:
-            self._shim.born_away.are_orphans()
-        with room_for_core(self._shim.run_dir, self._shim.pid, event.how) as room:
+            self._shim.remote_children.orphaned()
+        with room_for_core(self._shim.run_dir, self._shim.pid, event.how) as core_dir:
             if event.how == "exit":
                 channel.exit(event.status & 0xFF)
             else:
-                channel.die(event.status if 0 < event.status < 65 else signal.SIGKILL, room)
+                channel.die(event.status if 0 < event.status < 65 else signal.SIGKILL, core_dir)
             await self._wait_for_original(is_killed=event.how != "exit" and event.status == signal.SIGKILL)
         if event.orphans:
             await self._serve_orphans(dispatcher)
         self.ended.set()
 
     async def _serve_orphans(self, dispatcher: Dispatcher) -> None:
-        """What the process left running over there keeps its pipes, files and deputies here until it has ended."""
-        if not self._shim.family.members:
+        """Keep serving the pipes, files and deputies of the root's orphans on the host until they have ended."""
+        if not self._shim.descendants.members:
             self._shim.journal.remove(self._shim.pid)
         while not (dispatcher.lost.is_set() or self._shim.lease.certainly_gone(now())):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_WATCH_S):
                     event = await self._shim.events.get()
                     if isinstance(event, MemberGone):
-                        self._shim.member_gone(event.pid)
+                        self._shim.descendant_gone(event.pid)
                     elif isinstance(event, EndOfInput | Broken | Closed):
                         self._closed.add(event.relay)
             self._close_what_the_body_closed()
-            self._shim.family.look()
-            self._signal_born_away()
+            self._shim.descendants.poll()
+            self._signal_remote_children()
         await self._shim.relays.written(_LAST_OUTPUT_S)
-        self._shim.family.kill()
+        self._shim.descendants.kill()
 
     async def _original_killed(self, dispatcher: Dispatcher) -> None:
         self._shim.settle(State.DEAD)
-        if self._shim.family.members and self._shim.session is not None:
-            # Its children live on, as they would have here.
+        if self._shim.descendants.members and self._shim.session is not None:
+            # Kill only the root: its children live on, as they would at home.
             self._shim.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
             await self._serve_orphans(dispatcher)
         elif self._shim.session is not None:
@@ -294,12 +298,12 @@ class Supervisor:
         if session.file_server is not None:
             session.file_server.kill()
         self._shim.close_resources()
-        self._shim.family.kill()
+        self._shim.descendants.kill()
         await self._wait_for_original(is_killed=True)
         self.ended.set()
 
     async def _wait_for_original(self, *, is_killed: bool) -> None:
-        if is_killed or self._shim.halt.follows_body:  # a deputy that is stopped takes no order to end
+        if is_killed or self._shim.stop_state.follows_body:  # a stopped deputy cannot act on the order to exit
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(self._pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
         with contextlib.suppress(TimeoutError):
@@ -307,8 +311,8 @@ class Supervisor:
                 await self._killed.wait()
 
     def _close_what_the_body_closed(self) -> None:
-        """The other end of a pipe at home waits for the last writer, or reader, to be gone: that is the deputy."""
-        assert self._shim.hollow is not None
+        """Close in the deputies what the body has closed, so that the other end of a pipe gets EOF or EPIPE."""
+        assert self._shim.deputy is not None
         for number in sorted(self._closed):
             relay = self._shim.relays.find(number)
             if relay is None or relay.is_terminal:
@@ -320,21 +324,21 @@ class Supervisor:
             kind.release_closed()
 
     async def _watch_original(self) -> None:
-        """The deputy is not told of a SIGSTOP, of a change of the foreground, of its parent's death: look for them."""
+        """Poll for what the deputy cannot report: a SIGSTOP, a new foreground group, or its parent's death."""
         session = self._shim.session
         if session is not None and self._shim.has_new_parent():
             session.link.post(Orphaned())
-        match self._shim.halt.seen(stopped=state_of(self._shim.pid) == "T"):
+        match self._shim.stop_state.seen(stopped=state_of(self._shim.pid) == "T"):
             case signal.SIGSTOP if session is not None:
                 session.link.post(Signal(signo=signal.SIGSTOP, info=b""))
             case signal.SIGCONT:
                 signal.pidfd_send_signal(self._pidfd, signal.SIGCONT)
             case signal.SIGTSTP if self._shim.channel is not None:
                 self._shim.channel.stop(signal.SIGTSTP)
-        self._shim.family.look()
+        self._shim.descendants.poll()
         for kind in self._shim.kinds:
             kind.poll()
-        self._signal_born_away()
+        self._signal_remote_children()
 
     def _before_continue(self) -> None:
         for kind in self._shim.kinds:

@@ -1,6 +1,6 @@
-"""Descriptors for events: which of them can be set or made like a body's.  Pure.
+"""Decides which eventfd, signalfd, timerfd and epoll descriptors of a body can be restored in place.  Pure.
 
-What is to be known of one stands in OpenFile.details, as the lines of proc_pid_fdinfo(5) have it.
+Their state is in `OpenFile.details`, as lines in the format of proc_pid_fdinfo(5).
 """
 
 from __future__ import annotations
@@ -12,36 +12,36 @@ from migrated.probe.fds import COUNTER, SET, SIGNALS, TIMER
 from migrated.ptrace.process_state import OpenFile
 
 _READINGS_MAX = 100_000
-"""Some 50 ms."""
+"""The most reads spent on lowering a semaphore.  They take about 50 ms."""
 
 Watch = tuple[int, int]
 """Events and data of one descriptor in an epoll set."""
 
 
 def can_set(file: OpenFile, body: Collection[int]) -> bool:
-    """Whether the original's own can be set as the body's `file` is; `body`: the descriptors of that."""
+    """Whether the deputy's descriptor can be given the state of the body's `file`.  `body`: the body's descriptors."""
     if file.link == SET:
         return watches(file.details).keys() <= set(body)
     return file.link in (COUNTER, SIGNALS)
 
 
 def is_far_below(file: OpenFile, own: OpenFile) -> bool:
-    """Whether the original's `own` semaphore, which goes down by one at each reading, would take too long to set."""
+    """Whether lowering the deputy's semaphore `own` to the value of `file`, by one per read, would take too long."""
     return is_semaphore(file) and value_of(own) - value_of(file) > _READINGS_MAX
 
 
 def can_make(file: OpenFile, body: Collection[int]) -> bool:
-    """Whether one like it can be made."""
+    """Whether a new descriptor with the state of `file` can be created."""
     return file.link == TIMER or can_set(file, body)
 
 
 def is_semaphore(file: OpenFile) -> bool:
-    """Whether a counter gives one at each reading."""
+    """Whether an eventfd has EFD_SEMAPHORE set."""
     return "eventfd-semaphore: 1" in file.details
 
 
 def value_of(file: OpenFile) -> int:
-    """What a counter has counted, or the signals of a signalfd."""
+    """The count of an eventfd, or the signal mask of a signalfd."""
     return int(file.details[0].split()[1], 16)
 
 

@@ -1,8 +1,7 @@
-"""Descriptors for events that a body has made or changed while away: the original's are made or set like them.
+"""Restores in place the eventfd, signalfd, timerfd and epoll descriptors that a body created or changed while away.
 
-An epoll set knows what it watches by open file and number, so whatever is put in the place of an old descriptor must
-leave the set before and join it afterwards.  Source: epoll(7), eventfd(2), signalfd(2), and their lines in
-proc_pid_fdinfo(5).
+An epoll set identifies an entry by open file and descriptor number, so a descriptor must be removed from the set before
+it is replaced, and added again afterwards.  See epoll(7), eventfd(2), signalfd(2) and proc_pid_fdinfo(5).
 """
 
 from __future__ import annotations
@@ -32,14 +31,14 @@ _STATUS = os.O_NONBLOCK
 
 
 def made(file: OpenFile) -> int:
-    """A new one like that of the body, but for what an epoll set watches and the time of a timer.  Raises OSError."""
+    """Create a descriptor like `file`, except that an epoll set is empty and a timer is not armed.  Raises OSError."""
     flags = file.flags & _STATUS | os.O_CLOEXEC
     if file.link == SET:
         with select.epoll() as new:
             return os.dup(new.fileno())
     if file.link == COUNTER:
         counter = os.eventfd(0, flags | (os.EFD_SEMAPHORE if is_semaphore(file) else 0))
-        os.eventfd_write(counter, value_of(file))  # a first value has 32 bits only
+        os.eventfd_write(counter, value_of(file))  # the initial value is limited to 32 bits
         return counter
     if file.link == SIGNALS:
         return _signals(-1, file, flags)
@@ -47,7 +46,7 @@ def made(file: OpenFile) -> int:
 
 
 def set_like(pid: int, file: OpenFile) -> None:
-    """Give the counter or the signals of `file` to the descriptor that `pid` has for it.  Raises OSError."""
+    """Set the eventfd count or signalfd mask of `file` on the same descriptor of `pid`.  Raises OSError."""
     if file.link == SET:
         return
     ours = copy_descriptor(pid, file.fd)
@@ -61,15 +60,15 @@ def set_like(pid: int, file: OpenFile) -> None:
 
 
 def leave_sets(main: Tracee, sets: Iterable[OpenFile], numbers: Collection[int]) -> None:
-    """Take these descriptors of a prepared thread's process out of its epoll sets, before others take their places."""
+    """Remove the descriptors `numbers` from the epoll `sets` before they are replaced.  `main` must be prepared."""
     for one in sets:
         for number in watches(one.details).keys() & set(numbers):
-            with contextlib.suppress(OSError):  # it has left through another process
+            with contextlib.suppress(OSError):  # already removed through another process
                 main.call(Call.EPOLL_CTL, one.fd, _REMOVE, number, 0)
 
 
 def join_sets(main: Tracee, pid: int, files: Iterable[OpenFile], scratch: int) -> None:
-    """Have the epoll sets of `pid` watch what those among the body's `files` do.  Raises OSError."""
+    """Make the epoll sets of `pid` watch the same descriptors as those among the body's `files`.  Raises OSError."""
     for file in files:
         if file.link != SET or file.twin != file.fd:
             continue
@@ -85,7 +84,7 @@ def join_sets(main: Tracee, pid: int, files: Iterable[OpenFile], scratch: int) -
 
 
 def _count(counter: int, value: int, *, is_semaphore: bool) -> None:
-    """Have our descriptor for a counter, which nobody uses meanwhile, show this value."""
+    """Set the count of the eventfd `counter`.  No other process may use it meanwhile."""
     if not is_semaphore:
         if readable([counter], 0):
             os.eventfd_read(counter)

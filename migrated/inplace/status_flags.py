@@ -1,6 +1,6 @@
-"""The flags of open files that fcntl(F_SETFL) changes, on the way home in place.
+"""Restores in place the file status flags that fcntl(F_SETFL) can change.
 
-What the body has set away holds.  What it has left alone stays as it is at home, where others may have changed it.
+A flag that the body changed keeps the body's value.  Any other keeps home's, which another process may have changed.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
 _SETTABLE: Final = os.O_APPEND | os.O_NONBLOCK | os.O_NOATIME
-"""O_DIRECT, too, but for a pipe that is its packet mode, which the relays see to."""
+"""O_DIRECT is settable too, but on a pipe it means packet mode, which the relays handle."""
 
 
 def rightful_flags(departed: int, at_home: int, of_body: int) -> int:
-    """Those that the body is to have: `departed` it left with, `at_home` the original's open file has now."""
+    """Merge the body's flags with home's.  `departed`: the flags when it left; `at_home`: the deputy's flags now."""
     from_home = _SETTABLE & ~(departed ^ of_body)
     return of_body & ~from_home | at_home & from_home
 
 
 def set_status_flags(main: Tracee, files: Iterable[OpenFile]) -> None:
-    """Give the descriptors of the original, which are all in place, the flags of `files`.  Raises OSError."""
+    """Set the status flags of `files` on the deputy's descriptors, which must all be in place.  Raises OSError."""
     for file in files:
         settable = _SETTABLE | (os.O_DIRECT if file.kind == "file" else 0)
         present = open_flags(main.tid, file.fd)
         if (present ^ file.flags) & settable:
-            with contextlib.suppress(InjectedCallFailed):  # what home's disk refuses, it would have refused all along
+            with contextlib.suppress(InjectedCallFailed):  # home's file system would have refused this flag anyway
                 main.call(Call.FCNTL, file.fd, fcntl.F_SETFL, present & ~settable | file.flags & settable)

@@ -54,9 +54,9 @@ def _links(pid: int, inode: int) -> Iterator[str]:
 
 
 def shared_for_writing(pid: int) -> Iterable[Path]:
-    """Links in /proc to what the process has mapped shared and may write to.  Raises OSError."""
+    """The /proc/PID/map_files links of the process's shared mappings that can be written.  Raises OSError."""
     for line in maps_lines(pid):
         if line.is_shared and line.inode != "0":
             path = Path(f"/proc/{pid}/map_files/{line.map_file}")
-            if path.lstat().st_mode & stat.S_IWUSR:  # how the file was opened: other mappings cannot change it
+            if path.lstat().st_mode & stat.S_IWUSR:  # otherwise the file was opened read-only
                 yield path

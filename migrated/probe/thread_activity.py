@@ -41,8 +41,9 @@ def _time_run(pid: int, thread: str) -> tuple[int, ...]:
 
 
 def until_asleep(pids: Iterable[int]) -> None:
-    """Block until these frozen processes show whether they are stopped, for a second at most.  One that a tracer has
-    just let go counts as frozen all along, but is shown as running until it has had the processor.
+    """Block, for at most a second, until /proc shows whether these frozen processes are stopped.
+
+    A process that a tracer has just detached counts as frozen, but is shown as running until it is next scheduled.
     """
     deadline = time.monotonic() + _ASLEEP_S
     for pid in pids:

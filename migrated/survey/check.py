@@ -1,9 +1,8 @@
-"""Can this process move, and with what?  The answer is taken before anything is frozen.
+"""The survey: checks whether a process tree can move.
 
-`survey(pid)` gathers facts, descriptors and mappings and names every reason against a move, in openMosix's
-words where there is one (`cantmove`, reference: kernel 2.4.26-om).  An empty list of reasons means: may move.
-A process moves together with its descendants, so what only they share with it is theirs to take along.
-Reads only; safe on any process.
+`survey(pid)` reads facts, descriptors and mappings, and lists every reason against a move, in the words of openMosix's
+`cantmove` (kernel 2.4.26-om) where it has any.  An empty list means that the tree may move.  Descendants move with
+their root, so a resource shared only among them can move too.  The survey only reads, and is safe on any process.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ from migrated.registry.table import RESOURCES
 from migrated.resources.interface import Check, Tables
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
-_HEADLESS = "its main thread has ended"
+_MAIN_THREAD_ENDED = "its main thread has ended"
 _REALTIME_POLICIES = {1, 2, 6}  # SCHED_FIFO, SCHED_RR, SCHED_DEADLINE
 # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT, READ_IMPLIES_EXEC
 _CARRIED_PERSONALITY = 0x0020000 | 0x0040000 | 0x0200000 | 0x0400000
@@ -48,14 +47,15 @@ _NAMESPACE_WORDS = {
 
 
 def survey(pid: int) -> Survey:
-    """Look at `pid` and its family, and list the reasons why it cannot move: its own, else those of a child.
+    """Survey `pid` and its descendants.  A descendant's reasons are listed only if the root has none.
+
     Raises ProcessVanished.
     """
     facts = read_facts(pid)
     if facts.kernel_thread:
         return Survey(facts=facts, descriptors=[], reasons=["system"])
     if facts.state in "ZX":
-        return Survey(facts=facts, descriptors=[], reasons=[_HEADLESS if facts.threads > 1 else "zombie"])
+        return Survey(facts=facts, descriptors=[], reasons=[_MAIN_THREAD_ENDED if facts.threads > 1 else "zombie"])
     if pid == 1:
         return Survey(facts=facts, descriptors=[], reasons=["system"])
     members, zombies = _relatives(pid)
@@ -73,7 +73,7 @@ def survey(pid: int) -> Survey:
             found.append(Survey(facts=member, descriptors=tables[member.pid], reasons=reasons))
     reasons = [*found[0].reasons, *tree_reasons(facts, members)]
     refused = next((one for one in found[1:] if one.reasons), None)
-    if refused and not reasons:  # one member's are enough for one line
+    if refused and not reasons:  # one descendant's reasons are enough for a one-line message
         reasons = [f"its child process {refused.facts.pid}: {reason}" for reason in refused.reasons]
     reasons += limit_reasons({*tables, *zombies}, pid)
     reasons += filter(None, [reserved_reason(tables)])
@@ -88,7 +88,7 @@ def survey(pid: int) -> Survey:
 
 
 def _relatives(pid: int) -> tuple[list[ProcessFacts], list[int]]:
-    """Facts of the living descendants, parents first, and the PIDs of those that have ended."""
+    """The facts of the living descendants, parents first, and the PIDs of the zombies."""
     living, ended = [], []
     for child in descendants(pid):
         with contextlib.suppress(ProcessVanished):
@@ -102,7 +102,7 @@ def _relatives(pid: int) -> tuple[list[ProcessFacts], list[int]]:
 
 def _own_reasons(facts: ProcessFacts, tables: Tables, checks: list[Check]) -> list[str]:
     if facts.state in "ZX":
-        return [_HEADLESS]
+        return [_MAIN_THREAD_ENDED]
     descriptors = tables[facts.pid]
     return [
         *_class_reasons(facts),
@@ -132,15 +132,17 @@ def _namespace_reasons(pid: int) -> list[str]:
     try:
         own, theirs = namespaces("self"), namespaces(pid)
     except PermissionError:
-        return ["system"]  # not even root may look into it
+        return ["system"]  # not even root may inspect it
     foreign = [_NAMESPACE_WORDS[name] for name in own if own[name] != theirs[name]]
     reasons = [f"in another {' and '.join(foreign)} namespace"] if foreign else []
     return reasons + _root_reasons(pid)
 
 
 def _root_reasons(pid: int) -> list[str]:
-    """Devices and kernel file systems are the jail's own, and stand in the jail's own root only.  Where there is no
-    /proc, CRIU has the process mount one.
+    """Reasons to refuse a process with a changed root directory.
+
+    The jail provides devices and kernel file systems only under its own root.  Where /proc is missing, CRIU makes the
+    process mount one, which needs CAP_SYS_ADMIN.
     """
     try:
         if os.readlink(f"/proc/{pid}/root") == "/":
@@ -154,7 +156,7 @@ def _root_reasons(pid: int) -> list[str]:
 
 
 def _execution_reasons(pid: int) -> list[str]:
-    """What neither CRIU nor its restore can live with: another instruction set, another execution domain."""
+    """Reasons to refuse an instruction set or personality that CRIU cannot dump or restore."""
     reasons = []
     try:
         if is_32_bit(pid):
@@ -164,13 +166,13 @@ def _execution_reasons(pid: int) -> list[str]:
     except FileNotFoundError as gone:
         raise ProcessVanished(pid) from gone
     except OSError:
-        pass  # a process of another user, looked at without the right to: it will not be moved either
+        pass  # another user's process that we may not inspect, and so cannot move either
     return reasons
 
 
 def _descriptor_reasons(facts: ProcessFacts, descriptors: list[Descriptor], checks: list[Check]) -> list[str]:
     reasons = [reason] if (reason := descriptor_limit_reason(facts.pid)) else []
-    known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # under another root it sees only a part
+    known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # a chrooted process sees only some mounts
     for entry in descriptors:
         reasons += _one_descriptor(facts.pid, entry, checks)
         if entry.kind in _BY_PATH and entry.mount_id not in known_mounts and not entry.target.startswith("/memfd:"):

@@ -1,4 +1,4 @@
-"""A look at a process that is not spoilt by a moment: while a family starts programs, reasons come and go."""
+"""Repeats a survey until it is reliable: while a tree starts programs, reasons to refuse it come and go."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ _PAUSE_S = 0.05
 _END_S, _END_PAUSE_S = 1.0, 0.01
 _PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
 SETTLING_S = scaled(1.0)
-"""How long a move waits for what may settle, or never does."""
-_CALL_LOOKS, _CALL_PAUSE_S = 20, 0.001
+"""How long a move waits for a state that may or may not settle."""
+_SETTLE_TRIES, _SETTLE_PAUSE_S = 20, 0.001
 
 
 async def survey_patiently(pid: int) -> Survey:
-    """As `survey`, but reasons against a process with children, or one that calls somebody, must last for a second.
+    """Like `survey`, but if the process has children or a socket being set up, reasons must persist for a second.
 
-    One that seems to have no children may have forked during the look: it gets another.  This also asks file servers
-    what root may do, for which `survey` must not wait.  Raises ProcessVanished.
+    A refused process without children is surveyed twice, since it may have been forking.  This also checks root's
+    access on network file systems, which can block and so is not part of `survey`.  Raises ProcessVanished.
     """
     found = survey(pid)
     alone = 0
@@ -63,17 +63,18 @@ async def _root_reasons(found: Survey) -> list[str]:
         return ["the server of one of its files does not answer"]
 
 
-async def until_settled(is_unsettled: Callable[[Sequence[int]], bool], family: Sequence[int]) -> None:
-    """Return when this is not so any more of these processes, or soon anyway."""
-    for _ in range(_CALL_LOOKS):
-        await asyncio.sleep(_CALL_PAUSE_S)
-        if not is_unsettled(family):
+async def until_settled(is_unsettled: Callable[[Sequence[int]], bool], tree_pids: Sequence[int]) -> None:
+    """Wait until `is_unsettled` is false for these processes, but only for some milliseconds."""
+    for _ in range(_SETTLE_TRIES):
+        await asyncio.sleep(_SETTLE_PAUSE_S)
+        if not is_unsettled(tree_pids):
             return
 
 
 async def has_ended_for(error: MosixError, pid: int) -> bool:
-    """Whether the process has ended, whose move has failed so.  Its end and the news of it race with what a move says
-    of a process that answers no more.
+    """Whether the process whose move failed with `error` has ended.
+
+    Waits briefly after errors that an exit can cause, since they may be reported before the exit is visible.
     """
     end = time.monotonic() + (_END_S if error.code in _PERHAPS_ENDED else 0.0)
     while not (ended := _has_ended(pid)) and time.monotonic() < end:
@@ -84,6 +85,6 @@ async def has_ended_for(error: MosixError, pid: int) -> bool:
 def _has_ended(pid: int) -> bool:
     try:
         fields = stat_fields(pid)
-        return fields[0] in "ZX" and int(fields[17]) <= 1  # else only its main thread has
+        return fields[0] in "ZX" and int(fields[17]) <= 1  # otherwise only its main thread has ended
     except (ProcessVanished, OSError):
         return True

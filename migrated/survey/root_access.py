@@ -1,7 +1,7 @@
-"""Files of a process that root is denied: NFS with root_squash, and FUSE mounts of a user.
+"""Finds files of a process that root may not access, as on NFS with root_squash or a user's FUSE mount.
 
-CRIU looks up every open file, mapping and working directory by path as root, and gives up when it may not.
-Unlike the rest of the survey this asks the file's server, and so may block: never call it in the daemon's loop.
+CRIU looks up every open file, mapping and working directory by path as root, and fails if access is denied.  Unlike the
+rest of the survey this contacts the file's server and may block: never call it in the daemon's loop.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from migrated.probe.mounts import kinds_of_mounts
 from migrated.probe.tree import Survey
 
 _SERVED_ELSEWHERE = ("nfs", "fuse", "cifs", "smb3", "ceph", "lustre", "gpfs", "beegfs", "afs", "9p")
-"""Beginnings of the names of file systems in which not this kernel decides what root may do."""
+"""Name prefixes of the file system types on which a server, not this kernel, decides what root may do."""
 _BY_PATH = ("file", "deleted", "directory", "fifo")
 
 
 def served_paths(found: Survey) -> dict[str, tuple[str, bool]]:
-    """The family's paths on such file systems, each with the kind of that and whether CRIU reads it.  Never blocks."""
+    """The tree's paths on such file systems: path -> (file system type, whether CRIU reads it).  Never blocks."""
     kinds = kinds_of_mounts(found.facts.pid)
     paths: dict[str, tuple[str, bool]] = {}
     for path, is_read in (named for one in found.all_processes for named in _paths(one)):

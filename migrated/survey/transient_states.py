@@ -1,4 +1,4 @@
-"""States of a frozen family in which it cannot be copied, and which pass by themselves.  Reads only."""
+"""Detects transient states, in which a frozen tree cannot be dumped but which end by themselves.  Only reads."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from migrated.probe.status import (
 from migrated.registry.table import RESOURCES
 
 COMPARING_LOOKS = 10
-"""So often a family is let go on for a moment because it `may_compare_files`: some always may."""
+"""How often a tree is briefly thawed because of `may_compare_files`.  For some programs that is always true."""
 _CALLS_BY_NAME = frozenset({2, 4, 6})
 """open, stat and lstat of x86-64."""
 _CALLS_AT = frozenset({257, 262, 332})
@@ -39,7 +39,7 @@ _FAULTS = sum(
 
 
 def passing_reason(pids: Iterable[int]) -> str:
-    """Why this is not the moment, "" when it is.  `pids`: everybody, also those for whom nobody has waited yet."""
+    """The transient state that prevents a dump now; empty if there is none.  `pids` includes the zombies."""
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
             fields = stat_fields(pid)
@@ -55,8 +55,10 @@ def passing_reason(pids: Iterable[int]) -> str:
 
 
 def unasked_status_reason(pids: Iterable[int]) -> str:
-    """As `passing_reason`, for who has seccomp filters of its own: who restores it is not heard, and could not give
-    the copy of a process that has ended a status above 127 (see criu/end_statuses.py).
+    """Like `transient_reason`, for a tree with its own seccomp filters: finds a zombie with an exit status above 127.
+
+    CRIU's system calls are not intercepted when it restores such a tree, so that status could not be restored (see
+    `migrated.images.zombie_status`).
     """
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
@@ -67,10 +69,10 @@ def unasked_status_reason(pids: Iterable[int]) -> str:
 
 
 def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
-    """What a family has come to away that would have kept it at home; "" for nothing.
+    """A reason to stay that the tree has acquired on its host and that would have kept it at home; empty if none.
 
-    `own_session`: that of its head; None when it must go although those of other sessions lose their terminals,
-    or a child its exit signal.
+    `own_session`: the root's session.  None if the tree must move even though processes of other sessions lose their
+    terminals, or a child loses its exit signal.
     """
     checks = [resource.check(set(pids)) for resource in RESOURCES]
     for pid in pids:
@@ -94,11 +96,11 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
 
 
 def may_compare_files(pids: Iterable[int]) -> bool:
-    """Whether one of them, frozen, has just asked what a name is, or has just opened one.
+    """Whether one of the frozen processes is in an open or stat call by path.
 
-    `cp` and others make sure that both are the same file, and elsewhere that has another device number.  Who is
-    stopped between his calls, which is rare with those who do this all the time, is not found out.  Who looks a name
-    up in a directory that he has open walks a tree, and goes on seeing the numbers that he knows (mount_kinds.py).
+    `cp` and others check that stat and open found the same file, and a move between the two changes its device number.
+    A process frozen between the calls is not detected, which is rare for one that makes them constantly.  Lookups
+    relative to a directory descriptor are ignored: they belong to a tree walk, which keeps seeing the numbers it knows.
     """
     for pid in pids:
         for _, call in syscalls_of_threads(pid):
@@ -108,8 +110,9 @@ def may_compare_files(pids: Iterable[int]) -> bool:
 
 
 def _fault_under_way(pid: int) -> str:
-    """A thread that has just used memory it may not use, as garbage collectors have it: CRIU cannot make it do calls
-    before it has been told so.
+    """A reason to wait if a thread has a fault signal pending, as is common with garbage collectors.
+
+    CRIU cannot inject system calls into the thread until the signal is delivered.
     """
     with contextlib.suppress(OSError):
         for tid in os.listdir(f"/proc/{pid}/task"):

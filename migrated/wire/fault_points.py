@@ -1,8 +1,8 @@
-"""Named steps of a move at which a test can hold a shim, so that a fault happens exactly there and nothing sleeps.
+"""Fault points: named steps of a move at which a test can hold a shim, to inject a fault exactly there.
 
-A test hook, off unless the directory `fault-points` exists in the run directory, which only root can make and nothing
-of ours does.  A shim that reaches step S while the file `fault-points/S` exists writes its PID into `S.reached` and
-waits until S is gone, at most HOLD_LIMIT_S.  Who made the file kills, cuts or signals meanwhile whatever it wants.
+They are off unless the run directory contains `fault-points`, which only root can create and openMosix never does.  A
+shim that reaches step S while the file `fault-points/S` exists writes its PID into `S.reached`, and waits until S is
+removed, for at most HOLD_LIMIT_S.  Meanwhile the test can kill processes, cut links or send signals.
 """
 
 from __future__ import annotations
@@ -18,31 +18,31 @@ _POLL_S = 0.01
 
 
 async def fault_point(run_dir: str | Path, step: str) -> None:
-    """Be at `step`; the shim's loop goes on while it is held."""
-    order = _order(run_dir, step)
-    if order is None:
+    """Wait here while a test holds `step`.  The shim's event loop keeps running."""
+    hold_file = _reach(run_dir, step)
+    if hold_file is None:
         return
     deadline = time.monotonic() + HOLD_LIMIT_S
-    while order.exists() and time.monotonic() < deadline:
+    while hold_file.exists() and time.monotonic() < deadline:
         await asyncio.sleep(_POLL_S)
 
 
 def fault_point_blocking(run_dir: str | Path, step: str) -> None:
-    """Be at `step`, in a process or at a place that has no loop."""
-    order = _order(run_dir, step)
-    if order is None:
+    """Like `fault_point`, for code that runs outside an event loop."""
+    hold_file = _reach(run_dir, step)
+    if hold_file is None:
         return
     deadline = time.monotonic() + HOLD_LIMIT_S
-    while order.exists() and time.monotonic() < deadline:
+    while hold_file.exists() and time.monotonic() < deadline:
         time.sleep(_POLL_S)
 
 
-def _order(run_dir: str | Path, step: str) -> Path | None:
+def _reach(run_dir: str | Path, step: str) -> Path | None:
     path = f"{run_dir}/{_DIRECTORY}/{step}"
     if not os.path.exists(path):
         return None
-    order = Path(path)
-    draft = order.with_suffix(f".{os.getpid()}")
+    hold_file = Path(path)
+    draft = hold_file.with_suffix(f".{os.getpid()}")
     draft.write_text(str(os.getpid()))
-    draft.rename(order.with_suffix(".reached"))
-    return order
+    draft.rename(hold_file.with_suffix(".reached"))
+    return hold_file

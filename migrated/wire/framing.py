@@ -1,4 +1,4 @@
-"""Messages to frames and back.  A frame is a length of four bytes and one tagged MessagePack map.  Pure."""
+"""Encodes and decodes messages.  A frame is a four-byte length and one tagged MessagePack map.  Pure."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def frame_length(head: bytes) -> int:
 
 
 def message_types() -> list[type[Message]]:
-    """All messages.  A shim has imported the table of resource kinds, and with it theirs, before it reads any."""
+    """All message classes.  A shim imports `migrated.registry.table`, and so those of all kinds, before it reads."""
     return [kind for kind in (*Message.__subclasses__(), *Sectioned.__subclasses__()) if kind is not Sectioned]
 
 

@@ -1,4 +1,4 @@
-"""Images on a link, in as many messages as they take: what connections hold unread can be many megabytes."""
+"""Sends CRIU images over a link in several messages: with unread socket data they can be many megabytes."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ _PART_BYTES = 4 << 20
 
 
 async def send_images(link: Link, images: Mapping[str, bytes]) -> None:
-    """Send them; the last message says that they are complete.  Raises LinkLost."""
+    """Send the images, and then a message that marks them complete.  Raises LinkLost."""
     for part in _parts(images):
         await link.send(Images(part, are_complete=False))
     await link.send(Images({}))
 
 
 def _parts(images: Mapping[str, bytes]) -> Iterator[dict[str, bytes]]:
-    """Small ones together, large ones in pieces.  An empty one has a part, too: it must be there."""
+    """Group small images and split large ones.  Empty images are included, since their files must exist."""
     part: dict[str, bytes] = {}
     room = _PART_BYTES
     for name, data in images.items():

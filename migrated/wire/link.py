@@ -1,9 +1,8 @@
-"""The connection between a home shim and a guest shim, as an ordered stream of messages.
+"""The link: the connection between a home shim and a guest shim, as an ordered stream of messages.
 
-Wraps an asyncio TLS stream.  `send` waits for room, so a slow peer slows its relay and nothing else is buffered
-without bound.  Each end keeps the messages that the other has not acknowledged.  Until the guest is told to run, a
-broken connection ends the link.  After that home connects again, both ends state how many messages they have received,
-and each sends the rest once more.
+Wraps an asyncio TLS stream.  `send` waits for buffer space, so a slow peer causes backpressure and buffers stay
+bounded.  Each end keeps the messages that the other has not acknowledged.  Before Go, a broken connection ends the
+link.  After Go, home reconnects, both ends state how many messages they have received, and each resends the rest.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ from omprotocol.timeouts import scaled
 
 CONNECT_TIMEOUT_S = scaled(10.0)
 SEND_TIMEOUT_S = scaled(30.0)
-"""How long the other side may take nothing before a link that does not survive outages counts as lost."""
+"""How long a send may stall before the link counts as lost.  Does not apply once the link survives outages."""
 _HEAD_BYTES = 4
 _FULL_BYTES = 1 << 20
 _ACKNOWLEDGED_BYTES = 256 << 10
-"""An acknowledgement is sent after so many."""
+"""An acknowledgement is sent after this many received bytes."""
 Recover = Callable[[], Coroutine[Any, Any, str]]
-"""Runs while the link has no connection, and is cancelled when it has one.  A text is the reason to give up."""
+"""Runs while the link is disconnected, and is cancelled on reconnection.  Returns the reason to give up, if any."""
 
 
 class LinkLost(MosixError):
@@ -45,7 +44,7 @@ class LinkLost(MosixError):
 
 
 class CalledOff(LinkLost):
-    """Home has booked the place before it knew that the process cannot come."""
+    """Home has cancelled its reservation, because the process turned out to be unable to move."""
 
 
 class Connection:
@@ -86,9 +85,10 @@ class Connection:
 
 
 class Link:
-    """Not safe for two concurrent readers; sending from several tasks is.
+    """One end of a link.  Several tasks may send, but only one may receive.
 
-    `hello`: how the connection was introduced.  `order`: that of the files, behind which all but the lease is sent.
+    `hello`: the connection's first message.  `order`: the progress of file operations; every message except those of
+    the lease waits for the operations that preceded it (see `migrated.wire.write_barrier`).
     """
 
     def __init__(self, connection: Connection, hello: Hello, order: Order | None = None) -> None:
@@ -96,11 +96,11 @@ class Link:
         self._connection = connection
         self._behind = BehindFiles(order, self._write) if order is not None else None
         self.updates: Callable[[], Iterable[Message]] = tuple
-        """Gives what must be sent ahead of every observable message."""
+        """Returns the messages that must precede every observable message."""
         self.bytes_sent = 0
         self.bytes_received = 0
         self.received = 0
-        """Messages, without acknowledgements."""
+        """The number of messages received, not counting acknowledgements."""
         self._acknowledges = hello.protocol != FIRST_PROTOCOL
         self._unacknowledged: deque[bytes] = deque()
         self._unacknowledged_bytes = 0
@@ -113,7 +113,7 @@ class Link:
 
     @property
     def is_closed(self) -> bool:
-        """Nothing more can be sent, now or later."""
+        """Whether the link is closed for good."""
         return self._is_closed or (self._recover is None and self._connection.writer.is_closing())
 
     @property
@@ -123,20 +123,20 @@ class Link:
 
     @property
     def is_full(self) -> bool:
-        """So much waits to be sent that what can wait should."""
+        """Whether the send buffer is so full that senders should hold back."""
         waiting_bytes = self._behind.waiting_bytes if self._behind is not None else 0
         if not self.is_connected:
             return self._unacknowledged_bytes + waiting_bytes > _FULL_BYTES
         return self._connection.writer.transport.get_write_buffer_size() + waiting_bytes > _FULL_BYTES
 
     def survive_outages(self, recover: Recover) -> None:
-        """From now on a broken connection is waited out, if the peer's protocol can do that."""
+        """From now on, wait for a reconnection when the connection breaks, if the peer's protocol supports it."""
         if self._acknowledges and not self.is_closed:
             self._recover = recover
             notice_outages(self._connection.writer.get_extra_info("socket"))
 
     async def send(self, message: Message) -> None:
-        """Send and wait for room; through an outage if the link survives them.  Raises LinkLost."""
+        """Send, and wait for buffer space, even during an outage if the link survives outages.  Raises LinkLost."""
         if self.is_closed:
             raise LinkLost("it is closed")
         self.post(message)
@@ -151,10 +151,10 @@ class Link:
         await self._until(lambda: self.is_connected or not self.is_full)
 
     def post(self, message: Message) -> None:
-        """Queue without waiting: for small messages sent from a callback.
+        """Queue a small message without waiting, for example from a callback.
 
-        Into a closed link it goes unsent: what the other side said last may still be unread, and only `receive`
-        tells that the link is lost.
+        A closed link drops it silently: the peer's last messages may still be unread, so only `receive` reports the
+        loss.
         """
         if self.is_closed:
             return
@@ -168,7 +168,7 @@ class Link:
         self.bytes_sent += len(frame)
 
     async def receive(self) -> Message:
-        """The next message.  Raises LinkLost at the end of the link, BadMessage on nonsense."""
+        """Receive the next message.  Raises LinkLost at the end of the link, and BadMessage for invalid data."""
         while True:
             body = await self._next_frame()
             message = unpack(body)
@@ -188,15 +188,15 @@ class Link:
                 return message
 
     def interrupt(self) -> None:
-        """Give up the present connection, and whatever is unread in it."""
+        """Drop the current connection, with any unread data in it."""
         if not self._is_interrupted:
             self._is_interrupted = True
             self._connection.abort()
 
     def resume(self, connection: Connection, peer_received: int) -> None:
-        """Go on over `connection`, on which the peer is told what has arrived here and gets what it lacks.
+        """Continue on `connection`: send our count of received messages, and resend what the peer lacks.
 
-        Raises LinkLost when the link is over, BadMessage for a count that cannot be.
+        Raises LinkLost if the link has ended, and BadMessage for an impossible count.
         """
         if self._recover is None or self._is_closed:
             raise LinkLost("it is closed")
@@ -210,11 +210,11 @@ class Link:
 
     @property
     def is_behind(self) -> bool:
-        """Whether home still lacks something that the guest has written into files."""
+        """Whether some of the guest's file writes have not reached home yet."""
         return self._behind is not None and self._behind.is_behind
 
     async def caught_up(self) -> None:
-        """Return when home has all that the guest has written, and all that was posted is on its way."""
+        """Wait until home has all of the guest's file writes, and no posted message is held back."""
         if self._behind is not None:
             await self._behind.passed()
 
@@ -270,9 +270,9 @@ class Link:
             self._acknowledged += 1
         self._changed.set()
 
-    async def _until(self, is_so: Callable[[], bool]) -> None:
-        """Also returns when there is no outage to wait out any more."""
-        while self._recover is not None and not is_so():
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        """Wait until `condition` holds, or the link no longer survives outages."""
+        while self._recover is not None and not condition():
             self._changed.clear()
             await self._changed.wait()
 
@@ -324,7 +324,7 @@ async def reconnect(link: Link, address: str, port: int, identity: Identity, nod
 
 
 async def peers_count(connection: Connection) -> int:
-    """How many messages the peer has received, which it says first on a later connection.  Raises MosixError."""
+    """Read the peer's count of received messages, which it sends first after reconnecting.  Raises MosixError."""
     message = await _first_message(connection)
     if not isinstance(message, Received):
         raise BadMessage(f"{type(message).__name__} out of turn")

@@ -1,4 +1,4 @@
-"""What the two ends of a link say to each other about the link itself.  A peer of protocol 1 gets none of it.  Pure."""
+"""Messages that manage the link itself.  They are never sent to a peer of protocol 1.  Pure."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from migrated.wire.messages import Message
 
 
 class Received(Message, tag="Received"):
-    """So many messages have arrived since the link began.  Hello, Received and Goodbye are not counted."""
+    """Acknowledges `count` messages since the link began.  Hello, Received and Goodbye are not counted."""
 
     count: int
 
 
 class AckRequest(Message, tag="AckRequest"):
-    """Answer with Received."""
+    """Asks the peer to answer with Received."""
 
 
 class Goodbye(Message, tag="Goodbye"):

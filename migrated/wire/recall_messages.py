@@ -1,4 +1,4 @@
-"""What the two shims say about a process that may have to come home."""
+"""The messages of a recall."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from migrated.wire.messages import Message
 
 
 class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[misc]  # msgspec allows that
-    """The guest: thread `tid` of process `pid`, both as home counts, waits in a call that may not be right away.
+    """The guest: thread `tid` of process `pid` (home's IDs) is held in a system call that may not work on the host.
 
-    `name`: of the file or command, for people only.  `inode`, `is_writable`: of a shared mapping.  With Cause.MAPPED
-    the process has arrived with that mapping, and nobody waits.
+    `name`: the file or command, for display only.  `inode`, `is_writable`: describe a shared mapping.  With
+    Cause.MAPPED the process arrived with that mapping, and no thread is held.
     """
 
     is_effect = False

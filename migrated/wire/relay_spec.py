@@ -7,23 +7,26 @@ import socket
 import msgspec
 
 FIRST_NEW, LAST_NEW = 1 << 32, 1 << 62
-"""Relays that begin while the body is away have random numbers between these, since the other side makes some, too."""
+"""The range of random numbers for relays created while the body is away.  Random, because both shims create them."""
 
 
 class RelaySpec(msgspec.Struct):
-    """One description that stays at home.  `key` is CRIU's name for it in the images now travelling; for a FIFO, which
-    CRIU opens by its path, a process that holds it and its descriptor there: "PID/NUMBER".  A "file" is not relayed,
-    but handed to a body behind its deputy: "proc/PID/fd/NUMBER" (see home_files).
+    """Describes one open file description that stays at home.
 
-    `inward`: bytes flow from home to the body; `outward`: from the body to home; `packets`: each write is one.  A unix
-    socket's type `socket_type` is as the socket module has it; `peer`: user and group at its other end; `listens`: it
-    has none, but is called, by `name` as the body has bound it in `directory`; b"" for a name that it has lost.  A
-    datagram socket to which anybody may send has a `name`, too, but no `directory`.  `is_lent`: what the body has not
-    read of this pipe when it ends goes back, for others.  `paths`: what a connection calls itself and its peer, b"" for
-    no path.
+    `key`: CRIU's name for it in the images of this move.  For a FIFO, which CRIU opens by path, it is "PID/FD" of a
+    process that holds it.  The kind "file" is not relayed but handed to a local guest, and has the key
+    "proc/PID/fd/FD".
 
-    Of a pipe or FIFO: `ahead` lies in it when the body begins to run, and is not sent again; `is_over`: nothing comes
-    after that, or nobody reads what is written; `size_bytes`: what it holds, 0 for as usual.
+    `inward`: data flows from home to the body.  `outward`: from the body to home.  `packets`: each write is a packet.
+    `is_lent`: when the body ends, what it has not read of this pipe is returned for other readers.
+
+    Unix sockets: `socket_type` is a constant of the socket module, and `peer` is the peer's UID and GID.  `listens`
+    marks a listener, which the body bound to `name` in `directory`; `name` is b"" if it has lost its name.  A datagram
+    socket open to any sender has a `name` but no `directory`.  `paths`: a connection's own and peer address, b"" if
+    there is no path.
+
+    Pipes and FIFOs: `ahead` is already in the pipe when the body starts, and is not sent again.  `is_over`: no data
+    follows it, or the pipe has no reader.  `size_bytes`: the capacity, 0 for the default.
     """
 
     relay: int
@@ -45,5 +48,5 @@ class RelaySpec(msgspec.Struct):
 
     @property
     def is_addressed(self) -> bool:
-        """Whether anybody may send datagrams there, and each comes with the name of its sender."""
+        """Whether this is a named datagram socket, whose datagrams each carry their sender's address."""
         return self.socket_type == socket.SOCK_DGRAM and bool(self.name)

@@ -25,15 +25,16 @@ KEEPALIVE_IDLE_S = 20
 KEEPALIVE_INTERVAL_S = 10
 KEEPALIVE_PROBES = 5
 OUTAGE_S = scaled(8)
-"""After so long without an acknowledgement, a connection that can be made anew is dropped: TCP would wait up to two
-minutes between its own attempts.
+"""A reconnectable connection is dropped after this long without an acknowledgement.
+
+TCP itself would wait up to two minutes between retransmissions.
 """
 _OUTAGE_PROBE_S = 2
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 2.0
 _Socket = TypeVar("_Socket", bound=socket.socket)
 _CHUNK_BYTES = 256 << 10
 STALL_S = scaled(20.0)
-"""How long a page stream may stand still: its process is frozen meanwhile."""
+"""How long a page stream may stall.  Its process is frozen meanwhile."""
 
 
 def dial(address: str, port: int, identity: Identity, node: int, hello: Hello) -> ssl.SSLSocket:
@@ -55,7 +56,7 @@ def dial(address: str, port: int, identity: Identity, node: int, hello: Hello) -
 
 
 def answer(listener: socket.socket, identity: Identity, home: int, expected: Hello, timeout_s: float) -> ssl.SSLSocket:
-    """Wait for the one expected caller; strangers are dropped.  Raises PeerUnreachable after `timeout_s`."""
+    """Accept the expected peer, and drop all other connections.  Raises PeerUnreachable after `timeout_s`."""
     context = server_context(identity)
     listener.settimeout(timeout_s)
     while True:
@@ -72,12 +73,12 @@ def answer(listener: socket.socket, identity: Identity, home: int, expected: Hel
                 secure.settimeout(None)
                 return secure
         except (ssl.SSLError, OSError, ValueError, BadMessage):
-            pass  # a stranger, or noise: the expected caller may still come
+            pass  # not the expected peer, which may still connect
         (secure or plain).close()
 
 
 def tune(connection: socket.socket) -> None:
-    """No delay for small messages, and keepalive so that a dead machine is noticed."""
+    """Set TCP_NODELAY for small messages, and keepalive so that a dead machine is noticed."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
@@ -103,26 +104,25 @@ def pauses(first_s: float = _FIRST_PAUSE_S) -> Iterator[float]:
 
 
 def join(local: socket.socket, remote: ssl.SSLSocket) -> int:
-    """Carry bytes between a local socket and a TLS stream until either ends; returns bytes carried.
+    """Copy data both ways between a local socket and a TLS stream, and return the number of bytes copied.
 
-    An end on one side is passed on by closing both: CRIU's page stream is over when either side closes.  So is one that
-    has stood still for STALL_S after its first bytes.
+    Returns when either side closes, which ends CRIU's page stream, or after a stall of STALL_S once data has flowed.
     """
     carried = 0
-    room = buffer(_CHUNK_BYTES)
+    chunk = buffer(_CHUNK_BYTES)
     with contextlib.suppress(OSError, ssl.SSLError):
         for each in (local, remote):
             each.settimeout(STALL_S)
         while True:
-            patience_s = STALL_S if carried else None
-            ready = [remote] if remote.pending() else readable([local, remote], patience_s)
+            timeout_s = STALL_S if carried else None
+            ready = [remote] if remote.pending() else readable([local, remote], timeout_s)
             if not ready:
                 return carried
             for source in ready:
-                count = source.recv_into(room)
+                count = source.recv_into(chunk)
                 if not count:
                     return carried
-                (local if source is remote else remote).sendall(room[:count])
+                (local if source is remote else remote).sendall(chunk[:count])
                 carried += count
     return carried
 

@@ -1,8 +1,8 @@
-"""What a shim says waits until the other node knows what was done to files before that.
+"""The write barrier: holds back a shim's messages until the other node has seen all earlier file operations.
 
-Who hears by a pipe, a signal or a connection that a file is written must find it written: at home, although the pump
-answers small writes ahead (migrated.mfs.protocol.write_behind), and away, although the kernel there remembers what it was told
-(migrated.mfs.protocol.invalidation_order).
+A process that learns through a pipe, signal or socket that a file was written must find the new data.  That holds at
+home despite write-behind (`migrated.mfs.protocol.write_behind`), and on the host despite the kernel's caches
+(`migrated.mfs.protocol.invalidation_order`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _DRAINED_BYTES = 1 << 16
 
 
 class BehindFiles:
-    """Frames on their way to `write`, in order.  Owned by the shim's event loop."""
+    """Passes frames to `write` in order, each after the file operations before it.  Used only in the shim's loop."""
 
     def __init__(self, order: Order, write: Callable[[bytes], None]) -> None:
         self._order = order
@@ -33,24 +33,24 @@ class BehindFiles:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the other node has not dealt with everything yet, and still may."""
+        """Whether the other node has file operations outstanding, and can still complete them."""
         return not self._is_over and self._order.behind > 0
 
     def post(self, frame: bytes) -> None:
-        """Write the frame now, or when the other node is as far as this one is now."""
+        """Write the frame as soon as the other node has completed the file operations begun so far."""
         self._order.poll()
         if not self._waiting:
             if not self.is_behind:
                 self._write(frame)
                 return
-            asyncio.get_running_loop().add_reader(self._order.changed, self._go_on)
+            asyncio.get_running_loop().add_reader(self._order.changed, self._flush)
         self._waiting.append((self._order.begun, time.monotonic() + self._order.patience_s, frame))
         self.waiting_bytes += len(frame)
         if len(self._waiting) == 1:
             self._set_timer()
 
     def close(self) -> None:
-        """Give up what waits."""
+        """Discard the frames that are held back."""
         if self._waiting:
             asyncio.get_running_loop().remove_reader(self._order.changed)
         self._waiting.clear()
@@ -59,19 +59,19 @@ class BehindFiles:
         self._set_timer()
 
     async def passed(self) -> None:
-        """Return when the other node has caught up and nothing waits any more."""
+        """Wait until the other node has caught up and no frame is held back."""
         while self._waiting or self.is_behind:
             if not self._waiting:
-                self._look()
+                self._drain_notifications()
             await asyncio.sleep(0.001)
 
-    def _look(self) -> None:
+    def _drain_notifications(self) -> None:
         with contextlib.suppress(BlockingIOError):
             if not os.read(self._order.changed, _DRAINED_BYTES):
                 self._is_over = True  # the guest has no files any more, and will end
 
-    def _go_on(self) -> None:
-        self._look()
+    def _flush(self) -> None:
+        self._drain_notifications()
         while self._waiting:
             behind, until_s, frame = self._waiting[0]
             if not self._is_over and self._order.done < behind and time.monotonic() < until_s:
@@ -87,4 +87,4 @@ class BehindFiles:
         if self._timer is not None:
             self._timer.cancel()
         if self._waiting and (until_s := self._waiting[0][1]) < math.inf:
-            self._timer = asyncio.get_running_loop().call_later(until_s - time.monotonic(), self._go_on)
+            self._timer = asyncio.get_running_loop().call_later(until_s - time.monotonic(), self._flush)

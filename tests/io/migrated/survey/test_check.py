@@ -1,4 +1,4 @@
-"""What is found out about real processes before they are frozen: reasons to stay, and no reason where there is none."""
+"""The survey of real processes: each reason to refuse a move is found, and no false one."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ END_OF_CHILD = "os.kill(child, 9); os.wait()"
 
 @contextlib.contextmanager
 def program(text: str, *prefix: str, pass_fds: tuple[int, ...] = (), at_end: str = "") -> Iterator[int]:
-    """The PID of a Python program that has done `text` and waits; `at_end` is done before it ends."""
+    """Yield the PID of a Python program that has run `text` and waits.  It runs `at_end` before it exits."""
     code = f"import os, socket\n{text}\nprint(flush=True)\ninput()\n{at_end}"
     with subprocess.Popen(
         [*prefix, sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=pass_fds
@@ -51,7 +51,7 @@ WALKER = f"""exec {sys.executable} -S -c 'import os; os.open("fifo", 0, dir_fd=o
 
 
 @pytest.mark.parametrize(("script", "may"), [("read line < fifo", True), (WALKER, False), ("exec sleep 600", False)])
-def test_who_stands_in_a_call_with_a_name_may_compare_files(tmp_path: Path, script: str, may: bool) -> None:
+def test_a_process_in_an_open_by_path_may_compare_files(tmp_path: Path, script: str, may: bool) -> None:
     os.mkfifo(tmp_path / "fifo")
     with subprocess.Popen(["sh", "-c", script], cwd=tmp_path) as process:
         try:
@@ -111,7 +111,7 @@ def test_the_kernel_names_the_peer() -> None:
         assert (found[numbers[0]].peer, found[numbers[1]].peer) == (numbers[1], numbers[0])
 
 
-def test_malformed_answers_are_no_sockets() -> None:
+def test_malformed_diag_replies_are_ignored() -> None:
     assert list(messages(struct.pack("=IHHII", 4000, 20, 0, 1, 0))) == []
     head = struct.pack("=BBBBIII", 1, 1, 1, 0, 77, 0, 0)
     assert parse_socket(head + struct.pack("=HH", 2, 2)) == UnixSocket(77, 1, 1, 0)
@@ -139,7 +139,7 @@ def test_reasons(text: str, reasons: list[str]) -> None:
         assert survey(pid).reasons == reasons
 
 
-def test_a_counter_shared_with_who_stays_is_a_reason() -> None:
+def test_an_eventfd_shared_outside_the_tree_is_a_reason() -> None:
     ours = os.eventfd(3)
     try:
         with program("pass", pass_fds=(ours,)) as pid:
@@ -150,7 +150,7 @@ def test_a_counter_shared_with_who_stays_is_a_reason() -> None:
 
 
 @pytest.mark.parametrize("mapped", ["-1", "memory"], ids=["anonymous", "memfd"])
-def test_memory_shared_with_nobody_travels(mapped: str) -> None:
+def test_memory_shared_only_within_the_tree_can_move(mapped: str) -> None:
     made = "import mmap\nmemory = os.memfd_create('x')\nos.ftruncate(memory, 4096)\n"
     shared = f"{made}mapped = mmap.mmap({mapped}, 4096)\n"
     with program(made):
@@ -167,13 +167,13 @@ def test_the_terminal_of_a_session_stays_with_it() -> None:
         assert "holds the terminal of a session" in survey(pid).reasons
 
 
-def test_the_locks_of_multiprocessing_belong_to_the_family() -> None:
+def test_multiprocessing_locks_move_with_the_whole_tree() -> None:
     with program("import multiprocessing\nlock = multiprocessing.Lock()\n" + FORK, at_end=END_OF_CHILD) as pid:
         assert survey(pid).reasons == []
         assert survey(children(pid)[0]).reasons == ["monkey"]
 
 
-def test_system_v_memory_goes_with_all_who_have_it() -> None:
+def test_system_v_memory_moves_only_with_all_its_users() -> None:
     text = "import ctypes\nlibc = ctypes.CDLL(None)\nlibc.shmat.restype = ctypes.c_void_p\n"
     text += "segment = libc.shmget(0, 4096, 0o600)\nlibc.shmat(segment, None, 0)\nlibc.shmctl(segment, 0, None)\n"
     with program(text) as pid:
@@ -192,7 +192,7 @@ def test_two_nodes_do_not_share_the_memory_of_a_file(tmp_path: Path) -> None:
             assert survey(one).reasons == survey(other).reasons == ["monkey"]
 
 
-def test_a_family_is_seen_as_a_whole() -> None:
+def test_a_process_tree_is_surveyed_as_a_whole() -> None:
     ended = "early = os.fork()\nif early == 0: os._exit(7)\nos.waitid(os.P_PID, early, os.WEXITED | os.WNOWAIT)\n"
     with program("reader, writer = os.pipe()\n" + ended + FORK, at_end=END_OF_CHILD) as pid:
         found = survey(pid)
@@ -258,7 +258,7 @@ def test_what_its_user_may_not_open_again_is_granted(tmp_path: Path) -> None:
     grants.close()
 
 
-def test_threads_that_come_and_go_are_no_end_of_their_process() -> None:
+def test_exiting_threads_are_not_mistaken_for_an_exit_of_the_process() -> None:
     churn = """
 import threading
 over = False

@@ -20,7 +20,7 @@ OWNER, SQUASHED = 12345, 65534
 
 @pytest.fixture
 def nfs_home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A directory that the survey takes for an NFS mount, on which it has the rights of nobody."""
+    """A directory that the survey takes for an NFS mount with root_squash."""
     ask = root_access.denied_reasons
 
     def squashed(paths: dict[str, tuple[str, bool]]) -> list[str]:

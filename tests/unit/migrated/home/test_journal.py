@@ -1,4 +1,4 @@
-"""The journal: durable, whole, and plain about what it cannot read."""
+"""The journal stores whole records, and reports the files that it cannot read."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_what_is_written_is_read(tmp_path: Path) -> None:
     assert [record.pid for record in journal.records()] == [30]
 
 
-def test_torn_and_foreign_files_are_no_decisions(tmp_path: Path) -> None:
+def test_truncated_and_foreign_files_are_not_records(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.write(_record(5))
     whole = (tmp_path / "5.json").read_bytes()
@@ -59,7 +59,7 @@ def test_torn_and_foreign_files_are_no_decisions(tmp_path: Path) -> None:
     assert unreadable[9] == f"{tmp_path}/9.json cannot be read: it has version 99, from a newer release"
 
 
-def test_a_place_that_is_none_is_an_error_when_writing_only(tmp_path: Path) -> None:
+def test_an_unusable_directory_fails_only_writes(tmp_path: Path) -> None:
     (tmp_path / "journal").write_text("a file")
     journal = Journal(tmp_path / "journal")
     with pytest.raises(OSError, match="journal"):

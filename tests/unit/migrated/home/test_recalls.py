@@ -1,4 +1,4 @@
-"""A recalled process rests at home, and its held call never ends with EINTR."""
+"""A recalled process stays at home for a while, and its held system call never ends with EINTR."""
 
 import msgspec
 
@@ -11,7 +11,7 @@ from omdiscd.recalls import Recalls
 READ = 0
 
 
-def test_the_rest_doubles_with_each_recall_up_to_an_hour() -> None:
+def test_the_time_at_home_doubles_with_each_recall_up_to_an_hour() -> None:
     recalls, now = Recalls(), 0.0
     for rest_s in (60, 120, 240, 480, 960, 1920, 3600, 3600):
         recalls.note(40, 7, "it was about to create an io_uring", now)
@@ -21,7 +21,7 @@ def test_the_rest_doubles_with_each_recall_up_to_an_hour() -> None:
     assert recalls.history(40, 7, now) == ["It was brought home 3600 s ago because it was about to create an io_uring."]
 
 
-def test_another_process_with_that_pid_does_not_rest() -> None:
+def test_a_reused_pid_is_not_kept_at_home() -> None:
     recalls = Recalls()
     recalls.note(40, 7, "it was about to create an io_uring", 0.0)
     assert (recalls.rest(40, 8, 1.0), recalls.history(40, 8, 1.0)) == ("", [])

@@ -1,4 +1,4 @@
-"""Images of any size cross a link whole."""
+"""Images of any size arrive intact."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from migrated.wire.messages import Dumped, Images
 
 
 class Recorded:
-    """A link and a conversation that keep what is sent, having packed it as a link does."""
+    """A fake link and dispatcher that packs each message as a link does, and records it."""
 
     def __init__(self) -> None:
         self.messages: list[Any] = []
@@ -28,7 +28,7 @@ class Recorded:
 
 
 @pytest.mark.parametrize("sizes", [[], [0], [3, 0, 5], [4 << 20], [(4 << 20) - 1, 1, 7], [33 << 20, 2]])
-def test_they_arrive_as_they_were(sizes: list[int]) -> None:
+def test_images_arrive_unchanged(sizes: list[int]) -> None:
     images = {f"{number}.img": bytes([number + 1]) * size for number, size in enumerate(sizes)}
     link = Recorded()
 
