@@ -1,7 +1,7 @@
 """Home's half of a recall: decides whether the process must come home, and has the daemon bring it.
 
 A shared mapping is allowed away while no other process uses the file; a writable one is watched from then on.  Every
-other cause brings the process home.  See docs/RECALL.md.
+other cause brings the process home.  See docs/dev/returning-home.md.
 """
 
 from __future__ import annotations
