@@ -266,6 +266,7 @@ def nobody() -> None:
         server.close()
 
     def peer(client: socket.socket) -> None:
+        select.select([client], [], [])  # for all moves, which may take longer than the socket's time-out
         equal(client.recv(100), b"end")
         client.sendto(b"closing", "server")
 
