@@ -1,4 +1,4 @@
-"""The Debian package for each release, built by `make deb` in a chroot of that release."""
+"""What `make deb` and `make install` produce for each release, built in a chroot of that release."""
 
 import platform
 import shutil
@@ -14,10 +14,27 @@ PREVIOUS = "d6686b3"
 _NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/VM-TESTS.md")
 # What the chroot needs to reach the mirrors as this machine does.
 _NETWORK_FILES = ("/etc/resolv.conf", "/etc/hosts", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
+# Each leaves one file in dist. Uncompressed, because an emulated machine has to unpack it.
+_MAKE_DEB = "DPKG_DEB_COMPRESSOR_TYPE=none make deb"
+_MAKE_INSTALL = """
+    make install DESTDIR="$PWD/staged"
+    mkdir dist
+    cd staged
+    find . ! -type d | tar -cf ../dist/installed.tar -T -
+"""
 
 
 def package(release: int) -> Path:
     """The package of the checkout as it is now, uncommitted changes included."""
+    return _from_checkout(release, "package", ".deb", _MAKE_DEB)
+
+
+def installed_files(release: int) -> Path:
+    """A tar archive of the files that `make install` writes, from the same state of the checkout."""
+    return _from_checkout(release, "installed", ".tar", _MAKE_INSTALL)
+
+
+def _from_checkout(release: int, kind: str, suffix: str, script: str) -> Path:
     listed = call("git", "-C", CHECKOUT, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
     names = sorted({name for name in listed if not name.startswith(_NOT_PACKAGED) and (CHECKOUT / name).is_file()})
     files = {name: ((CHECKOUT / name).read_bytes(), (CHECKOUT / name).stat().st_mode) for name in names}
@@ -29,8 +46,10 @@ def package(release: int) -> Path:
             (source / name).chmod(mode)
 
     version = digest(*names, *(content for content, _ in files.values()))
-    built = cached(f"package-{release}-{version}.deb", lambda path: _build(release, "checkout", export, path))
-    prune(f"package-{release}-*", keep=8)
+    built = cached(
+        f"{kind}-{release}-{version}{suffix}", lambda path: _build(release, "checkout", export, script, path)
+    )
+    prune(f"{kind}-{release}-*", keep=8)
     return built
 
 
@@ -42,10 +61,10 @@ def previous_package(release: int) -> Path:
         call("git", "-C", CHECKOUT, "archive", "-o", archive, PREVIOUS)
         call("tar", "-C", source, "-xf", archive)
 
-    return cached(f"previous-{release}-{PREVIOUS}.deb", lambda path: _build(release, PREVIOUS, export, path))
+    return cached(f"previous-{release}-{PREVIOUS}.deb", lambda path: _build(release, PREVIOUS, export, _MAKE_DEB, path))
 
 
-def _build(release: int, name: str, export: Callable[[Path], None], result: Path) -> None:
+def _build(release: int, name: str, export: Callable[[Path], None], script: str, result: Path) -> None:
     """Build from the files that `export` writes. What `make setup` has installed and built stays for the next time."""
     lower = tree(release)
     builder = CACHE / f"builder-{lower.name}"
@@ -65,8 +84,6 @@ def _build(release: int, name: str, export: Callable[[Path], None], result: Path
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(file, copy)
         layers = f"lowerdir={lower},upperdir={builder}/upper,workdir={builder}/work"
-        # Uncompressed, because an emulated machine has to unpack it.
-        script = f"DPKG_DEB_COMPRESSOR_TYPE=none make -C /media/{name} deb"
-        in_chroot(["-t", "overlay", "-o", layers, "overlay"], script, source.parent)
-        (built,) = (source / "dist").glob("*.deb")
+        in_chroot(["-t", "overlay", "-o", layers, "overlay"], f"cd /media/{name}\n{script}", source.parent)
+        (built,) = (source / "dist").iterdir()
         built.rename(result)

@@ -23,11 +23,10 @@ from tests.vm.waiting import wait_for
 PAIRS = {
     "12+12": (Spec(12), Spec(12)),
     "12+13": (Spec(12), Spec(13)),
-    # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout.
-    "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge")),
+    # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout. Node 2 also lacks IPv6, which saves a boot.
+    "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge", cmdline="ipv6.disable=1")),
     # No XSAVE against XSAVE.
     "westmere+haswell": (Spec(cpu="Westmere"), Spec(cpu="Haswell-noTSX")),
-    "ipv6+none": (Spec(), Spec(cmdline="ipv6.disable=1")),
     "previous": (Spec(installed="previous"), Spec(installed="previous")),
     "bare": (Spec(12, installed="nothing"), Spec(13, installed="nothing")),
 }
@@ -60,6 +59,11 @@ class Pair:
         """Do something on both machines at the same time."""
         with ThreadPoolExecutor() as threads:
             list(threads.map(action, self))
+
+    def both_ways(self, action: Callable[[Machine, Machine], object]) -> None:
+        """Call `action(home, host)` for both directions at the same time."""
+        one, two = self
+        self.each(lambda home: action(home, two if home is one else one))
 
     def wait_until_ready(self) -> None:
         """Wait until the nodes can move processes."""

@@ -5,7 +5,7 @@ import shlex
 from tests.vm.cache import CHECKOUT
 from tests.vm.images import CONFIG, SCALE, toml
 from tests.vm.machine import WORKER, Machine
-from tests.vm.packages import package
+from tests.vm.packages import installed_files, package
 from tests.vm.pair import Pair, on
 from tests.vm.waiting import PATIENCE_S
 
@@ -18,11 +18,16 @@ def readme_block(containing: str) -> str:
 
 
 def install(machine: Machine) -> None:
+    """Node 1 by `make install`, node 2 from the package. `make` has run in a chroot, which can reach the mirrors."""
     settings = shlex.quote(toml({"timeouts": {"scale": SCALE}}))
     machine.root(f"mkdir dist /etc/openmosix; printf %s {settings} >{CONFIG}")
-    # `make deb` has run in a chroot of this release: the machine has no way to a mirror.
-    machine.put(package(machine.spec.release), "dist/openmosix_amd64.deb")
-    machine.root(readme_block("make deb").removeprefix("make deb\n"), timeout=3 * PATIENCE_S)
+    if machine.number == 1:
+        machine.put(installed_files(machine.spec.release), "dist/installed.tar")
+        steps = readme_block("make install").replace("make install", "tar -C / -xf dist/installed.tar")
+    else:
+        machine.put(package(machine.spec.release), "dist/openmosix_amd64.deb")
+        steps = readme_block("make deb").removeprefix("make deb\n")
+    machine.root(steps, timeout=3 * PATIENCE_S)
 
 
 @on("bare")

@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Sequence
 
 import msgspec
+import pytest
 
 from tests.conformance import sample
 from tests.conformance.on_node import Order
@@ -32,9 +33,13 @@ FALLBACKS = [
 ]
 
 
+@pytest.fixture(scope="module", autouse=True)
+def programs() -> None:
+    build(CHECKOUT / BUILT, [f"--sysroot={tree(12)}"])
+
+
 @functools.cache
 def rows() -> dict[str, Row]:
-    build(CHECKOUT / BUILT, [f"--sysroot={tree(12)}"])
     return {row.title: row for row in all_rows(CHECKOUT / BUILT)}
 
 
@@ -66,19 +71,26 @@ def test_two_rows_of_every_group_pass_on_the_oldest_kernel(pair: Pair) -> None:
     assert not_passed(run(one, sample.PARTIES, two.number, "home")) == {}
 
 
+def assert_in_place_both_ways(pair: Pair, party: list[str]) -> None:
+    def round_trip(home: Machine, host: Machine) -> None:
+        assert run(home, [party], host.number, "home") == dict.fromkeys(party, IN_PLACE)
+
+    pair.both_ways(round_trip)
+
+
 @on("12+13")
 def test_a_process_comes_home_in_place_from_another_kernel(pair: Pair) -> None:
-    for home, host in (list(pair), reversed(list(pair))):
-        assert run(home, [FALLBACKS], host.number, "home") == dict.fromkeys(FALLBACKS, IN_PLACE)
+    assert_in_place_both_ways(pair, FALLBACKS)
 
 
 @on("12+13")
 def test_threads_inside_the_vdso_come_home_in_place(pair: Pair) -> None:
-    for home, host in (list(pair), reversed(list(pair))):
-        assert run(home, [["vdso/threads_inside"]], host.number, "home") == {"vdso/threads_inside": IN_PLACE}
+    assert_in_place_both_ways(pair, ["vdso/threads_inside"])
 
 
 @on("12+13")
 def test_a_job_that_ends_away_on_either_kernel_has_its_status(pair: Pair) -> None:
-    for home, host in (list(pair), reversed(list(pair))):
+    def end_away(home: Machine, host: Machine) -> None:
         assert not_passed(run(home, [["exits/status"], ["exits/by_signal"]], host.number)) == {}
+
+    pair.both_ways(end_away)

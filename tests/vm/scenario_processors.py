@@ -2,21 +2,20 @@
 
 import pytest
 
-from tests.vm.machine import PROGRAMS
+from tests.vm.machine import WORKER, Machine
 from tests.vm.pair import Pair, on
 from tests.vm.waiting import wait_for
+from tests.vm.waiver import WITHOUT_FEATURES, waive_features
 
-WORKER = f"python3 {PROGRAMS}/worker.py"
 MISSING = {"haswell+ivybridge": (2, "avx2"), "westmere+haswell": (1, "xsave")}
 """By pair: the poorer node, and one feature that it lacks."""
-BEYOND_IVY_BRIDGE = ["fma", "movbe", "bmi1", "avx2", "bmi2", "abm"]
-WITHOUT_THEM = "env GLIBC_TUNABLES=glibc.cpu.hwcaps=-AVX2,-BMI1,-BMI2,-FMA,-MOVBE,-LZCNT"
 
 
 @on(*MISSING)
 def test_a_move_by_hand_is_refused_with_the_missing_feature(pair: Pair) -> None:
     poorer, feature = MISSING[pair.name]
-    for home, host in (list(pair), reversed(list(pair))):
+
+    def refuse(home: Machine, host: Machine) -> None:
         job = home.start(f"{WORKER} idle")
         job.goes_on()
         refused = job.try_to_migrate(host.number)
@@ -26,6 +25,8 @@ def test_a_move_by_hand_is_refused_with_the_missing_feature(pair: Pair) -> None:
             assert feature in said
         job.signal("USR1")
         assert job.wait() == 7
+
+    pair.both_ways(refuse)
 
 
 @on("haswell+ivybridge")
@@ -49,9 +50,9 @@ def test_the_balancer_and_a_drain_leave_busy_jobs_at_home(pair: Pair) -> None:
 @on("haswell+ivybridge")
 @pytest.mark.last
 def test_with_a_waiver_a_job_that_avoids_the_features_goes_away_and_comes_home(pair: Pair) -> None:
-    pair.each(lambda machine: machine.configure(migration={"waive_cpu_features": BEYOND_IVY_BRIDGE}))
+    waive_features(pair)
     for home, host in (list(pair), reversed(list(pair))):
-        job = home.start(f"{WITHOUT_THEM} {WORKER} idle")
+        job = home.start(f"{WITHOUT_FEATURES} {WORKER} idle")
         job.goes_on()
         job.migrate(host.number)
         job.goes_on()

@@ -5,13 +5,14 @@ import pytest
 from tests.vm.job import Job
 from tests.vm.machine import PROGRAMS, Machine
 from tests.vm.pair import Pair, on
+from tests.vm.waiver import WITHOUT_FEATURES, waive_features
 
 ECHOES = f"python3 {PROGRAMS}/echoes.py"
 WORKER = f"python3 {PROGRAMS}/worker.py idle"
 
 
-def go_away(home: Machine, host: Machine) -> Job:
-    job = home.start(ECHOES)
+def go_away(home: Machine, host: Machine, command: str = ECHOES) -> Job:
+    job = home.start(command)
     job.goes_on()
     job.migrate(host.number)
     job.goes_on()
@@ -37,22 +38,25 @@ def test_moves_with_tunnel_devices_and_ipv6_switched_off(pair: Pair) -> None:
         pair.each(lambda machine: machine.root(f"rmmod sit ipip ip_gre; sysctl -q {settings.format(0)}"))
 
 
-@on("ipv6+none")
-def test_moves_to_a_kernel_without_ipv6(pair: Pair) -> None:
-    come_home(go_away(*pair))
+@on("haswell+ivybridge")
+@pytest.mark.last
+def test_moves_to_and_from_a_kernel_without_ipv6(pair: Pair) -> None:
+    _, without_ipv6 = pair
+    waive_features(pair)
+
+    def round_trip(home: Machine, host: Machine) -> None:
+        job = go_away(home, host, f"{WITHOUT_FEATURES} {ECHOES}")
+        if home is without_ipv6:
+            job.signal("USR2")  # With a child it comes home behind its deputy: then neither side has IPv6.
+            job.wait_for_line("children=1")
+        come_home(job)
+        if home is without_ipv6:
+            assert {line.split()[0] for line in job.lines} == {"AF_INET"}
+
+    pair.both_ways(round_trip)
 
 
-@on("ipv6+none")
-def test_moves_from_a_kernel_without_ipv6(pair: Pair) -> None:
-    one, two = pair
-    job = go_away(two, one)
-    job.signal("USR2")  # With a child it comes home behind its deputy: then neither side has IPv6.
-    job.wait_for_line("children=1")
-    come_home(job)
-    assert {line.split()[0] for line in job.lines} == {"AF_INET"}
-
-
-@on("12+12")
+@on("12+13")
 def test_a_job_in_an_nfs_home_moves_or_is_told_of_root_squash(pair: Pair) -> None:
     one, two = pair
     one.root(
