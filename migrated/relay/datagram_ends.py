@@ -1,7 +1,7 @@
-"""The ends of a relay for datagrams that are sent to a name, and come with the name of their sender.
+"""Relay ends for named, unconnected unix datagram sockets.
 
-So it is at a unix socket that has a name and is not connected.  Whoever reads one answers by that name, and so each
-datagram is sent on from a socket that has it.  How a name is written down with a datagram: see `socket_ends`.
+A reader replies to the sender's address, so each datagram is forwarded from a socket that has its sender's name.
+`socket_ends.read_socket` describes how that name is encoded.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _SENT_AND_LOST = {errno.EMSGSIZE, errno.EPERM, errno.EACCES}
 _NOT_ITS_PEER = errno.EPERM
 
 Named = Callable[[bytes], socket.socket | None]
-"""Finds a socket of this name, which its caller closes; None: there is none."""
+"""Returns a socket with this name, which the caller must close, or None."""
 
 
 class AddressedSource(SocketSource):
@@ -34,7 +34,7 @@ class AddressedSource(SocketSource):
 
 
 class SharedAddressedSource(SharedSocketSource):
-    """The same where others at home read, too."""
+    """An AddressedSource for a socket that other processes at home also read."""
 
     def _receive(self) -> bytes:
         self._take_wanted()
@@ -42,11 +42,11 @@ class SharedAddressedSource(SharedSocketSource):
 
 
 class AddressedSink(SocketSink):
-    """Sends each datagram to `address`, from a socket with its sender's name if `named` finds one, else from `sock`.
+    """Sends each datagram to `address`, from the socket that `named` finds for its sender, or else from `sock`.
 
-    Owns `sock`, and `address` when that is a descriptor of the file behind a name.  `peer`: finds the socket with which
-    the one at `address` has been connected since, as it hears nobody else; its caller closes it.  A datagram that is
-    not taken is lost, as it is too late to tell its sender.
+    Owns `sock`, and `address` if that is a descriptor of a socket file.  If the destination has since been connected,
+    it accepts datagrams only from its peer: `peer` returns that socket, and the sink closes it.  A refused datagram is
+    lost, because it is too late to tell its sender.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class AddressedSink(SocketSink):
         sock.sendmsg([datagram], self._sender, socket.MSG_DONTWAIT, reach(self._address))
 
     def _watch(self, wanted: bool) -> None:
-        """Try again soon: a socket that is not connected always looks writable."""
+        """Retry on a timer, because an unconnected socket always polls as writable."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -103,26 +103,27 @@ class AddressedSink(SocketSink):
 
 
 def split_sender(packet: bytes) -> tuple[bytes, bytes]:
-    """The name of its sender, b"" for none, and the datagram."""
+    """Split a packet into the sender's name (b"" if it has none) and the datagram."""
     start = 1 + int.from_bytes(packet[:1], "big")
     return packet[1:start], packet[start:]
 
 
 def address_of(sock: socket.socket) -> int | bytes:
-    """Where a socket that has a name is found: that name if it is an abstract one, else a new descriptor of its file,
-    which need not have the name any more.  Raises OSError.
+    """The address of a named socket: its abstract name, or a new descriptor of its file.
+
+    The descriptor works even if the file has been renamed or deleted.  Raises OSError.
     """
     name = os.fsencode(sock.getsockname())
     return name if name.startswith(b"\0") else fcntl.ioctl(sock, OPEN_FILE)
 
 
 def reach(address: int | bytes) -> str | bytes:
-    """What sendto(2) takes for it."""
+    """The result of `address_of` in the form that sendto(2) takes."""
     return f"/proc/self/fd/{address}" if isinstance(address, int) else address
 
 
 def name_if_addressed(fd: int) -> bytes:
-    """The name of a datagram socket that is not connected, so that anybody may send there; b"" for any other."""
+    """The name of an unconnected datagram socket, to which any process may send; b"" for other sockets."""
     with socket.socket(fileno=os.dup(fd)) as sock:
         if sock.type != socket.SOCK_DGRAM:
             return b""

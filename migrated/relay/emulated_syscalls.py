@@ -1,7 +1,7 @@
-"""Calls of the guest that this shim carries out for it, since home's answer is not this kernel's.
+"""Emulation of system calls whose result on the host would differ from the result at home.
 
-That is done in a thread, as home may have to be asked.  Whatever is out of the ordinary the kernel does as it is told,
-which also says what is wrong.
+The result is computed in a thread, because that may need a request to home.  Unusual cases are left to the kernel,
+which also reports any error.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ AT_FDCWD = -100
 
 
 class ToldCalls(OpenAnswers, ABC):
-    """Those of one kind, for one guest."""
+    """Base class that emulates one group of system calls for one guest."""
 
     def take(self, listener: int, call: InterceptedCall) -> None:
-        """See that it is answered."""
-        self._begin(listener, lambda own: self._answer(own, call), f"call {call.number}")
+        """Start a task that answers the call."""
+        self._begin(listener, lambda copy: self._answer(copy, call), f"call {call.number}")
 
     async def _answer(self, listener: int, call: InterceptedCall) -> None:
-        told = False
+        is_emulated = False
         try:
             result = await asyncio.to_thread(self._result, call)
-            told = result is not None and still_waits(listener, call) and _written(call, *result)
+            is_emulated = result is not None and still_waits(listener, call) and _write_result(call, *result)
         finally:
-            answer(listener, call, 0 if told else None)
+            answer(listener, call, 0 if is_emulated else None)
 
     @abstractmethod
     def _result(self, call: InterceptedCall) -> tuple[int, bytes] | None:
-        """What the call writes, and where; None: let the kernel do it."""
+        """The address and the bytes that the call writes to the caller's memory; None leaves it to the kernel."""
 
 
 def read_path(call: InterceptedCall, address: int) -> bytes:
-    """The path there in the caller's memory.  Raises OSError, ValueError when there is none."""
+    """Read the path at `address` in the caller's memory.  Raises OSError, or ValueError if it is too long."""
     memory = os.open(f"/proc/{call.tid}/mem", os.O_RDONLY | os.O_CLOEXEC)
     try:
         found = b""
@@ -56,7 +56,7 @@ def read_path(call: InterceptedCall, address: int) -> bytes:
     raise ValueError("no path")
 
 
-def _written(call: InterceptedCall, address: int, data: bytes) -> bool:
+def _write_result(call: InterceptedCall, address: int, data: bytes) -> bool:
     try:
         memory = os.open(f"/proc/{call.tid}/mem", os.O_WRONLY | os.O_CLOEXEC)
         try:
@@ -68,7 +68,7 @@ def _written(call: InterceptedCall, address: int, data: bytes) -> bool:
 
 
 def open_as_seen_by(pid: int, directory: int, path: str) -> int:
-    """An O_PATH descriptor for what these arguments of the process's openat(2) lead to.  Raises OSError."""
+    """Resolve `directory` and `path` as openat(2) in `pid` would; returns an O_PATH descriptor.  Raises OSError."""
     if not path.startswith("/"):
         start = "cwd" if directory == AT_FDCWD else f"fd/{directory}"
         path = f"{os.readlink(f'/proc/{pid}/{start}')}/{path}"

@@ -1,8 +1,8 @@
-"""The two ends of a relay: a Source reads a description and sends Data, a Sink writes Data to a description.
+"""The two ends of a relay: a Source reads a descriptor and sends Data, a Sink writes that Data to a descriptor.
 
-Both shims use both: what flows inward has its Source at home and its Sink at the guest, what flows outward the
-other way round.  At most WINDOW_BYTES of a relay are on their way; a Source reads on only when the Sink has written
-(`Taken`).  Never sets O_NONBLOCK on a description of the process itself: callers hand in descriptions of their own.
+Input has its Source at home and its Sink on the host, and output the reverse.  At most WINDOW_BYTES of a relay are in
+flight; the Sink acknowledges what it has written with `Taken`.  O_NONBLOCK is never set on an open file description of
+the process itself: callers pass in separate descriptions.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Source:
             pass
 
     def hang_up(self) -> None:
-        """Nobody wants any more what is read here."""
+        """The destination has no reader left: stop reading."""
         self.close()
 
     def close(self) -> None:
@@ -104,7 +104,7 @@ class Source:
         return bool(data)
 
     def _read(self) -> bytes:
-        """What is there now, nothing at the end.  Raises BlockingIOError."""
+        """Read what is available; b"" at end of file.  Raises BlockingIOError."""
         try:
             return (os.read if self._terminal else read_at_once)(self.fd, _READ_BYTES)
         except OSError as error:
@@ -130,7 +130,7 @@ class Sink:
         self._post = post
         self._buffer: deque[bytes] = deque()
         self._end_wanted = False
-        self._watched = self._heeds = False
+        self._watched = self._watches_readers = False
         self._unacknowledged = 0
         self.broken = False
         self._loop = asyncio.get_running_loop()
@@ -147,9 +147,9 @@ class Sink:
         self._writable()
 
     def heed_readers(self) -> None:
-        """For a pipe: break off when its last reader has gone, not only at the next write.  Idempotent."""
+        """For a pipe: notice at once when its last reader closes, not only at the next write.  Idempotent."""
         if self.fd >= 0 and not self.broken:
-            self._heeds = True
+            self._watches_readers = True
             self._loop.add_reader(self.fd, self.break_off)  # POLLERR is all that makes a writing end readable
 
     def end(self) -> None:
@@ -158,11 +158,11 @@ class Sink:
         self._finish_if_done()
 
     def leave(self) -> None:
-        """The source was closed: as `end`, but that it has said all is not to be said."""
+        """The source was closed.  Like `end`, but a socket is not shut down."""
         self.end()
 
     def post(self, message: Message) -> None:
-        """Say something to the side of the source."""
+        """Send a message to the shim that has the source."""
         self._post(message)
 
     @property
@@ -175,7 +175,7 @@ class Sink:
         await self._empty.wait()
 
     def unwritten(self) -> bytes:
-        """What is queued and not yet written; the queue is emptied and counts as taken."""
+        """Empty the queue, acknowledge its bytes and return them."""
         rest = b"".join(self._buffer)
         self._buffer.clear()
         if len(rest) > self._unacknowledged:
@@ -186,9 +186,9 @@ class Sink:
         return rest
 
     def widen(self) -> bool:
-        """Write everything queued at once, into a pipe made as large as that takes.
+        """Write the whole queue now, enlarging the pipe as needed.
 
-        False when it may not grow so much (/proc/sys/fs/pipe-max-size), and for a terminal.
+        Returns False if the pipe cannot grow enough (/proc/sys/fs/pipe-max-size), or if it is a terminal.
         """
         self._writable()
         while self._buffer:
@@ -200,43 +200,43 @@ class Sink:
         return True
 
     def give(self, data: bytes) -> None:
-        """Queue bytes that were taken back before: they were acknowledged then and are not again."""
+        """Queue bytes that were taken back earlier.  They were acknowledged then, and are not acknowledged again."""
         self._unacknowledged += len(data)
         self.data(data)
 
     def count_given(self) -> None:
-        """Have the source count what was given and is not yet written as its own: it must not fill the window anew."""
+        """Count the unwritten bytes from `give` against the source's window, so that it does not send a full one."""
         if self._unacknowledged:
             self._post(Taken(relay=self.relay, count=-self._unacknowledged))
             self._unacknowledged = 0
 
     def reopen(self, fd: int) -> None:
-        """Have another description of the pipe whose end was said; the end is said again after what `give` brings."""
+        """Use a new descriptor for a pipe that was closed at end of input.  It is closed again once written."""
         self.fd = fd
 
     def end_again(self) -> None:
-        """Close the description if the end was said."""
+        """Close the descriptor if the input has ended and the queue is empty."""
         self._finish_if_done()
 
     def close(self) -> None:
         """Forget what is queued and close the description."""
         if self.fd < 0:
             return
-        self._give_up()
+        self._drop_queue()
         os.close(self.fd)
         self.fd = -1
 
     def break_off(self) -> None:
-        """The description has no reader any more: say so once, and drop the rest."""
+        """The descriptor has no reader left: report that once, and drop the queue."""
         if self.broken:
             return
         self.broken = True
-        self._give_up()
+        self._drop_queue()
         self._tell_broken()
 
-    def _give_up(self) -> None:
-        if self._heeds:
-            self._heeds = False
+    def _drop_queue(self) -> None:
+        if self._watches_readers:
+            self._watches_readers = False
             self._loop.remove_reader(self.fd)
         self._watch(False)
         self._buffer.clear()
@@ -284,26 +284,27 @@ class Sink:
 
 
 def hung_up(fd: int) -> bool:
-    """Whether nobody is left at the other end of a pipe that is read, or of a terminal."""
-    return _tells(fd, select.POLLHUP)
+    """Whether the read end of a pipe has no writer left, or a terminal is hung up."""
+    return _polls_as(fd, select.POLLHUP)
 
 
 def has_no_reader(fd: int) -> bool:
-    """The same for a pipe that is written to."""
-    return _tells(fd, select.POLLERR)
+    """Whether the write end of a pipe has no reader left."""
+    return _polls_as(fd, select.POLLERR)
 
 
-def _tells(fd: int, wanted: int) -> bool:
+def _polls_as(fd: int, wanted: int) -> bool:
     poll = select.poll()
     poll.register(fd, select.POLLIN)
     return any(event & wanted for _, event in poll.poll(0))
 
 
 def reading_end(fd: int) -> int:
-    """A description of our own for the Source of the pipe or FIFO `fd`.  Raises OSError.
+    """A new descriptor from which a Source can read the pipe or FIFO `fd`.  Raises OSError.
 
-    Who opens a FIFO after its last writer has gone is never told so by poll(2).  Then it is a copy of `fd`, which
-    may block when a new writer comes between the poll and the read: it is for `read_at_once`.
+    Normally this is a separate, non-blocking description.  But poll(2) reports no hang-up on a FIFO that was opened
+    after its last writer closed.  In that case the result is a duplicate of `fd`, which can block if a new writer
+    appears between poll and read: read it with `read_nonblocking`.
     """
     own = own_description(fd, os.O_RDONLY)
     if hung_up(fd) and not hung_up(own):

@@ -1,4 +1,4 @@
-"""One relay at the guest: what this shim has of it, and what the body has not read yet."""
+"""The host's end of one relay, including the input that the body has not read yet."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from migrated.wire.relay_spec import RelaySpec
 
 @dataclass
 class GuestRelay:
-    """One relay at the guest; `body_fd` is the body's end until it is handed over, `withheld` what was taken away from
-    the body; `is_filled`: whether the body has still to read datagrams that came to its name.
+    """One relay in the guest shim.
 
-    `identity`: CRIU's name of what the body has; for a FIFO, which has none, `inode` tells it.
-    `size_bytes`: of a pipe or FIFO, when that was last as at home.
+    `body_fd`: the body's end, until it is handed over.  `identity`: CRIU's name for that end; a FIFO has none and is
+    identified by `inode`.  `withheld`: unread input that was taken back from the body.  `is_filled`: whether the body's
+    named socket holds unread datagrams.  `size_bytes`: the capacity of a pipe or FIFO as home last knew it.
     """
 
     spec: RelaySpec
@@ -48,7 +48,7 @@ class GuestRelay:
 
     @classmethod
     def of_file(cls, spec: RelaySpec, *, is_at_home: bool) -> GuestRelay:
-        """Take an open file from the home shim.  Raises OSError; ValueError when that is another node's."""
+        """Copy an open file from the home shim.  Raises OSError, or ValueError if home is another node."""
         if not is_at_home:
             raise ValueError("open files are not handed to other nodes")
         _, pid, _, number = spec.key.split("/")
@@ -56,14 +56,14 @@ class GuestRelay:
         return cls(spec, fd, external_file(fd))
 
     def connect(self, ours: socket.socket, sockets: JailSockets, post: Post) -> None:
-        """Carry what goes through `ours`, the other end of the body's socket.  Nothing is read before `resume`."""
+        """Relay through `ours`, the peer of the body's socket.  The source starts paused."""
         refuse_descriptors(ours)
         is_gone = partial(sockets.is_gone, os.fstat(ours.fileno()).st_ino)
         self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True)
         self.sink = SocketSink(self.spec.relay, ours, post, is_gone, sender=(os.getpid(), *self.spec.peer))
 
     def begin(self) -> None:
-        """Have a pipe or FIFO be as the body has left it, before that runs."""
+        """Before the body runs, restore the capacity, unread input and closed state of a pipe or FIFO."""
         if self.spec.size_bytes and (end := self.sink or self.source) is not None:
             resize(end.fd, self.spec.size_bytes)
             self.size_bytes = size_of(end.fd)
@@ -76,14 +76,14 @@ class GuestRelay:
             self.source.hang_up()
 
     def tell_size(self, post: Post) -> None:
-        """Post the size that the body has given its pipe or FIFO, if any."""
+        """Tell home if the body has changed the capacity of its pipe or FIFO."""
         end = self.sink or self.source
         if self.spec.kind in PIPES and end is not None and end.fd >= 0 and size_of(end.fd) != self.size_bytes:
             self.size_bytes = size_of(end.fd)
             post(PipeResized(self.spec.relay, self.size_bytes))
 
     def awaited(self, sink: Sink | None) -> Awaited:
-        """How to see that the body waits for input from `sink`, which is this relay's, or for a call (None)."""
+        """Describe how to detect that the body waits for input from this relay's `sink` (None: for a connection)."""
 
         def answer(count: int) -> InputWanted:
             return InputWanted(relay=self.spec.relay, count=count)
@@ -102,31 +102,31 @@ class GuestRelay:
         return Awaited((status.st_dev, status.st_ino), lambda: unread_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer)
 
     def show(self, data: bytes) -> None:
-        """Let the body see this copy of what lies at home, or none, instead of the last.  Raises OSError."""
+        """Replace the copy of home's pipe contents that the body can read; b"" only withdraws it.  Raises OSError."""
         if self.shown is not None:
             self.shown.withdraw()
         self.shown = ShownCopy(self.sink, data) if data and self.sink is not None else None
 
     def return_lent(self, post: Post) -> None:
-        """The family has ended: post what it has left of input that others at home read, too."""
+        """The tree has ended: give home back the unread input of a terminal or a shared pipe."""
         if self.spec.kind == "tty":
             with contextlib.suppress(OSError, termios.error):  # it was hung up with the end of its session
                 post(KeysLeft(self.spec.relay, len(self.take_unread((), self.body_fd))))
         elif self.spec.is_lent and (left := read_back(self.body_fd)):
             post(Data(relay=self.spec.relay, data=left))
 
-    def take_unread(self, family: Iterable[int], slave: int) -> bytes:
-        """What the body, whose processes are stopped, has not read; `slave`: its terminal."""
+    def take_unread(self, pids: Iterable[int], slave: int) -> bytes:
+        """Take back the input that the stopped processes have not read.  `slave`: their terminal."""
         if self.sink is None:
             return b""
         self.show(b"")
         waiting = self.sink.unwritten()
         if self.spec.kind == "unix":
-            in_kernel = self._look_into_socket(family)
+            in_kernel = self._peek_socket(pids)
             self.withheld = in_kernel + waiting if self.spec.socket_type == socket.SOCK_DGRAM else waiting
             return in_kernel + waiting
         if self.spec.kind != "tty" and self.sink.fd < 0:
-            self._reopen_pipe(self.sink, family)
+            self._reopen_pipe(self.sink, pids)
         if self.sink.fd >= 0:
             self.withheld = (take_input(slave) if self.spec.kind == "tty" else read_back(self.sink.fd)) + waiting
             if not self.withheld:
@@ -138,16 +138,16 @@ class GuestRelay:
             return entry.kind == "fifo" and entry.inode == self.inode
         return entry.target == self.identity
 
-    def _look_into_socket(self, family: Iterable[int]) -> bytes:
-        end = body_end(self._is_at, family)
+    def _peek_socket(self, pids: Iterable[int]) -> bytes:
+        end = body_end(self._is_at, pids)
         if end is None:
             return b""
         with socket.socket(fileno=end) as sock:
             return unread_in(sock, with_sender=self.spec.is_addressed)
 
-    def _reopen_pipe(self, sink: Sink, family: Iterable[int]) -> None:
-        """The body may still have to read what was written before the end."""
-        end = body_end(self._is_at, family)
+    def _reopen_pipe(self, sink: Sink, pids: Iterable[int]) -> None:
+        """Reopen a pipe that was closed at end of input, because it may still hold unread data."""
+        end = body_end(self._is_at, pids)
         if end is not None:
             sink.reopen(own_description(end, os.O_WRONLY))
             os.close(end)

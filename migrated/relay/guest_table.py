@@ -39,8 +39,9 @@ class GuestRelays:
         return {relay.spec.key: relay.body_fd for relay in self.by_number.values() if relay.spec.kind != "tty"}
 
     def keys(self, host_pids: Mapping[int, int]) -> dict[int, str]:
-        """What each relay is called in images made now (see RelaySpec), by relay number.  A FIFO that nobody of the
-        family has any more is left out.
+        """The name of each relay in a dump made now (see RelaySpec), by relay number.
+
+        A FIFO that no process of the tree has open is left out.
         """
         keys = {number: relay.identity for number, relay in self.by_number.items() if relay.identity}
         fifos = {relay.inode: number for number, relay in self.by_number.items() if relay.spec.kind == "fifo"}
@@ -51,7 +52,7 @@ class GuestRelays:
         return keys
 
     def links(self, files: Iterable[OpenFile]) -> dict[int, str]:
-        """What the body's /proc/PID/fd shows for each relay, by relay number; `files`: all that the family has open."""
+        """The target of each relay's link in the body's /proc/PID/fd, by number.  `files`: the tree's open files."""
         fifos = {file.inode: file.link for file in files if file.kind == "pipe"}
         links: dict[int, str] = {}
         for number, relay in self.by_number.items():
@@ -64,13 +65,13 @@ class GuestRelays:
         return links
 
     def handed_over(self) -> None:
-        """The body has its ends: close ours of the pipes and sockets, unless `return_lent` needs them."""
+        """The body has its ends: close the shim's copies, unless `return_shared_input` needs them."""
         for relay in self.by_number.values():
             if relay.spec.kind != "tty" and not relay.spec.is_lent and relay.body_fd >= 0:
                 os.close(relay.body_fd)
                 relay.body_fd = -1
             if relay.spec.kind == "unix" and relay.source is not None:
-                relay.source.resume()  # not before: a word of the body means that it runs
+                relay.source.resume()  # no earlier: home takes any output to mean that the body runs
             if relay.sink is not None:
                 relay.sink.count_given()
             if relay.spec.kind == "pipe" and relay.sink is not None:
@@ -112,7 +113,7 @@ class GuestRelays:
                 relay.source.drain()
 
     def tell_shown_read(self) -> None:
-        """Post what the body has read of the copies that it is shown."""
+        """Tell home how much the body has read of the input that was copied ahead (see `peek_ahead`)."""
         for relay in self:
             if relay.shown is not None:
                 relay.shown.look()
@@ -123,14 +124,14 @@ class GuestRelays:
         return {number: data for number, data in unread.items() if data}
 
     def give_back(self) -> None:
-        """Undo `take_unread`: the body goes on here."""
+        """Undo `take_unread`: the body stays on this host."""
         for relay in self:
             if relay.sink is not None and relay.withheld:
                 relay.sink.give(relay.withheld)
             relay.withheld = b""
 
     def return_lent(self, post: Post, *, has_orphans: bool) -> None:
-        """The root has ended: withdraw what it was shown and, if the whole tree is gone, return what it left unread."""
+        """The root has ended: withdraw input that was copied ahead and, without orphans, return unread shared input."""
         for relay in self:
             relay.show(b"")
             if not has_orphans:

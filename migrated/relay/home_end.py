@@ -1,4 +1,4 @@
-"""One relay as home has it, and what is to be known of a socket behind one."""
+"""Home's end of one relay, and helpers that query a relayed socket."""
 
 from __future__ import annotations
 
@@ -26,22 +26,24 @@ from migrated.wire.relay_spec import RelaySpec
 
 _log = logging.getLogger(__name__)
 _AHEAD_BYTES = 1 << 20
-"""What a pipe holds at most, as /proc/sys/fs/pipe-max-size usually is."""
+"""The largest capacity of a pipe, by the default of /proc/sys/fs/pipe-max-size."""
 NEW_SOCKET = Descriptor(-1, "unix", "", 0, 0, 0, os.O_RDWR, 0, 0)
-"""What a socket that began while the body was away is called."""
+"""The placeholder descriptor of a socket that was created while the process was away."""
 _PATH_BYTES = 107
-"""The kernel takes one more than the socket module."""
+"""The longest socket path that the socket module accepts; the kernel accepts one byte more."""
 
 
 @dataclass
 class HomeRelay:
-    """One description that stays at home; `front` was read here and not yet read by the body, `rest` was written by the
-    body and finds no room here yet.
+    """One open file description that stays at home and is relayed.
 
-    `numbers`: the descriptors for it of each process of the family at home, by PID; `fd`: our copy, -1 once the body
-    has closed its own; `packets`: each write is a packet; `is_shared`: others at home read it, too; `is_closed`: the
-    body has closed a socket; `place`: where others call it, see RelaySpec; `address`: where datagrams go
-    that tell their senders, a descriptor of a file, which is owned, or an abstract name.
+    `fd`: the shim's copy, -1 once the body has closed its own.  `numbers`: its descriptors in the tree at home, by PID.
+    `packets`: each write is a packet.  `is_shared`: other processes at home also read it.  `front`: input that was read
+    here but not yet by the body.  `rest`: output of the body that could not be written yet.
+
+    For sockets, `is_closed`: the body has closed it.  `place`: the directory and name to which it is bound (see
+    RelaySpec).  `address`: the destination of datagrams that carry their sender's name, either an abstract name or a
+    descriptor of a socket file, which the relay owns.
     """
 
     number: int
@@ -63,7 +65,7 @@ class HomeRelay:
     _writers: set[int] = field(default_factory=set)
 
     def attach_sink(self, sink: Sink) -> None:
-        """Write the body's output there, beginning with what found no room before the last move."""
+        """Send the body's output to `sink`, starting with what could not be written before the last move."""
         self.sink, rest, self.rest = sink, self.rest, b""
         if rest:
             sink.give(rest)
@@ -78,31 +80,31 @@ class HomeRelay:
             self.address = b""
 
     def know_pipe(self, others: OtherEnds) -> None:
-        """Find out what kind of pipe or FIFO it is, which `others` at home have open."""
+        """Work out how to relay this pipe or FIFO.  `others`: the processes outside the tree that have it open."""
         descriptor = self.descriptor
         self.packets = any(flags & os.O_DIRECT for flags in (descriptor.flags, *(flags for _, flags in others)))
-        # Who does not wait for its input cannot be seen wanting it.
+        # Reading on demand needs a reader that blocks; a non-blocking one cannot be seen to wait.
         waits = descriptor.has_tokens or not (self.packets or descriptor.flags & os.O_NONBLOCK)
         self._readers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_WRONLY}
         self._writers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_RDONLY}
-        # What is left in a FIFO is for whoever opens it next.
+        # Data left in a FIFO belongs to the next process that opens it.
         self.is_shared = waits and (bool(self._readers) or descriptor.kind == "fifo")
         if self.inward and not (self.is_shared or self._readers or self.packets):
             self._copied = b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1])[:_AHEAD_BYTES]
 
     def drop_copied(self) -> None:
-        """The body runs: take out of the pipe what it has got a copy of.  Until then the original might go on."""
+        """The body runs: remove from the pipe the bytes sent ahead, which the original needed had the move failed."""
         copied, self._copied = self._copied, b""
         if copied:
-            with contextlib.suppress(BlockingIOError):  # a stranger has opened the FIFO and was faster
+            with contextlib.suppress(BlockingIOError):  # another process opened the FIFO and read them first
                 read_at_once(self.fd, len(copied))
 
     def goes_ahead(self, unread: bytes) -> bool:
-        """Whether the next guest's node gets this, which the last has given back, before the body runs there."""
+        """Whether input returned by the last host can be sent in the RelaySpec, before the body runs on the next."""
         return self.descriptor.kind in PIPES and len(unread) <= _AHEAD_BYTES
 
     def spec(self, key: str, unread: bytes) -> RelaySpec:
-        """What the next guest's node must build; `unread`: as for `goes_ahead`."""
+        """Describe this relay for the next host.  `unread`: the input that the last host returned."""
         spec = RelaySpec(self.number, key, self.descriptor.kind, self.inward, self.outward, self.packets, self.is_lent)
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
@@ -121,44 +123,47 @@ class HomeRelay:
         return has_no_reader(self.fd)
 
     def pipe_source(self, post: Post, call_home: Callable[[], None] | None) -> Source:
-        """What reads the pipe or FIFO for the body, paused.  Raises OSError."""
+        """Create the paused source that reads this pipe or FIFO for the body.  Raises OSError."""
         fd = reading_end(self.fd)
         if not self.is_shared:
             return (PacketSource if self.packets else Source)(self.number, fd, post, paused=True)
-        if self.descriptor.fd < 0:  # opened while away: who else reads it is not known
+        if self.descriptor.fd < 0:  # opened while away, so its other readers are unknown
             return SharedSource(self.number, fd, post, paused=True)
         if self.descriptor.has_tokens:
             return TokenSource(self.number, fd, post, paused=True)
         has_both_ends = self.descriptor.is_parted or (self.is_lent and self._readers <= self._writers)
         if has_both_ends and call_home is not None:
             return PartedSource(self.number, fd, post, call_home)
-        return ShowingSource(self.number, fd, post, self._is_left_to_body)
+        return ShowingSource(self.number, fd, post, self._is_body_sole_reader)
 
-    def _is_left_to_body(self) -> bool:
+    def _is_body_sole_reader(self) -> bool:
         return all(only_waits_for(pid, self.numbers) for pid in self._readers)
 
     def take_back(self, data: bytes) -> None:
-        """The body has ended and not read this of what was lent to it."""
+        """Put input that the body left unread when it ended back into the shared pipe."""
         try:
             put_in_front(self.fd, data)
-        except OSError as error:  # the pipe is full and as large as it may be; the body's end must be told all the same
+        except OSError as error:  # the pipe is full and cannot grow; the body's exit must still be reported
             _log.error("relay.input_lost", extra={"pipe": self.descriptor.target, "why": error.strerror})
 
     @property
     def is_lent(self) -> bool:
-        """Whether it is a pipe of which others are to have what the body was given and does not read."""
+        """Whether it is a shared pipe, whose other readers must get back any input that the body does not read."""
         return self.is_shared and self.descriptor.kind == "pipe"
 
     @property
     def name(self) -> bytes:
-        """By which others call a socket, as the body has bound it (see RelaySpec)."""
+        """The name to which the body has bound a listener or an unconnected datagram socket (see RelaySpec)."""
         if not self.is_socket:
             return b""
         return self.place[1] if listens(self.fd) else name_if_addressed(self.fd) and self.own_name
 
     @property
     def paths(self) -> tuple[bytes, bytes]:
-        """Of the two ends of a connection (see RelaySpec), if the body can have them: with ".." it could not go on."""
+        """The local and peer paths of a connection (see RelaySpec).
+
+        A path that is too long is left out, and so is one with "..", which would prevent a further move.
+        """
         if not self.is_socket or type_of(self.fd) == socket.SOCK_DGRAM or listens(self.fd):
             return b"", b""
         with socket_of(self.fd) as sock:
@@ -169,13 +174,13 @@ class HomeRelay:
 
     @property
     def own_name(self) -> bytes:
-        """What the body calls a socket for datagrams.  Bound while it was away, that may have another name at home."""
+        """The body's name for a datagram socket.  If it was bound while away, its name at home may differ."""
         with socket_of(self.fd) as sock:
             return self.place[1] or os.fsencode(sock.getsockname())
 
     @property
     def key(self) -> str:
-        """What the guest's node calls it in the images of the departure (see RelaySpec)."""
+        """Its name in the images dumped at home (see RelaySpec)."""
         if self.descriptor.kind != "fifo":
             return self.descriptor.key
         return next((f"{holder}/{numbers[0]}" for holder, numbers in self.numbers.items()), "")
@@ -192,13 +197,14 @@ class HomeRelay:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether it is a call that the body has not accepted yet."""
+        """Whether it is a connection that the body has not accepted yet."""
         return self.listener >= 0 and self.source is None
 
     @property
     def is_finished(self) -> bool:
-        """Nothing will come through any more: written to the end, or without a reader.  A socket may say and hear
-        nothing any more and still be there.
+        """Whether no more data can pass in either direction.
+
+        A socket must also have been closed by the body, because it can stay open after a shutdown.
         """
         ends = [end for end in (self.source, self.sink) if end is not None]
         return all(end.fd < 0 for end in ends) and (self.is_closed or not self.is_socket)
@@ -215,7 +221,7 @@ class HomeRelay:
 
 
 def socket_of(fd: int) -> socket.socket:
-    """Another descriptor of ours for the same socket."""
+    """A socket object for a duplicate of `fd`."""
     return socket.socket(fileno=os.dup(fd))
 
 
@@ -225,7 +231,7 @@ def type_of(fd: int) -> int:
 
 
 def peer_of(fd: int) -> tuple[int, int]:
-    """User and group of whoever made the other end."""
+    """The user and group of the process that created the socket's peer."""
     with socket_of(fd) as sock:
         _, uid, gid = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
         return uid, gid

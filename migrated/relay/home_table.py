@@ -34,7 +34,7 @@ class HomeRelays:
         """By key: the processes outside the tree that hold the same pipe or socket."""
         self.post: Post = _discard
         self.call_home: Callable[[], None] | None = None
-        """Asks for the process to be brought home; None where that is of no use."""
+        """Requests a recall of the process; None if a recall would not help."""
         self.is_paused = False
 
     def take(self, found: Survey) -> None:
@@ -142,7 +142,7 @@ class HomeRelays:
                 relay.source.resume()
 
     def call_no_more(self) -> None:
-        """The process was called home and cannot come: read on."""
+        """The recall has failed: request no more, and resume reading."""
         self.call_home = None
         for relay in self.relays:
             if isinstance(relay.source, SocketSource):
@@ -151,7 +151,7 @@ class HomeRelays:
                     relay.source.resume()
 
     def detach(self, unread: dict[int, bytes]) -> None:
-        """Stop carrying; `unread` came back from the guest and goes in front, unless the next one has it."""
+        """Close all sources and sinks.  `unread` input from the host is requeued, unless the next host has it."""
         for relay in self.relays:
             if relay.sink is not None:
                 relay.rest = relay.sink.unwritten()
@@ -163,7 +163,7 @@ class HomeRelays:
             relay.front = b"" if relay.goes_ahead(front) else front
 
     def left_behind(self, taken: Container[int]) -> None:
-        """The body lives elsewhere now: drop FIFOs, and what it has got while away, that it has not `taken` along."""
+        """After a move: drop the FIFOs, and the relays created while away, whose numbers are not in `taken`."""
         for relay in [one for one in self.relays if one.number not in taken]:
             is_new = relay.descriptor.fd < 0 and not relay.is_waiting
             for end in (relay.source, relay.sink):
@@ -180,7 +180,7 @@ class HomeRelays:
         self.relays.clear()
 
     def release(self, relay: HomeRelay) -> dict[int, list[int]]:
-        """Drop our copy of a finished relay; returns the family's descriptors for it by PID, to be closed there."""
+        """Close the shim's copy of a finished relay.  Returns its descriptors by PID, to be closed in the deputies."""
         relay.close()
         if relay.descriptor.fd < 0:
             self.relays.remove(relay)
@@ -188,7 +188,7 @@ class HomeRelays:
         return numbers
 
     def find(self, number: int) -> HomeRelay | None:
-        """The relay of this number; a number of another node's making gives None."""
+        """The relay with this number, or None.  The number comes from the host and may be invalid."""
         if 0 <= number < len(self.relays) and self.relays[number].number == number:
             return self.relays[number]
         return next((relay for relay in self.relays if relay.number == number), None)

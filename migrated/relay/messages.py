@@ -7,21 +7,21 @@ from migrated.wire.messages import Captured, Delivery, Message, Section
 
 
 class InputWaits(Message, tag="InputWaits"):
-    """Home: there is something, which is not taken before it is wanted."""
+    """From home: input is available, and stays there until the body waits for it."""
 
     delivery = Delivery.STREAM
     relay: int
 
 
 class InputWanted(Message, tag="InputWanted"):
-    """The guest: somebody waits for so many bytes."""
+    """From the host: a process waits to read up to `count` bytes."""
 
     relay: int
     count: int
 
 
 class InputShown(Message, tag="InputShown"):
-    """Home: a copy of what lies in a pipe; without `data`, the last one holds no longer."""
+    """From home: a copy of the data in a shared pipe.  Empty `data` withdraws the previous copy."""
 
     delivery = Delivery.STREAM
     is_observable = True
@@ -30,7 +30,7 @@ class InputShown(Message, tag="InputShown"):
 
 
 class ShownRead(Message, tag="ShownRead"):
-    """The guest: the body has read so many more bytes of the copy; `is_over`: it has nothing of that any more."""
+    """From the host: the body has read `count` more bytes of the copy.  `is_over`: none of the copy is left there."""
 
     relay: int
     count: int
@@ -38,14 +38,14 @@ class ShownRead(Message, tag="ShownRead"):
 
 
 class KeysLeft(Message, tag="KeysLeft"):
-    """The guest: the body has ended, and not read the last `count` bytes that its terminal has taken."""
+    """From the host: the body has ended without reading the last `count` bytes of terminal input."""
 
     relay: int
     count: int
 
 
 class KeysFlushed(Message, tag="KeysFlushed"):
-    """The guest: the body has thrown away what was typed so far, as before it asks for a password."""
+    """From the host: the body has flushed its terminal input, as programs do before a password prompt."""
 
     relay: int
 
@@ -63,9 +63,9 @@ class Data(Message, tag="Data"):
 
 
 class Taken(Message, tag="Taken"):
-    """So many bytes of a relay were written to their destination: the sender may read on.
+    """Acknowledges that `count` bytes of a relay were written, which opens the sender's window.
 
-    A negative count: so many of another sender's are still to be written before its own.
+    A negative count narrows the window: that many bytes from before a move are still queued.
     """
 
     delivery = Delivery.STREAM
@@ -89,13 +89,13 @@ class Broken(Message, tag="Broken"):
 
 
 class Closed(Message, tag="Closed"):
-    """The body has closed the socket of a relay, which is more than to say that it has said all (EndOfInput)."""
+    """The body has closed the socket of a relay.  A mere shutdown for writing is an EndOfInput."""
 
     relay: int
 
 
 class PipeResized(Message, tag="PipeResized"):
-    """The guest, before a move: the body has set the size of this pipe or FIFO."""
+    """From the host, before a move: the body has changed the capacity of this pipe or FIFO."""
 
     relay: int
     size_bytes: int

@@ -1,7 +1,7 @@
-"""The ends of a relay that keeps the pages of a pipe apart: each travels as a frame, as the packets of sockets do.
+"""Relay ends that preserve the page boundaries of a pipe, by sending each page as one frame.
 
-In packet mode a page is a packet.  In any pipe, a write of at most PIPE_BUF bytes lies in one page; written page by
-page it is not mixed with those of other writers at home, as pipe(7) promises.
+In packet mode a page is a packet.  In any pipe, a write of at most PIPE_BUF bytes lies within one page, so writing page
+by page keeps it atomic among other writers at home, as pipe(7) requires.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from migrated.relay.ends import Sink, Source
 from migrated.relay.packet_framing import HEAD_BYTES, framed, unframed
 
 _PAGES = 16
-"""At a time: what a pipe holds."""
+"""Pages per read: the default capacity of a pipe."""
 
 
 class PacketSource(Source):
-    """Reads pages; `fd` as for Source."""
+    """A Source that reads a pipe page by page."""
 
     def _read(self) -> bytes:
         frames: list[bytes] = []
         reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         try:
-            fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BUF)  # splice(2) moves pages, and this takes one
+            fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BUF)  # so that splice(2) moves one page at a time
             while len(frames) < _PAGES and os.splice(self.fd, writer, PIPE_BUF):
                 frames.append(framed(os.read(reader, PIPE_BUF)))
         except BlockingIOError:
@@ -37,7 +37,7 @@ class PacketSource(Source):
 
 
 class PacketSink(Sink):
-    """Writes each frame at once or not at all; `fd` as for Sink."""
+    """A Sink that writes each frame atomically."""
 
     def _write(self, data: bytes) -> int:
         count = 0

@@ -1,4 +1,4 @@
-"""Packets in a string of bytes: the length of each in front of it.  Pure."""
+"""Length-prefixed framing of packets in a byte string.  Pure."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ HEAD_BYTES = _LENGTH.size
 
 
 def framed(packet: bytes) -> bytes:
-    """One frame."""
+    """The packet with its length in front."""
     return _LENGTH.pack(len(packet)) + packet
 
 
 def unframed(data: bytes) -> list[bytes]:
-    """The packets of whole frames."""
+    """Split a sequence of complete frames into packets."""
     packets, at = [], 0
     while at < len(data):
         start = at + _LENGTH.size

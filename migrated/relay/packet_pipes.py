@@ -1,6 +1,6 @@
-"""Pipes in packet mode (O_DIRECT), which CRIU knows nothing of: it refuses them, and joins what lies in them.
+"""Pipes in packet mode (O_DIRECT), which CRIU refuses to dump and whose packets it would merge.
 
-So for the time of a dump they are plain ones, and the packets travel beside the images.
+Packet mode is switched off during a dump, and the packets are sent separately from the images.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _READ_BYTES = 64 << 10
 
 
 class PacketPipe(msgspec.Struct):
-    """A description in packet mode: who has it, at which descriptor, and the packets in the pipe if they travel."""
+    """A descriptor in packet mode: its process, its number, and the pipe's packets if they move with the tree."""
 
     pid: int
     number: int
@@ -32,39 +32,43 @@ class PacketPipe(msgspec.Struct):
 
 
 def packet_pipes_at_home(found: Survey) -> list[PacketPipe]:
-    """Every description in packet mode that a frozen family has, with the packets of pipes that travel with it.
+    """The packet-mode descriptors of a frozen tree at home, with the packets of pipes that are not relayed.
+
     Raises OSError.
     """
-    told = {entry.key for _, entry in found.relayed}
-    return [pipe for one in found.all_processes for pipe in _among(one.facts.pid, one.facts.pid, one.descriptors, told)]
+    seen = {entry.key for _, entry in found.relayed}
+    return [
+        pipe for one in found.all_processes for pipe in _of_process(one.facts.pid, one.facts.pid, one.descriptors, seen)
+    ]
 
 
 def packet_pipes_of(pids: Mapping[int, int]) -> list[PacketPipe]:
-    """The same for a frozen family at its guest's node, whose relays are empty.  `pids`: as it counts -> as this
-    machine does.  Raises OSError.
+    """The packet-mode descriptors of a frozen tree on a host, whose relays have been emptied.
+
+    `pids`: PID in the jail -> PID on this machine.  Raises OSError.
     """
-    told: set[str] = set()
+    seen: set[str] = set()
     found = []
     for pid, host_pid in pids.items():
-        with contextlib.suppress(ProcessVanished):  # none of the family, which is frozen
-            found += _among(pid, host_pid, read_descriptors(host_pid), told)
+        with contextlib.suppress(ProcessVanished):  # not part of the tree, which is frozen
+            found += _of_process(pid, host_pid, read_descriptors(host_pid), seen)
     return found
 
 
-def _among(pid: int, host_pid: int, descriptors: list[Descriptor], told: set[str]) -> list[PacketPipe]:
-    """`told`: keys of the pipes whose packets are not wanted any more; grows."""
+def _of_process(pid: int, host_pid: int, descriptors: list[Descriptor], seen: set[str]) -> list[PacketPipe]:
+    """The packet-mode descriptors of one process.  Skips the packets of pipes in `seen`, and adds to `seen`."""
     found = []
     for entry in descriptors:
         if entry.kind in PIPES and entry.flags & os.O_DIRECT:
-            packets = [] if entry.key in told else packets_in(f"/proc/{host_pid}/fd/{entry.fd}")[1]
-            told.add(entry.key)
+            packets = [] if entry.key in seen else packets_in(f"/proc/{host_pid}/fd/{entry.fd}")[1]
+            seen.add(entry.key)
             found.append(PacketPipe(pid=pid, number=entry.fd, packets=packets))
     return found
 
 
 @contextlib.contextmanager
 def plain(pipes: list[PacketPipe], pids: Mapping[int, int]) -> Iterator[None]:
-    """Within, the descriptions are those of plain pipes.  Raises OSError, KeyError."""
+    """Switch packet mode off for the duration of the context.  Raises OSError, KeyError."""
     with _copies(pipes, pids) as copies:
         try:
             for fd in copies:
@@ -76,7 +80,7 @@ def plain(pipes: list[PacketPipe], pids: Mapping[int, int]) -> Iterator[None]:
 
 
 def restore_packets(pipes: list[PacketPipe], pids: Mapping[int, int]) -> None:
-    """Give a restored family, which has not run, its packets and their mode.  Raises OSError, KeyError."""
+    """Restore packet mode and the packets in a restored tree that has not run yet.  Raises OSError, KeyError."""
     with _copies(pipes, pids) as copies:
         for pipe, fd in zip(pipes, copies, strict=True):
             _set_packet_mode(fd, True)
@@ -102,7 +106,7 @@ def _set_packet_mode(fd: int, wanted: bool) -> None:
 
 
 def packets_in(path: str) -> tuple[int, list[bytes]]:
-    """How much a pipe holds, and what lies in it, which it keeps: packets, or pieces.  Raises OSError."""
+    """The capacity of a pipe and its contents, as packets or chunks, without consuming them.  Raises OSError."""
     with contextlib.ExitStack() as held:
         source = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         held.callback(os.close, source)
@@ -116,7 +120,7 @@ def packets_in(path: str) -> tuple[int, list[bytes]]:
 
 
 def is_written_to(reader: int) -> bool:
-    """Whether the pipe of this reading end holds bytes or has a writer; poll(2) does not tell before the first one."""
+    """Whether the pipe holds data or has a writer.  poll(2) cannot tell this before the first writer has come."""
     ends = os.pipe2(os.O_CLOEXEC)
     try:
         return bool(libc.tee(reader, ends[1], ctypes.c_size_t(1), _SPLICE_F_NONBLOCK))  # fails where it would wait

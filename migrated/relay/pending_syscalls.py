@@ -1,4 +1,4 @@
-"""Heard calls whose answers are being worked out, each in a task of its own."""
+"""Intercepted system calls that wait for their answer, each in its own task."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ from migrated.probe.socket_state import copy_socket
 
 
 class OpenAnswers:
-    """Those of one kind, for one guest.  Needs a running loop."""
+    """The unanswered calls of one group, for one guest.  Needs a running loop."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def is_busy(self) -> bool:
-        """Whether somebody waits for an answer."""
+        """Whether a call is still unanswered."""
         return bool(self._tasks)
 
     def _begin(self, listener: int, answering: Callable[[int], Coroutine[Any, Any, None]], name: str) -> None:
-        """`answering` gets a copy of the listener: the guest may end meanwhile, and the number be another file's."""
-        own = os.dup(listener)
-        task = asyncio.create_task(answering(own), name=name)
+        """Run `answering` with a duplicate of `listener`, which may be closed and its number reused meanwhile."""
+        copy = os.dup(listener)
+        task = asyncio.create_task(answering(copy), name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: os.close(own))
+        task.add_done_callback(lambda _: os.close(copy))
 
 
 def socket_of_call(call: InterceptedCall, pids: Collection[int]) -> tuple[int, socket.socket] | None:

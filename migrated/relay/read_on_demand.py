@@ -1,8 +1,8 @@
-"""Input that others at home read, too: `while read file; do gzip $file; done` gives each gzip the list as its input,
-and who is forked inherits the connections of his parent.
+"""Reading on demand, for input that other processes at home also read.
 
-Of such input home takes only as much as somebody of the guest waits for, and when: it tells that there is something,
-the guest's node looks who waits, and asks.
+In `while read file; do gzip $file; done` each gzip inherits the list as its input, and a forked child inherits its
+parent's connections.  Home must not consume such input unless the body reads it.  So home announces that input is
+available, the guest shim watches for a process that blocks on it, and home then reads only as much as that asks for.
 """
 
 from __future__ import annotations
@@ -26,35 +26,35 @@ from migrated.relay.socket_ends import SocketSource, read_socket
 from migrated.wire.messages import Message
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
-_LOOK_S, _LYING_S, _QUEUED_S = 0.25, 3.0, 60.0
-"""What lay in a pipe before the move, or was left by a reader, is most likely a queue of work and may lie longer."""
+_POLL_S, _UNREAD_S, _QUEUED_S = 0.25, 3.0, 60.0
+"""Data that was in a pipe before the move, or that a reader left, is probably a work queue and may stay longer."""
 _ENDS = select.POLLRDHUP | select.POLLHUP
 
 
 class OnDemand(Source):
-    """Reads at home what is asked for."""
+    """A Source at home that reads only what the host asks for."""
 
     _is_told = False
     _wanted_bytes = 0
     _timer: asyncio.TimerHandle | None = None
 
     def hear(self, answer: InputAnswer) -> None:
-        """Take what the guest says about this input."""
+        """Act on a message from the host about this input."""
         if isinstance(answer, InputWanted):
             self._wanted_bytes = answer.count
             self._update()
 
     def close(self) -> None:
-        """As in Source."""
+        """Cancel the timer, stop and close the descriptor."""
         if self._timer is not None:
             self._timer.cancel()
         super().close()
 
-    def _later(self, delay_s: float, look: Callable[[], None]) -> None:
-        """Instead of what was to be done later."""
+    def _later(self, delay_s: float, callback: Callable[[], None]) -> None:
+        """Schedule a callback, replacing the one that is pending."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_later(delay_s, look)
+        self._timer = self._loop.call_later(delay_s, callback)
 
     def _tell(self) -> None:
         self._is_told = True
@@ -88,43 +88,45 @@ class OnDemand(Source):
 
 
 class SharedSource(OnDemand):
-    """For a pipe; `fd` as for Source."""
+    """Reads a pipe on demand."""
 
     def _read(self) -> bytes:
         return read_at_once(self.fd, self._take_wanted())
 
 
 class TokenSource(SharedSource):
-    """For the pipe of a jobserver: who waits until that is readable wants one token, not all."""
+    """Reads a jobserver pipe on demand, one token per request."""
 
     def _take_wanted(self) -> int:
         return min(super()._take_wanted(), 1)
 
 
 class PartedSource(SharedSource):
-    """For a pipe of which the guest, or each other reader, has both ends; paused at first.  What nobody takes from it
-    may be meant for a guest that looks without waiting, and so would never get it: `call_home` is called then, once.
+    """Reads on demand a pipe of which the body, or every other reader, has both ends.  Paused at first.
+
+    Data that stays unread may be meant for a body that polls without blocking, and so would never get it. In that case
+    `call_home` is called, once.
     """
 
     def __init__(self, relay: int, fd: int, post: Post, call_home: Callable[[], None]) -> None:
         super().__init__(relay, fd, post, paused=True)
         self._call_home = call_home
-        self._later(_LOOK_S, partial(self._look, unread_bytes(fd), _QUEUED_S))
+        self._later(_POLL_S, partial(self._poll, unread_bytes(fd), _QUEUED_S))
 
-    def _look(self, before_bytes: int, left_s: float) -> None:
-        lying_bytes = unread_bytes(self.fd)
-        if not before_bytes or not lying_bytes:
-            left_s = _LYING_S
-        elif lying_bytes < before_bytes:
+    def _poll(self, before_bytes: int, left_s: float) -> None:
+        queued_bytes = unread_bytes(self.fd)
+        if not before_bytes or not queued_bytes:
+            left_s = _UNREAD_S
+        elif queued_bytes < before_bytes:
             left_s = _QUEUED_S
         if left_s > 0:
-            self._later(_LOOK_S, partial(self._look, lying_bytes, left_s - _LOOK_S))
+            self._later(_POLL_S, partial(self._poll, queued_bytes, left_s - _POLL_S))
         else:
             self._call_home()
 
 
 class SharedSocketSource(OnDemand, SocketSource):
-    """For a unix socket."""
+    """Reads a unix socket on demand."""
 
     def _has_input(self) -> bool:
         return unread_bytes(self.fd) > 0 or not self._is_over()  # an empty packet
@@ -137,8 +139,10 @@ class SharedSocketSource(OnDemand, SocketSource):
 
 
 class Awaited(NamedTuple):
-    """What home has something for: device and inode of what the body reads from, whether it has still to read what it
-    got before, and whether nobody is there any more; `answer`: what to say when somebody waits for so many bytes.
+    """Input that home has announced and the body has not asked for yet.
+
+    `file`: device and inode of the body's end.  `is_filled`: whether earlier input is still unread.  `is_over`: whether
+    the relay is closed.  `answer`: builds the request for a number of bytes.
     """
 
     file: tuple[int, int]
@@ -147,51 +151,51 @@ class Awaited(NamedTuple):
     answer: Callable[[int], Message]
     is_terminal: bool = False
 
-    def wanted_bytes(self, family: Iterable[int]) -> int:
-        """The most that one of these processes waits for."""
-        return max((wanted_bytes(pid, self.file, or_own_terminal=self.is_terminal) for pid in family), default=0)
+    def wanted_bytes(self, pids: Iterable[int]) -> int:
+        """The largest read for which one of these processes is blocked, or 0."""
+        return max((wanted_bytes(pid, self.file, or_own_terminal=self.is_terminal) for pid in pids), default=0)
 
 
 class SharedInput:
-    """The guest's side: asks for the input that home has told of."""
+    """The host's side: requests announced input when the body waits for it."""
 
     def __init__(self) -> None:
         self._waiting: dict[object, Awaited] = {}
         self._is_told = asyncio.Event()
 
     def told(self, key: object, awaited: Awaited) -> None:
-        """Home has something for what is called `key`."""
+        """Home has announced input for `key`."""
         self._waiting[key] = awaited
         self._is_told.set()
 
     def served(self, key: object) -> None:
-        """It has come without being asked for."""
+        """Input for `key` has arrived without a request."""
         self._waiting.pop(key, None)
 
-    async def run(self, family: Callable[[], Iterable[int]], post: Post) -> None:
-        """Look who waits while home has something.  Until cancelled.  `family`: PIDs on this machine."""
+    async def run(self, pids: Callable[[], Iterable[int]], post: Post) -> None:
+        """Poll for blocked readers while input is announced, until cancelled.  `pids` returns PIDs on this machine."""
         while True:
             await self._is_told.wait()
             self._is_told.clear()
             pause_s = _FIRST_PAUSE_S
             while self._waiting and not self._is_told.is_set():
-                self._ask(family, post)
+                self._ask(pids, post)
                 if self._waiting:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(pause_s):
                             await self._is_told.wait()
                     pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
-    def _ask(self, family: Callable[[], Iterable[int]], post: Post) -> None:
+    def _ask(self, pids: Callable[[], Iterable[int]], post: Post) -> None:
         for key, one in list(self._waiting.items()):
             if one.is_over():
                 del self._waiting[key]
-            elif not one.is_filled() and (count := one.wanted_bytes(family())):
+            elif not one.is_filled() and (count := one.wanted_bytes(pids())):
                 del self._waiting[key]
                 post(one.answer(count))
 
 
 def file_of_socket(inode: int) -> tuple[int, int]:
     """Device and inode number of a socket, as a descriptor for it shows them."""
-    with socket.socket(socket.AF_UNIX) as one:  # all are of one file system
+    with socket.socket(socket.AF_UNIX) as one:  # all sockets are on one file system
         return os.fstat(one.fileno()).st_dev, inode

@@ -1,4 +1,4 @@
-"""Descriptions of our own for pipes, FIFOs and terminals that others have, so that theirs keep their flags."""
+"""Access to pipes, FIFOs and terminals through new open file descriptions, so that shared ones keep their flags."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _READ_BYTES = 64 << 10
 
 
 def own_description(fd: int, flags: int) -> int:
-    """Open the pipe, FIFO or terminal behind `fd` once more, non-blocking, as a description of our own."""
+    """Open the pipe, FIFO or terminal behind `fd` again, as a separate, non-blocking description."""
     own = _open_again(f"/proc/self/fd/{fd}", flags | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
-    if in_packet_mode(fd):  # open(2) refuses that
+    if in_packet_mode(fd):  # open(2) refuses O_DIRECT on a pipe
         fcntl.fcntl(own, fcntl.F_SETFL, os.O_NONBLOCK | os.O_DIRECT)
     return own
 
@@ -42,7 +42,7 @@ def size_of(fd: int) -> int:
 
 
 def resize(fd: int, size_bytes: int) -> None:
-    """Have the pipe hold so much; it stays as it is when more lies in it, or this node allows no such pipe."""
+    """Set the pipe's capacity.  Does nothing if it holds more than that, or if this node does not allow the size."""
     try:
         if size_of(fd) != size_bytes:
             fcntl.fcntl(fd, fcntl.F_SETPIPE_SZ, size_bytes)
@@ -57,7 +57,7 @@ def _open_again(path: str, flags: int) -> int:
     except OSError as error:
         if error.errno != errno.ENXIO:
             raise
-    reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # a FIFO nobody reads: writing will tell
+    reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # a FIFO without a reader: a write will fail
     try:
         return os.open(path, flags)
     finally:
@@ -65,7 +65,7 @@ def _open_again(path: str, flags: int) -> int:
 
 
 def read_back(end: int) -> bytes:
-    """Everything unread in the pipe of which this is an end; packets in frames, if it is the writing one."""
+    """Remove and return all unread data of a pipe, given either end.  Packets are framed if it is the write end."""
     has_packets = in_packet_mode(end)
     reader = own_description(end, os.O_RDONLY)
     parts = []
@@ -79,9 +79,9 @@ def read_back(end: int) -> bytes:
 
 
 def put_in_front(fd: int, data: bytes) -> None:
-    """Have `data` be read first from the pipe behind `fd`, which grows for that if it must.
+    """Insert `data` before the unread contents of the pipe behind `fd`, enlarging it if necessary.
 
-    No system call does that: what another writes in these microseconds comes first.  Raises OSError.
+    This is not atomic: what another process writes in these microseconds comes first.  Raises OSError.
     """
     writer = own_description(fd, os.O_WRONLY)
     try:

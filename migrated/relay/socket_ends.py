@@ -1,11 +1,12 @@
-"""The ends of a relay that carries a unix socket, at home and at the guest.
+"""Relay ends for unix sockets, used at home and on the host.
 
-A stream is carried as bytes.  Datagrams and packets keep their boundaries: each travels as a frame, its length in
-front, also where several are kept in one string of bytes.  Never changes the flags of a socket, which others may share.
-At home a socket is only shut down when the body has done so; one that the body has closed may be in use by others.
-Descriptors cannot be passed through a relay.  When a process at home does so, the one away is called home, where it
-takes them itself; where that is not possible, the connection ends for both sides.  When it passes one itself, the call
-is refused: see `refuse_descriptors`.
+A stream is relayed as bytes.  Datagrams and packets keep their boundaries: each is one length-prefixed frame.  The
+flags of a socket are never changed, since other processes may share it.  For the same reason a socket at home is shut
+down only if the body has called shutdown(2), not if it has closed it.
+
+Descriptors cannot be passed through a relay.  If a process at home passes some, the body is recalled and receives them
+at home; if it cannot be recalled, the connection ends for both sides.  If the body passes some, its call fails: see
+`refuse_descriptors`.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from migrated.relay.messages import Broken, Closed, EndOfInput
 _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")
 _SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
-_ROOM_BYTES = 16 << 20
+_SEND_BUFFER_BYTES = 16 << 20
 
 
 class SocketSource(Source):
-    """Reads a unix socket.  Owns `sock`; `is_gone` tells whether the process at its other end has closed that.
+    """Reads a unix socket.  Owns `sock`; `is_gone` returns whether the peer has closed its end.
 
-    `call_home`: called when descriptors wait to be read, which stay there, as does what comes after them.
+    `call_home` is called when passed descriptors are next in the queue.  They and all later data stay unread.
     """
 
     def __init__(
@@ -54,14 +55,14 @@ class SocketSource(Source):
         super().__init__(relay, sock.fileno(), post, paused=paused)
 
     def tell_gone(self) -> bool:
-        """Whether the other end is closed; says so if it is."""
+        """If the peer has closed its end, send Closed and return True."""
         is_gone = self.fd >= 0 and self._is_gone()
         if is_gone:
             self._post(Closed(relay=self.relay))
         return is_gone
 
     def hang_up(self) -> None:
-        """Nobody reads any more what comes from here: whoever writes is to know."""
+        """The destination has no reader left: shut the socket down for reading, so that writers get an error."""
         if self.fd >= 0:
             _shut(self._sock, socket.SHUT_RD)
         self.close()
@@ -72,7 +73,7 @@ class SocketSource(Source):
         self._sock.detach()
 
     def call_no_more(self) -> None:
-        """The process cannot come for the descriptors."""
+        """The recall has failed: passed descriptors now end the connection."""
         self._call_home = None
 
     def _read(self) -> bytes:
@@ -99,10 +100,10 @@ class SocketSource(Source):
 
 
 class SocketSink(Sink):
-    """Writes to a unix socket.  Owns `sock`; `is_gone` as for SocketSource.
+    """Writes to a unix socket.  Owns `sock`; `is_gone` is as for SocketSource.
 
-    `sender`: process, user and group that have said it, for whoever asks that (SO_PASSCRED): it must never be root's
-    word when it is not.
+    `sender`: the PID, user and group that a receiver with SO_PASSCRED sees.  Data from a user must never appear to come
+    from root.
     """
 
     def __init__(
@@ -110,13 +111,13 @@ class SocketSink(Sink):
     ) -> None:
         self._sock = sock
         self._is_gone = is_gone
-        self._is_left = False
+        self._skips_shutdown = False
         self._sender = [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, struct.pack("3i", *sender))]
         super().__init__(relay, sock.fileno(), post)
 
     def leave(self) -> None:
-        """Close our descriptor when everything is written, and nothing else."""
-        self._is_left = True
+        """Close the descriptor once everything is written, without shutting the socket down."""
+        self._skips_shutdown = True
         self.end()
 
     def close(self) -> None:
@@ -135,7 +136,7 @@ class SocketSink(Sink):
             self._send(packet)
         except OSError as error:
             if error.errno != errno.EMSGSIZE:
-                raise  # else it is lost, and the next one is not
+                raise  # an oversized packet is dropped, and the next one is sent
         return size
 
     def _send(self, packet: bytes) -> None:
@@ -143,13 +144,13 @@ class SocketSink(Sink):
 
     def _finish_if_done(self) -> None:
         if self._end_wanted and not self._buffer:
-            if self.fd >= 0 and not self._is_left:
+            if self.fd >= 0 and not self._skips_shutdown:
                 _shut(self._sock, socket.SHUT_WR)
             self.close()
 
 
 class DescriptorsPassed(Exception):
-    """Somebody has passed descriptors.  Unless this was a look, they are closed, and what came with them is lost."""
+    """A message carried descriptors.  Unless it was only peeked at, they are closed and its data is lost."""
 
 
 def first_packet(frames: bytes) -> tuple[bytes, int]:
@@ -161,9 +162,9 @@ def first_packet(frames: bytes) -> tuple[bytes, int]:
 def read_socket(
     sock: socket.socket, flags: int = 0, most_bytes: int = _READ_BYTES, *, with_sender: bool = False
 ) -> bytes:
-    """What can be read at once, of packets and datagrams one, framed; nothing at the end.  Raises BlockingIOError.
+    """Read the available bytes of a stream, or one framed packet; b"" at end of file.  Raises BlockingIOError.
 
-    `with_sender`: in front of a datagram stands the name of its sender, and its length before that in one byte.
+    With `with_sender`, a datagram is preceded by one length byte and the name of its sender.
     """
     flags |= socket.MSG_DONTWAIT
     try:
@@ -183,16 +184,17 @@ def read_socket(
 
 
 def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = False) -> bytes:
-    """Everything that waits in the socket, framed as by `read_socket`.
+    """All unread data of the socket, framed as by `read_socket`.
 
-    It stays there, since into a socket that has heard the end nothing can be put back.  Datagrams, which know no end,
-    are taken unless it is to `keep` them: the kernel shows an empty one only once.  Raises DescriptorsPassed for these.
+    The data is only peeked at, because nothing can be put back into a socket that has been shut down.  Datagrams are
+    consumed unless `keep` is set, since the kernel lets an empty one be peeked at only once.  Raises DescriptorsPassed
+    if a datagram carries descriptors.
     """
     parts = []
-    is_looking = keep or sock.type != socket.SOCK_DGRAM
-    sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, 0 if is_looking else -1)
+    is_peeking = keep or sock.type != socket.SOCK_DGRAM
+    sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, 0 if is_peeking else -1)
     try:
-        while part := read_socket(sock, socket.MSG_PEEK if is_looking else 0, with_sender=with_sender):
+        while part := read_socket(sock, socket.MSG_PEEK if is_peeking else 0, with_sender=with_sender):
             parts.append(part)
     except BlockingIOError:
         pass
@@ -202,33 +204,33 @@ def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = Fa
 
 
 def room_to_send(sock: socket.socket) -> None:
-    """Let it send whatever another one could."""
+    """Enlarge the send buffer, so that the socket can forward whatever another socket could send."""
     with contextlib.suppress(PermissionError):
-        sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _ROOM_BYTES)
+        sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _SEND_BUFFER_BYTES)
 
 
 def refuse_descriptors(sock: socket.socket) -> None:
-    """Who passes descriptors to this socket, or to one that it accepts, gets EPERM and has sent nothing.
+    """Make passing descriptors to this socket, or to one that it accepts, fail with EPERM.
 
-    Linux before 6.16 cannot do that: there the connection ends when they are read.
+    Linux before 6.16 cannot do that: there the connection ends when the descriptors are read.
     """
     if kernel_features.has(kernel_features.Feature.SOCKET_PASSRIGHTS):
         sock.setsockopt(socket.SOL_SOCKET, kernel_features.SO_PASSRIGHTS, 0)
 
 
 def _has_descriptors(sock: socket.socket) -> bool:
-    """Whether the next read would come upon descriptors."""
+    """Whether the next read would return passed descriptors."""
     try:
-        told = sock.recvmsg(_READ_BYTES, 0, socket.MSG_PEEK | socket.MSG_DONTWAIT)[2]
+        received_flags = sock.recvmsg(_READ_BYTES, 0, socket.MSG_PEEK | socket.MSG_DONTWAIT)[2]
     except OSError:
         return False
-    return bool(told & socket.MSG_CTRUNC)
+    return bool(received_flags & socket.MSG_CTRUNC)
 
 
 def _receive(sock: socket.socket, count: int, flags: int) -> tuple[bytes, bytes]:
-    """What it says, and the name of who says it, which only datagrams tell."""
-    data, _, told, sender = sock.recvmsg(count, 0, flags)
-    if told & socket.MSG_CTRUNC and (sock.type == socket.SOCK_DGRAM or not flags & socket.MSG_PEEK):
+    """Receive data and, for a datagram, the name of its sender."""
+    data, _, received_flags, sender = sock.recvmsg(count, 0, flags)
+    if received_flags & socket.MSG_CTRUNC and (sock.type == socket.SOCK_DGRAM or not flags & socket.MSG_PEEK):
         raise DescriptorsPassed
     return data, os.fsencode(sender or b"")
 

@@ -1,7 +1,7 @@
-"""Unix sockets made for a body: pairs in its network namespace, of which it gets one end and this shim keeps the other.
+"""Creates unix sockets in the jail's network namespace, mostly pairs with one end each for body and shim.
 
-In that namespace, because CRIU looks there for what a body has when it goes on.  Nothing here changes a socket that the
-body has already.
+They must be in that namespace because CRIU looks for the body's sockets there at the next dump.  Nothing here changes a
+socket that the body already has.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from migrated.probe.unix_diag import UnixSocket, unix_sockets
 
 
 class JailSockets:
-    """The network namespace of a process of the jail, seen from this one."""
+    """Creates and queries unix sockets in the network namespace of `jail_pid`."""
 
     def __init__(self, jail_pid: int) -> None:
         """Raises OSError."""
@@ -30,7 +30,7 @@ class JailSockets:
             self._diag = open_diag()
 
     def pair(self, kind: int, peer: Credentials) -> tuple[socket.socket, socket.socket]:
-        """Two connected sockets of this type, made by `peer` for whoever asks (SO_PEERCRED).  Raises OSError."""
+        """A connected pair of this type, for which SO_PEERCRED reports `peer`.  Raises OSError."""
         with inside(self._namespace), acting_as(peer):
             return socket.socketpair(socket.AF_UNIX, kind)
 
@@ -39,11 +39,14 @@ class JailSockets:
         with inside(self._namespace):
             return socket.socket(socket.AF_UNIX, kind)
 
-    def calling(self, kind: int, name: str | bytes, caller: Credentials) -> socket.socket:
-        """A socket connected to `name` for `caller`, who may.  Raises OSError; BlockingIOError: too many wait there."""
+    def calling(self, kind: int, name: str | bytes, client: Credentials) -> socket.socket:
+        """A socket connected to `name` with the credentials `client`, without a check of file permissions.
+
+        Raises OSError; BlockingIOError if the listener's backlog is full.
+        """
         sock = self.one(kind | socket.SOCK_NONBLOCK)
         try:
-            with acting_as(caller):
+            with acting_as(client):
                 set_file_user(0)
                 sock.connect(name)
         except OSError:
@@ -52,16 +55,16 @@ class JailSockets:
         return sock
 
     def known(self) -> dict[int, UnixSocket]:
-        """All that there are, by inode.  Raises OSError."""
+        """All unix sockets of the namespace, by inode.  Raises OSError."""
         return unix_sockets(self._diag)
 
     def peer_of(self, inode: int) -> int:
-        """The inode of the other end of this socket of ours; 0 when nobody holds it any more."""
+        """The inode of this socket's peer; 0 if the peer is closed."""
         found = self.known().get(inode)
         return found.peer if found is not None else 0
 
     def is_gone(self, inode: int) -> bool:
-        """Whether nobody holds the other end of this socket of ours any more."""
+        """Whether this socket's peer is closed."""
         return not self.peer_of(inode)
 
     def close(self) -> None:
@@ -70,9 +73,9 @@ class JailSockets:
         os.close(self._namespace)
 
 
-def body_end(is_wanted: Callable[[Descriptor], bool], family: Iterable[int]) -> int | None:
-    """Our own descriptor for the first such one that one of these (stopped) processes has; None: they have none."""
-    for pid in family:
+def body_end(is_wanted: Callable[[Descriptor], bool], pids: Iterable[int]) -> int | None:
+    """A copy of the first descriptor of these stopped processes that `is_wanted` accepts, or None."""
+    for pid in pids:
         with contextlib.suppress(OSError, ProcessVanished):
             for entry in read_descriptors(pid):
                 if is_wanted(entry):

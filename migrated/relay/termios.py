@@ -1,9 +1,9 @@
-"""Terminal modes and sizes as values, and the relay terminal at the guest.
+"""Terminal modes and sizes as values, and the modes of the relay terminal on the host.
 
-The relay terminal runs with EXTPROC, so that echo, line editing and signals from keys happen at the home terminal,
-once.  A lone end-of-file character still reads as the end (n_tty under EXTPROC).  Its output processing is the one the
-body has set and sees, and is undone: `without_returns`.  The body may change the modes; what it means for the home
-terminal is `home_state`.
+The relay terminal runs with EXTPROC, so that echo, line editing and keyboard signals happen only once, at the home
+terminal.  A lone end-of-file character still reads as end of file (n_tty under EXTPROC).  Output processing stays as
+the body has set it, and `without_returns` undoes its effect.  When the body changes the modes, `home_state` translates
+them for the home terminal.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _UNDONE = termios.OPOST | termios.ONLCR
 _IFLAG, _OFLAG, _CFLAG, _LFLAG, _ISPEED, _OSPEED, _CC = range(7)
 _CHARACTERS = 32
 _INPUT_BYTES = 4096
-"""What a terminal holds (N_TTY_BUF_SIZE)."""
+"""The size of a terminal's input buffer (N_TTY_BUF_SIZE)."""
 
 
 def read_state(fd: int) -> TerminalState:
@@ -94,9 +94,9 @@ def as_relay(state: TerminalState) -> TerminalState:
 
 
 def home_state(state: TerminalState, known: list[int]) -> TerminalState:
-    """The modes the home terminal gets when the relay terminal has `state`; `known` are those it had before.
+    """The modes for the home terminal when the relay terminal has `state`.  `known`: home's previous modes.
 
-    What of output processing `as_relay` has hidden from the body stays as it was, unless it has set anything of that.
+    Output flags that `as_relay` has hidden from the body keep their values, unless the body has set any of them.
     """
     modes = list(state.modes)
     if modes[_OFLAG] & known[_OFLAG] & termios.OPOST and not modes[_OFLAG] & ~_UNDONE:
@@ -116,22 +116,23 @@ def adds_returns(modes: list[int]) -> bool:
 
 
 def without_returns(data: bytes) -> tuple[bytes, bytes]:
-    """(What a program wrote, of which a terminal that adds returns has made `data`; a last return that a newline may
-    follow).
+    """Undo a terminal's translation of NL to CR NL.
+
+    Returns what the program wrote and, separately, a trailing CR whose NL may still follow.
     """
     written = data.removesuffix(b"\r")
     return written.replace(b"\r\n", b"\n"), data[len(written) :]
 
 
 def take_input(slave: int) -> bytes:
-    """Everything typed and not yet read (the body is frozen or gone)."""
+    """Remove and return all unread input of a terminal.  The body must be frozen or gone."""
     before, attributes = termios.tcgetattr(slave), termios.tcgetattr(slave)
     attributes[_LFLAG] &= ~(termios.ICANON | EXTPROC)
     attributes[_CC][termios.VMIN] = 0
     attributes[_CC][termios.VTIME] = 0
     termios.tcsetattr(slave, termios.TCSANOW, attributes)
     parts = []
-    with contextlib.suppress(BlockingIOError):  # another is reading
+    with contextlib.suppress(BlockingIOError):  # another process is reading
         while part := os.read(slave, _INPUT_BYTES):
             parts.append(part)
     termios.tcsetattr(slave, termios.TCSANOW, before)
@@ -139,7 +140,7 @@ def take_input(slave: int) -> bytes:
 
 
 def push_input(fd: int, data: bytes) -> None:
-    """Type `data`, without echo (TIOCSTI; needs CAP_SYS_ADMIN)."""
+    """Append `data` to the terminal's input, without echo (TIOCSTI; needs CAP_SYS_ADMIN)."""
     if not data:
         return
     before = termios.tcgetattr(fd)
@@ -153,7 +154,7 @@ def push_input(fd: int, data: bytes) -> None:
 
 
 def type_in_front(fd: int, data: bytes) -> None:
-    """As `push_input`, but before what has been typed since."""
+    """Like `push_input`, but insert `data` before the input that is already queued."""
     modes, own = termios.tcgetattr(fd), own_description(fd, os.O_RDONLY)
     try:
         with contextlib.suppress(BlockingIOError):

@@ -1,7 +1,8 @@
-"""FIFOs whose other end has still to come: the guest's side.
+"""The host's side of FIFOs whose other end has not been opened yet.
 
-The body waits in open(2), or has one open for reading to which nobody at home writes just now.  Home is asked, and when
-somebody is there, we take the other end of what the body has.  A relay that is read lasts over all its writers.
+The body is blocked in open(2), or has a FIFO open for reading that has no writer at home.  The guest shim asks home to
+watch the FIFO.  When a process there opens the other end, the shim opens the other end of the body's FIFO and relays
+between them.  An input relay persists across successive writers.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
 
-_WHOLE_LOOK_BEATS = 10
-"""Who has not run since the last look is looked at now and then all the same: that look may have failed."""
+_FULL_SCAN_BEATS = 10
+"""Every so many polls, processes that have not run are inspected too, in case an earlier inspection failed."""
 _DESCRIPTORS_MAX = 256
-"""So many of each process are looked at, several times a second."""
+"""The number of descriptors inspected per process, several times a second."""
 _ANSWER_S = scaled(3.0)
-"""After that, a home that is silent counts as one without a reader."""
+"""If home does not answer within this time, the FIFO is taken to have no reader."""
 _Wait = tuple[int, str]
-"""A thread and its call of open(2); or the inode of a FIFO that is open, and nothing."""
+"""A thread ID and the text of its open(2) call; or the inode of an open FIFO and ""."""
 
 
 @dataclass
@@ -61,20 +62,20 @@ class _Waiting:
 
 
 class FifoSink(Sink):
-    """Notices at once that the body has closed its end, and lets go: who opens the FIFO anew must wait for a writer."""
+    """Closes as soon as the body closes its end, so that the next open(2) of the FIFO waits for a writer."""
 
     def __init__(self, relay: int, fd: int, post: Post) -> None:
         super().__init__(relay, fd, post)
         self.heed_readers()
 
     def break_off(self) -> None:
-        """Nobody reads any more."""
+        """The body has closed its end."""
         super().break_off()
         self.close()
 
 
 class FifoSource(PacketSource):
-    """Lets go when the body has closed its end: who opens the FIFO anew must not take us for a reader."""
+    """Closes when the body has closed its end, so that the next open(2) of the FIFO finds no reader."""
 
     def _at_end(self) -> None:
         super()._at_end()
@@ -82,7 +83,7 @@ class FifoSource(PacketSource):
 
 
 class GuestFifos(OpenAnswers):
-    """Those of one guest; `relays`: all of its relays by number."""
+    """The FIFOs of one guest.  `relays`: all of its relays, by number."""
 
     def __init__(self, relays: dict[int, GuestRelay]) -> None:
         super().__init__()
@@ -92,21 +93,21 @@ class GuestFifos(OpenAnswers):
         self._ready: set[int] = set()
         self._is_ready = asyncio.Event()
         self._found: list[int] | None = None
-        """The relays that were made up for a move; None while there is none."""
+        """The relays that were created for the move in progress; None outside a move."""
         self._post: Post | None = None
         self._is_at_home = False
 
     async def run(self, jail: Jail, post: Post) -> None:
-        """Look who waits, and ask, until cancelled."""
+        """Poll for processes that wait at a FIFO and report them to home, until cancelled."""
         self._post, self._is_at_home = post, jail.spec.root == "local"
         activity, loop = Activity(), asyncio.get_running_loop()
         try:
             for beat in itertools.count():
-                pids, is_whole_look = jail.pids(), beat % _WHOLE_LOOK_BEATS == 0
+                pids, is_full_scan = jail.pids(), beat % _FULL_SCAN_BEATS == 0
                 is_urgent = self._is_ready.is_set() or any(call for _, call in self._waiting)
                 self._is_ready.clear()
-                if self._found is None and (activity.may_have_blocked(pids) or is_urgent or is_whole_look):
-                    await self._look(pids, post, asks_again=is_whole_look)
+                if self._found is None and (activity.may_have_blocked(pids) or is_urgent or is_full_scan):
+                    await self._scan(pids, post, asks_again=is_full_scan)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(next_beat_s(loop.time())):
                         await self._is_ready.wait()
@@ -115,14 +116,14 @@ class GuestFifos(OpenAnswers):
                 os.close(waiting.opening.fd)
             self._waiting.clear()
 
-    def take(self, listener: int, call: InterceptedCall, family: list[int]) -> None:
-        """See that an open(2) for writing without waiting is answered: when we are the reader, if home has one."""
-        self._begin(listener, lambda own: self._answer(own, call, family), "open")
+    def take(self, listener: int, call: InterceptedCall, tree_pids: list[int]) -> None:
+        """Hold a non-blocking open(2) for writing until the shim has become the FIFO's reader, if home has one."""
+        self._begin(listener, lambda own: self._answer(own, call, tree_pids), "open")
 
-    async def _answer(self, listener: int, call: InterceptedCall, family: list[int]) -> None:
+    async def _answer(self, listener: int, call: InterceptedCall, tree_pids: list[int]) -> None:
         try:
             if self._post is not None and not self._is_at_home:
-                opening = await asyncio.to_thread(_unread_fifo, call, family)
+                opening = await asyncio.to_thread(_unread_fifo, call, tree_pids)
                 if opening is not None:
                     await self._ask_for_reader(_Waiting(random.randrange(FIRST_NEW, LAST_NEW), opening), self._post)
         finally:
@@ -141,18 +142,20 @@ class GuestFifos(OpenAnswers):
             os.close(opening.fd)
 
     def ready(self, relay: int, *, is_there: bool) -> None:
-        """Whether somebody is there at home."""
+        """Home reports whether the other end of the FIFO is open."""
         if relay in self._asked and not self._asked[relay].done():
             self._asked[relay].set_result(is_there)
         elif is_there and any(waiting.relay == relay for waiting in self._waiting.values()):
             self._ready.add(relay)
             self._is_ready.set()
 
-    def stop(self, family: Iterable[int]) -> None:
-        """The body is stopped for a move: change nothing before `go_on`, and have a relay, without ends here, for each
-        FIFO whose other end is home's or may be.  Home hears of new sizes.  Raises OSError.
+    def stop(self, tree_pids: Iterable[int]) -> None:
+        """The body is frozen for a move: stop changing relays until `resume`.
+
+        Every FIFO whose other end is or may be at home gets a relay without local ends, and home is told of changed
+        capacities.  Raises OSError.
         """
-        self._found, held = [], held_fifos(family)
+        self._found, held = [], held_fifos(tree_pids)
         self._drop_finished(held, set())
         if self._post is None:
             return
@@ -170,13 +173,13 @@ class GuestFifos(OpenAnswers):
             self._post(FifoFound(FifoWanted(number, os.readlink(fifo.link), inode, fifo.wanted_flags)))
 
     def go_on(self) -> None:
-        """The body goes on here.  Idempotent."""
+        """Undo `stop`: the body stays on this host.  Idempotent."""
         for number in self._found or ():
             del self._relays[number]
         self._found = None
 
-    async def _look(self, pids: list[int], post: Post, *, asks_again: bool) -> None:
-        carried = {one.inode for one in self._relays.values() if _is_carried(one)}
+    async def _scan(self, pids: list[int], post: Post, *, asks_again: bool) -> None:
+        carried = {one.inode for one in self._relays.values() if _is_relayed(one)}
         relayed = {one.inode for one in self._relays.values()}
         held, found = await asyncio.to_thread(self._waits, pids, carried, relayed, set(self._waiting))
         for wait in set(self._waiting) - set(found):
@@ -198,7 +201,10 @@ class GuestFifos(OpenAnswers):
     def _waits(
         self, pids: list[int], carried: set[int], relayed: set[int], known: set[_Wait]
     ) -> tuple[dict[int, HeldFifo], dict[_Wait, FifoOpening | None]]:
-        """What is open, and what waits; None for what is `known`.  Blocks.  Behind its deputy it opens home's own."""
+        """Return the open FIFOs and the current waits, with None for waits in `known`.  Blocks.
+
+        A local guest opens home's FIFOs directly, so its open(2) calls are ignored.
+        """
         held = held_fifos(pids, _DESCRIPTORS_MAX)
         found = {} if self._is_at_home else fifo_openings(pids, known)
         for inode, fifo in held.items():
@@ -212,7 +218,7 @@ class GuestFifos(OpenAnswers):
         return next((one for one in self._relays.values() if one.spec.kind == "fifo" and one.inode == inode), None)
 
     def _drop_finished(self, held: dict[int, HeldFifo], awaited: set[int]) -> None:
-        """A program may open and close one very often.  `awaited`: relays for whose next writer somebody waits."""
+        """Drop finished relays, which would pile up.  `awaited`: relays that still wait for their next writer."""
         for number, relay in list(self._relays.items()):
             if relay.spec.kind != "fifo":
                 continue
@@ -238,17 +244,17 @@ class GuestFifos(OpenAnswers):
         return self._relays.setdefault(number, GuestRelay(spec, -1, "", inode))
 
     async def _take(self, wait: _Wait, waiting: _Waiting, post: Post) -> None:
-        with contextlib.suppress(OSError):  # home has removed it, which is nothing to who has it open
-            await asyncio.to_thread(os.stat, waiting.link)  # or the kernel would ask home below, and hold us up
+        with contextlib.suppress(OSError):  # deleted at home, which does not affect a process that has it open
+            await asyncio.to_thread(os.stat, waiting.link)  # so that the open below does not block the loop on home
         if self._found is None and wait in self._waiting:
             if not self._join(waiting, post):
                 post(FifoLeft(waiting.relay))
             self._end_wait(wait)
 
     def _join(self, waiting: _Waiting, post: Post) -> bool:
-        """Take the other end; false when we have it for another who has waited there, or he has just given up."""
+        """Open the other end and start the relay.  False if it is already relayed, or the waiter has just left."""
         number, inode = waiting.relay, waiting.opening.inode
-        if any(one.inode == inode and _is_carried(one) for one in self._relays.values()):
+        if any(one.inode == inode and _is_relayed(one) for one in self._relays.values()):
             return False
         try:
             ours = os.open(waiting.link, (os.O_WRONLY if waiting.is_read else os.O_RDONLY) | os.O_NONBLOCK)
@@ -264,25 +270,25 @@ class GuestFifos(OpenAnswers):
         return True
 
 
-def _unread_fifo(call: InterceptedCall, family: list[int]) -> FifoOpening | None:
-    """The FIFO of home's that the call is about, unless the family reads it.  Blocks."""
+def _unread_fifo(call: InterceptedCall, tree_pids: list[int]) -> FifoOpening | None:
+    """The FIFO of home that the call opens, unless the tree itself reads it.  Blocks."""
     try:
         opening = opening_in(call.tid, call.number, call.words, is_waiting=False)
     except (OSError, ValueError, OverflowError):
-        return None  # the kernel will tell what is wrong
-    if opening is not None and (held := held_fifos(family).get(opening.inode)) is not None and held.is_read:
+        return None  # the kernel reports the error
+    if opening is not None and (held := held_fifos(tree_pids).get(opening.inode)) is not None and held.is_read:
         os.close(opening.fd)
         return None
     return opening
 
 
-def _is_carried(relay: GuestRelay) -> bool:
-    """Whether we are at the other end of the body's FIFO."""
+def _is_relayed(relay: GuestRelay) -> bool:
+    """Whether the shim holds the other end of the body's FIFO."""
     return (relay.sink is not None and relay.sink.fd >= 0) or (relay.source is not None and not relay.source.ended)
 
 
 def _is_at_end(fifo: HeldFifo) -> bool:
-    """Whether it has had a writer, and has none now: so it is when CRIU has opened it again."""
+    """Whether the FIFO has had a writer and has none now, which is also its state after CRIU reopens it."""
     fd = copy_descriptor(fifo.pid, fifo.number)
     try:
         return hung_up(fd)

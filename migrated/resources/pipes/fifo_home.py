@@ -1,8 +1,8 @@
-"""FIFOs whose other end has still to come: the home side.
+"""Home's side of FIFOs whose other end has not been opened yet.
 
-Each is opened here, with the rights of the process's user, while the body waits; when somebody has come to the other
-end, the guest is told, and a relay begins, or goes on.  That the body has closed a FIFO is known here a moment later:
-whoever has written to it in that moment has written for the next reader, so our end stays for a while.
+While the body waits, the shim opens the FIFO with the user's credentials.  When another process opens the other end,
+the host is told and a relay starts or continues.  Home learns with a delay that the body has closed a FIFO.  Data
+written in that interval belongs to the next reader, so the shim keeps its end open for a while: it lingers.
 """
 
 from __future__ import annotations
@@ -35,15 +35,16 @@ from migrated.resources.pipes.messages import FifoFound, FifoLeft, FifoReady, Fi
 from migrated.wire.messages import Message
 
 WAITING_MAX = 1000
-_LOOK_S = 0.1
+_POLL_S = 0.1
 _LINGER_S = 5.0
-"""For the body to open the FIFO again; a writer that nobody reads any more hears of it so much later."""
+"""How long an end lingers for the body to reopen the FIFO.  A writer without a reader gets its EPIPE that late."""
 
 
 @dataclass
 class _End:
-    """Our own descriptor of a FIFO, for what the body has or had with these `flags` (see FifoWanted); `relay`:
-    the one that has carried it, and is over.
+    """The shim's descriptor of a FIFO that the body has or had open with `flags` (see FifoWanted).
+
+    `relay`: the finished relay that carried it, if any.
     """
 
     fd: int
@@ -53,7 +54,7 @@ class _End:
 
     @property
     def is_still_relayed(self) -> bool:
-        """A relay that is over is closed only between moves, and lets writers in until then."""
+        """Whether the finished relay is still open.  It admits writers until it is closed, between moves."""
         return self.relay is not None and self.relay.fd >= 0
 
     @property
@@ -62,25 +63,29 @@ class _End:
 
 
 class HomeFifos:
-    """Those of one process, from its departure on.  `twins`: what it has instead behind its deputy."""
+    """The FIFOs of one process tree while it is away.  `substitutes`: the FIFOs that it uses as a local guest."""
 
     def __init__(
-        self, relays: HomeRelays, user: Credentials, twins: PrivateFifos, deputies: Callable[[], Mapping[int, Deputy]]
+        self,
+        relays: HomeRelays,
+        user: Credentials,
+        substitutes: PrivateFifos,
+        deputies: Callable[[], Mapping[int, Deputy]],
     ) -> None:
         self._relays = relays
         self._user = user
-        self._twins = twins
+        self._substitutes = substitutes
         self._deputies = deputies
         self._post: Post | None = None
         self._is_at_home = False
-        self._family: list[int] = []
+        self._pids: list[int] = []
         self._waiting: dict[int, _End] = {}
         self._lingering: list[tuple[_End, float]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
 
     def attach(self, post: Post, *, is_at_home: bool) -> None:
-        """The body lives at another place now, whose node will ask anew."""
+        """The body is on a new host, which will repeat its requests."""
         self._post = post
         self._give_up_waits(is_at_home=is_at_home)
 
@@ -90,7 +95,7 @@ class HomeFifos:
             self._give_up(number)
 
     def _give_up(self, number: int) -> None:
-        """Where there is a relay, it is its description that knows which writers have gone."""
+        """End a wait.  If a relay exists, only its description lingers, since that knows which writers have gone."""
         if number in self._waiting:
             end = self._end_wait(number)
             if self._read_relay(number) is None:
@@ -99,7 +104,7 @@ class HomeFifos:
                 os.close(end.fd)
 
     def handle(self, message: Message) -> None:
-        """Take a word of the guest; Broken before the relays do."""
+        """Act on a message from the host.  Must see Broken before the relay table does."""
         match message:
             case FifoWanted(relay=number) if number in self._waiting or len(self._waiting) < WAITING_MAX:
                 self._wait(message)
@@ -118,22 +123,22 @@ class HomeFifos:
                 self._give_up(number)
                 self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY, relay))
 
-    def came_home(self, family: list[int]) -> None:
-        """The originals run, and the relays are about to be closed: keep what was written until they open it."""
-        self._family = family
+    def came_home(self, pids: list[int]) -> None:
+        """The tree runs at home, and the relays are about to close: keep written data until it opens the FIFOs."""
+        self._pids = pids
         for relay in filter(_is_read_fifo, self._relays.relays):
             self._linger(_End(os.dup(relay.fd), relay.descriptor.inode, os.O_RDONLY))
         self._give_up_waits(is_at_home=True)
         self._relays = HomeRelays()
-        self._look()
+        self._poll()
 
     async def lingered(self) -> None:
-        """Wait until we have no FIFO open any more, which takes some seconds at most."""
+        """Wait until no end lingers, which takes a few seconds at most."""
         while self._lingering:
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     def close(self) -> None:
-        """Wait for nobody any more."""
+        """End all waits and close all ends."""
         for end in [*map(self._end_wait, list(self._waiting)), *(end for end, _ in self._lingering)]:
             os.close(end.fd)
         self._lingering.clear()
@@ -146,13 +151,13 @@ class HomeFifos:
         return relay if relay is not None and _is_read_fifo(relay) else None
 
     def _readers(self, *, lingering: bool) -> set[int]:
-        """Inodes of the FIFOs that we have open for reading."""
+        """Inodes of the FIFOs that the shim has open for reading."""
         ends = [*self._waiting.values(), *(end for end, _ in self._lingering if lingering)]
         relays = [one for one in self._relays.relays if _is_read_fifo(one) and (lingering or not one.is_finished)]
         return {end.inode for end in ends if end.is_read} | {one.descriptor.inode for one in relays}
 
     def _wait(self, wanted: FifoWanted) -> None:
-        """Said again, it is tried again: so a writer finds its reader."""
+        """Open the FIFO and wait for its other end.  A repeated request retries, which is how a writer connects."""
         assert self._post is not None
         end = self._waiting.get(wanted.relay) or self._end_for(wanted)
         if end is None:
@@ -161,12 +166,12 @@ class HomeFifos:
             return
         self._waiting[wanted.relay] = end
         if end.is_read and not self._has_writer(end):
-            self._loop.add_reader(end.fd, self._somebody_writes, wanted.relay, end)
+            self._loop.add_reader(end.fd, self._on_writer, wanted.relay, end)
         else:
             self._post(FifoReady(relay=wanted.relay))
 
     def _has_writer(self, end: _End) -> bool:
-        """He may say nothing before he is asked, and so wake nobody.  We and the deputies do not count."""
+        """Whether a process other than the shim and the deputies is a writer.  A silent one causes no poll event."""
         if end.flags & os.O_ACCMODE == os.O_RDWR or not is_written_to(end.fd):
             return False
         is_ours = any(one.outward and one.fd >= 0 and one.descriptor.inode == end.inode for one in self._relays.relays)
@@ -175,15 +180,15 @@ class HomeFifos:
 
     def _end_for(self, wanted: FifoWanted) -> _End | None:
         if (relay := self._read_relay(wanted.relay)) is not None:
-            # A new description is not told of the writers that have gone before.
+            # A new description reports no hang-up for writers that closed before it was opened.
             return _End(own_description(relay.fd, os.O_RDONLY), relay.descriptor.inode, wanted.flags)
         if not self._is_at_home:
             return self._open(wanted, wanted.path)
-        path = self._twins.real_name(wanted.path)
+        path = self._substitutes.real_name(wanted.path)
         return self._open(wanted, path) if path is not None else None
 
     def _open(self, wanted: FifoWanted, path: str) -> _End | None:
-        """None when it is not there, not the user's, or has no reader but ourselves."""
+        """Open the FIFO as the user.  None if it is missing, not accessible, or has no reader but the shim."""
         is_read = wanted.flags & os.O_ACCMODE != os.O_WRONLY
         if not is_read and wanted.inode in self._readers(lingering=True):
             return None
@@ -197,12 +202,15 @@ class HomeFifos:
             os.close(fd)
             return None
         earlier = next((end for end, _ in self._lingering if end.inode == status.st_ino), None)
-        if is_read and earlier is not None and unread_bytes(fd):  # only that one is told that its writer is gone
+        if is_read and earlier is not None and unread_bytes(fd):  # only the earlier description reports the hang-up
             os.dup2(earlier.fd, fd, inheritable=False)
         return _End(fd, status.st_ino, wanted.flags)
 
-    def _somebody_writes(self, number: int, end: _End) -> None:
-        """What a family writes to itself stays with it: so it must not take from others, a jobserver's tokens say."""
+    def _on_writer(self, number: int, end: _End) -> None:
+        """Report a writer, unless the tree has both ends and other processes read the FIFO too.
+
+        What such a tree writes stays on the host, so it must not take data from others, such as jobserver tokens.
+        """
         assert self._post is not None
         self._loop.remove_reader(end.fd)
         ours, link = {os.getpid(), *self._deputies()}, f"/proc/self/fd/{end.fd}"
@@ -232,14 +240,14 @@ class HomeFifos:
             relay.source.resume()
 
     def _close_in_deputies(self, fifo: os.stat_result) -> None:
-        """They still have both ends of a FIFO that went along, and it would never be at its end."""
-        for pid, hollow in self._deputies().items():
+        """Close the deputies' ends of a FIFO that moved with the tree; otherwise it would never reach end of file."""
+        for pid, deputy in self._deputies().items():
             with contextlib.suppress(ProcessVanished):
                 held = [
                     one.fd for one in read_descriptors(pid) if (one.device, one.inode) == (fifo.st_dev, fifo.st_ino)
                 ]
                 if held:
-                    close_descriptors(pid, hollow, held)
+                    close_descriptors(pid, deputy, held)
 
     def _end_wait(self, number: int) -> _End:
         end = self._waiting.pop(number)
@@ -249,15 +257,15 @@ class HomeFifos:
     def _linger(self, end: _End) -> None:
         if end.is_read and (end.is_still_relayed or is_written_to(end.fd)):
             self._lingering.append((end, self._loop.time() + _LINGER_S))
-            self._timer = self._timer or self._loop.call_later(_LOOK_S, self._look)
+            self._timer = self._timer or self._loop.call_later(_POLL_S, self._poll)
         else:
             os.close(end.fd)
 
-    def _look(self) -> None:
-        """Close readers that nobody needs any more."""
+    def _poll(self) -> None:
+        """Close the lingering ends that are no longer needed."""
         if self._timer is not None:
             self._timer.cancel()
-        read_again = self._readers(lingering=False) | held_fifos(self._family).keys()
+        read_again = self._readers(lingering=False) | held_fifos(self._pids).keys()
         before, self._lingering, now_s = self._lingering, [], self._loop.time()
         for end, until_s in before:
             is_needed = end.inode not in read_again and now_s < until_s and is_written_to(end.fd)
@@ -266,9 +274,9 @@ class HomeFifos:
                 continue
             self._lingering.append((end, now_s + _LINGER_S if end.is_still_relayed else until_s))
             if self._is_at_home and unread_bytes(end.fd):
-                # Its writer has not waited, since we were there, and may be gone: end the wait of who opens it now.
+                # The writer did not block, as the shim was a reader, and may be gone: wake any blocked open(2).
                 os.close(own_description(end.fd, os.O_WRONLY))
-        self._timer = self._loop.call_later(_LOOK_S, self._look) if self._lingering else None
+        self._timer = self._loop.call_later(_POLL_S, self._poll) if self._lingering else None
 
 
 def _is_read_fifo(relay: HomeRelay) -> bool:
@@ -276,7 +284,7 @@ def _is_read_fifo(relay: HomeRelay) -> bool:
 
 
 def _relay(number: int, end: _End) -> HomeRelay:
-    """It owns the descriptor.  Who does not wait for its input cannot be seen wanting it."""
+    """A relay that owns `end.fd`.  Only a blocking reader can be seen to wait, and so be served on demand."""
     access = os.O_RDONLY if end.is_read else os.O_WRONLY
     descriptor = Descriptor(-1, "fifo", "", end.inode, 0, 0, access, 0, 0)
     return HomeRelay(number, descriptor, end.fd, is_shared=end.flags == os.O_RDONLY)

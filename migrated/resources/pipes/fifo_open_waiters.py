@@ -1,6 +1,7 @@
-"""Who waits for the other end of a FIFO: in open(2), as /proc/PID/task/TID/syscall tells, or having it open.
+"""Finds the processes that wait for the other end of a FIFO, in open(2) or with the FIFO already open.
 
-Reads only, but asks the guest's file system, and so may block.  Numbers and arguments are those of x86-64.
+Changes nothing, but accesses the guest's file system and so may block.  System calls are read from
+/proc/PID/task/TID/syscall, with the numbers and arguments of x86-64.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ _PATH_BYTES = 4096
 
 
 class FifoOpening(NamedTuple):
-    """`path`: at home; `fd`: names the FIFO, and is the caller's to close; `flags`: as in FifoWanted."""
+    """A FIFO that a process waits at.
+
+    `path`: its path at home.  `flags`: as in FifoWanted.  `fd`: an O_PATH descriptor, which the caller must close.
+    """
 
     path: str
     inode: int
@@ -32,8 +36,10 @@ class FifoOpening(NamedTuple):
 
 
 class HeldFifo(NamedTuple):
-    """A FIFO that a family has open: one of its descriptors, for reading if there is one, with the flags of that;
-    whether there is one for writing; and whether the FIFO lies in the file system of the family's root.
+    """A FIFO that a process tree has open.
+
+    `pid`, `number` and `flags` describe one of its descriptors, a readable one if possible.  `is_written`: the tree has
+    a writable one.  `is_below_root`: the FIFO is on the tree's root file system.
     """
 
     pid: int
@@ -60,7 +66,7 @@ class HeldFifo(NamedTuple):
 
 
 def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tuple[int, str], FifoOpening | None]:
-    """By thread and call; None for a call that is `known` and still waits."""
+    """The open(2) calls that are blocked on a FIFO, by thread and call; None for those in `known`."""
     found: dict[tuple[int, str], FifoOpening | None] = {}
     for pid in pids:
         for tid, call in syscalls_of_threads(pid):
@@ -77,9 +83,9 @@ def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tupl
 
 
 def held_fifos(pids: Iterable[int], most: int | None = None) -> dict[int, HeldFifo]:
-    """By inode, among the `most` first descriptors of each process.  Never blocks.
+    """The open FIFOs by inode, among the first `most` descriptors of each process.  Never blocks.
 
-    `read_descriptors` would tell that, too, but takes five times as long.
+    Five times as fast as `read_descriptors`.
     """
     held: dict[int, HeldFifo] = {}
     for pid in pids:
@@ -100,7 +106,7 @@ def held_fifos(pids: Iterable[int], most: int | None = None) -> dict[int, HeldFi
 
 
 def opening_of(fifo: HeldFifo, inode: int) -> FifoOpening:
-    """Raises OSError."""
+    """A FifoOpening for a FIFO that is already open.  Raises OSError."""
     fd = os.open(fifo.link, os.O_PATH | os.O_CLOEXEC)
     if stat_cached(f"/proc/self/fd/{fd}").st_ino != inode:
         os.close(fd)
@@ -109,8 +115,10 @@ def opening_of(fifo: HeldFifo, inode: int) -> FifoOpening:
 
 
 def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -> FifoOpening | None:
-    """The FIFO of home's that OPEN or OPENAT with these arguments is about, if one end is opened, and `is_waiting`
-    or not as it blocks or not.  Raises OSError, ValueError.
+    """The FIFO of home that an OPEN or OPENAT call with these arguments opens, or None.
+
+    Only read-only and write-only opens count: blocking ones if `is_waiting`, otherwise non-blocking ones. Raises
+    OSError, ValueError.
     """
     directory, address, flags = words[:3] if call == OPENAT else (AT_FDCWD, *words[:2])
     access = flags & (os.O_ACCMODE | os.O_NONBLOCK)

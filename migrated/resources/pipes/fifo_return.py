@@ -1,4 +1,4 @@
-"""Ends of home's FIFOs that a family has and its originals have not, for its homecoming in place."""
+"""For a restore in place: opens the ends of home's FIFOs that the body has and its deputies lack."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
 class FifoEnds:
-    """`files`: all that the family has open.  `close` it when the family has them."""
+    """The FIFO descriptors to inject.  `files`: the tree's open files.  Close it once the tree has them."""
 
     def __init__(self, home: Home, captured: Captured, files: Iterable[OpenFile], substitutes: PrivateFifos) -> None:
         self._user = home.user
@@ -28,8 +28,8 @@ class FifoEnds:
         self._captured = captured
         fifos = [file for file in files if file.kind == "pipe" and file.link.startswith("/")]
         read = {file.link for file in fifos if _access(file) != os.O_WRONLY}
-        self._own = read & {file.link for file in fifos if _access(file) != os.O_RDONLY}
-        self._own -= {
+        self._internal = read & {file.link for file in fifos if _access(file) != os.O_RDONLY}
+        self._internal -= {
             *captured.section(InternalPipes).filled_pipes,
             *(file.link for file in fifos if file.flags & (os.O_DIRECT | os.O_ASYNC)),
         }
@@ -45,7 +45,7 @@ class FifoEnds:
         return file.link in self._relays and self._relays[file.link].descriptor.access != _access(file)
 
     def end_of(self, file: OpenFile) -> int | None:
-        """Our descriptor for `file`; None when that is no such FIFO, or holds what home's does not."""
+        """The shim's descriptor for `file`; None if it is no such FIFO, or holds data that home's FIFO lacks."""
         relay = self._relays.get(file.link)
         if relay is not None and not relay.numbers and self._holds_more(relay):
             return None
@@ -68,10 +68,10 @@ class FifoEnds:
         return bool(relay.front or relay.rest or self._captured.unread.get(relay.number))
 
     def _opened(self, file: OpenFile) -> int | None:
-        """Of one that is empty and of which the family has both ends, so that nothing else is to be known."""
-        if file.link not in self._own or self._substitutes.real_name(file.link) is not None:
+        """Open a FIFO by path, if it is empty and the tree has both ends, so that it has no other state."""
+        if file.link not in self._internal or self._substitutes.real_name(file.link) is not None:
             return None
-        # It may have another name by now, or none.
+        # It may have been renamed or deleted.
         with contextlib.suppress(OSError), contextlib.ExitStack() as held, acting_as(self._user):
             # A reader first, or it could not be opened for writing.
             held.callback(os.close, reader := os.open(file.link, os.O_RDONLY | _AT_ONCE))

@@ -1,10 +1,10 @@
-"""Empty pipes and FIFOs both of whose ends a family holds itself: coming home, they are the originals' own again.
+"""Internal pipes and FIFOs, of which the tree holds both ends, in a restore in place.
 
-The original still has the pipe it left with.  When the body's copy is empty it is the same pipe again once what
-the original's still holds, which the body has read long since, is thrown away.  Others are made anew, by
-`own_channels`, but for a FIFO that holds bytes: with that one it comes home behind its deputy.
+The deputy still has the original pipe.  If the body's copy is empty, the original is reused after discarding its stale
+contents.  Other pipes are created anew by `RecreatedPipes`.  A FIFO that holds data cannot be, and the tree then
+returns as a local guest.
 
-Others may open a FIFO at any time and write there.  So what has gone along is taken out of it at the departure.
+Any process may open a FIFO and write to it, so the data that moves with the tree is removed from it at departure.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ def filled_pipes(pid: int, files: Iterable[OpenFile]) -> set[str]:
 def kept_pipes(
     homes: Mapping[int, Mapping[int, End]], bodies: Mapping[int, Iterable[OpenFile]], others: Container[str]
 ) -> set[str]:
-    """The body's links of pipes that the originals have still, each end of them at the same descriptor.
+    """The body's links of the pipes that the deputies still have, with every end at the same descriptor.
 
-    `homes`: the ends of inner pipes at home, by PID and descriptor; `others`: links of relays, and of pipes that hold
-    bytes.
+    `homes`: the ends of internal pipes at home, by PID and descriptor.  `others`: the links to skip, which are those of
+    relays and of pipes that hold data.
     """
     keys: dict[str, set[str]] = {}
     for pid, files in bodies.items():
@@ -64,7 +64,7 @@ def kept_pipes(
 
 
 def copied_fifos(found: Survey, images: Mapping[str, bytes]) -> list[tuple[int, int, int]]:
-    """A PID and descriptor for each FIFO that goes along with bytes in it, and how many the images have."""
+    """(PID, descriptor, bytes in the images) for each internal FIFO that was dumped with data in it."""
     inner = found.internal_pipes
     fifos = {
         entry.inode: (one.facts.pid, entry.fd)
@@ -104,7 +104,7 @@ def _waiting_bytes(path: str) -> int:
 
 
 def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[OwnPipe]:
-    """The pipes without a name of a stopped family, whose `files` are told by PID, but for `others`."""
+    """The state of a stopped tree's anonymous pipes, except the links in `others`.  `files`: by PID."""
     ends: dict[str, list[tuple[int, OpenFile]]] = {}
     for pid, entries in files.items():
         for file in entries:
@@ -113,7 +113,7 @@ def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) 
     found = []
     for link, holders in ends.items():
         if any(file.flags & os.O_ASYNC for _, file in holders):
-            continue  # whom it signals would be lost
+            continue  # the owner that gets its SIGIO would be lost
         pid, file = holders[0]
         with contextlib.suppress(OSError):
             size_bytes, parts = packets_in(f"/proc/{pid}/fd/{file.fd}")
@@ -149,7 +149,7 @@ class RecreatedPipes:
         self._held.close()
 
     def _made_pipe(self, pipe: OwnPipe, user: Credentials) -> int:
-        with acting_as(user):  # who may open it again by its name in /proc
+        with acting_as(user):  # the owner can reopen it through /proc
             reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK | (os.O_DIRECT if pipe.has_packets else 0))
         self._held.callback(os.close, reader)
         self._held.callback(os.close, writer)

@@ -1,4 +1,4 @@
-"""What the two shims say about FIFOs whose other end has still to come, and about sizes."""
+"""The messages and sections of pipes and FIFOs."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare,
 
 
 class FifoWanted(Message, tag="FifoWanted"):
-    """The guest: the body waits at this FIFO for somebody at the other end, or has it open for reading and might.  Said
-    again as long as that is so.
+    """From the host: the body waits for the other end of this FIFO, or has it open for reading and may wait.
 
-    `flags`: os.O_RDONLY or os.O_WRONLY, or os.O_RDWR when the family has both ends; and os.O_NONBLOCK.
+    Repeated for as long as that holds.  `flags`: os.O_RDONLY, os.O_WRONLY, or os.O_RDWR if the tree has both ends;
+    possibly with os.O_NONBLOCK.
     """
 
     relay: int
@@ -22,13 +22,13 @@ class FifoWanted(Message, tag="FifoWanted"):
 
 
 class FifoFound(Message, tag="FifoFound"):
-    """The guest: the body, which is stopped for a move, has this end of a FIFO, and no relay.  Void if it goes on."""
+    """From the host: the body, frozen for a move, has this FIFO end without a relay.  Void if the move fails."""
 
     end: FifoWanted
 
 
 class FifoReady(Message, tag="FifoReady"):
-    """Home: somebody is there; or not, which is said only to a writer who does not wait."""
+    """From home: the other end of the FIFO is open.  Only a non-blocking writer gets `is_there` False."""
 
     delivery = Delivery.URGENT
     relay: int
@@ -36,19 +36,19 @@ class FifoReady(Message, tag="FifoReady"):
 
 
 class FifoTaken(Message, tag="FifoTaken"):
-    """The guest: the body has it open; the relay begins."""
+    """From the host: the body has opened the FIFO, and the relay starts."""
 
     relay: int
 
 
 class FifoLeft(Message, tag="FifoLeft"):
-    """The guest: the body waits no longer."""
+    """From the host: the body no longer waits at the FIFO."""
 
     relay: int
 
 
 class OwnPipe(msgspec.Struct):
-    """A pipe, and the writes or packets that nobody has read."""
+    """An internal pipe and its unread chunks or packets."""
 
     link: str
     size_bytes: int
@@ -64,7 +64,7 @@ class PacketPipes(Section):
 
 
 class InternalPipes(Section):
-    """The pipes that a returning tree has for itself, and the links of all pipes and FIFOs that hold bytes."""
+    """The internal pipes of a returning tree, and the links of all pipes and FIFOs that hold data."""
 
     carriers = (Captured,)
     own_pipes: list[OwnPipe] = []

@@ -1,4 +1,4 @@
-"""Pipes and FIFOs in a return in place: the deputy's own where they still fit, else new ones, and unread input."""
+"""Pipes and FIFOs in a restore in place: reuses the deputy's or creates new ones, and requeues unread input."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from migrated.resources.pipes.unread_input import Feed
 
 
 class ReturningPipes(ReturnSide):
-    """`feeds` must be run once the return `is_finished`."""
+    """The pipes of one restore in place.  Once it `is_finished`, the `feeds` must be run."""
 
     def __init__(self, home: Home, back: Return, substitutes: PrivateFifos) -> None:
         super().__init__(home, back)

@@ -1,6 +1,6 @@
-"""Pipes of which a family has both ends, and others at home have some: whoever is forked inherits them.
+"""Pipes of which the tree holds both ends while other processes at home hold some too, as after a fork.
 
-Such a pipe stays at home and is *parted*: the copy has a pipe of its own for each end, with a relay behind it.
+Such a pipe stays at home and is split (`is_parted`): on the host each end is a separate pipe with its own relay.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ _JOBSERVER = re.compile(rb"--jobserver-(?:auth|fds)=(\d+),")
 
 
 def with_parted_pipes(tables: dict[int, list[Descriptor]], common: set[str]) -> dict[int, list[Descriptor]]:
-    """The descriptors of a family by PID, with those of the `common` pipes (by key) marked that can be parted."""
+    """The tree's descriptors by PID, with those marked whose pipe is in `common` (by key) and can be split."""
     ends = [(pid, entry) for pid, table in tables.items() for entry in table if entry.key in common]
     jobservers = {pid: _jobservers(pid) for pid in dict(ends)}
     tokens = {entry.key for pid, entry in ends if entry.fd in jobservers[pid]}
-    parted = common - {entry.key for _, entry in ends if _stays_whole(entry, entry.key in tokens)}
+    parted = common - {entry.key for _, entry in ends if _prevents_split(entry, entry.key in tokens)}
 
     def marked(entry: Descriptor) -> Descriptor:
         return msgspec.structs.replace(entry, is_parted=True, has_tokens=entry.key in tokens)
@@ -31,10 +31,14 @@ def with_parted_pipes(tables: dict[int, list[Descriptor]], common: set[str]) -> 
     return {pid: [marked(entry) if entry.key in parted else entry for entry in table] for pid, table in tables.items()}
 
 
-def _stays_whole(entry: Descriptor, has_tokens: bool) -> bool:
-    """Who does not wait may count on reading at once what he has written; a token may always be gone."""
-    is_impatient = entry.access == os.O_RDONLY and entry.flags & os.O_NONBLOCK and not has_tokens
-    return bool(is_impatient or entry.access == os.O_RDWR or entry.flags & os.O_DIRECT)
+def _prevents_split(entry: Descriptor, has_tokens: bool) -> bool:
+    """Whether this end prevents a split.
+
+    A non-blocking reader may expect to read at once what it has just written.  A jobserver client cannot, because
+    another process may always take the token.
+    """
+    is_polling = entry.access == os.O_RDONLY and entry.flags & os.O_NONBLOCK and not has_tokens
+    return bool(is_polling or entry.access == os.O_RDWR or entry.flags & os.O_DIRECT)
 
 
 def _jobservers(pid: int) -> list[int]:

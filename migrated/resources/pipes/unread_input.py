@@ -1,7 +1,7 @@
-"""Input that a process at home again reads from a pipe of ours, because its first bytes were taken out of its own.
+"""Gives a process that has returned home the pipe input that it had not read on the host.
 
-No system call puts bytes in front of those of a writer who goes on writing.  So the two ends of a relay are joined
-here, for as long as the process reads and somebody writes.
+No system call can put data back at the front of a pipe that is still being written.  So the process gets a new pipe
+that starts with that data, and the shim copies the old pipe into it until either side closes.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from migrated.wire.messages import Message
 
 
 class Feed:
-    """For the pipe or FIFO of `relay`; `reader` is the caller's, and has `front` at once.  Raises OSError.
+    """Copies the pipe or FIFO of `relay` into a new pipe that starts with `front`.  Raises OSError.
 
-    Nothing is taken from the relay's pipe before `run`.
+    The caller owns `reader`, the new pipe's read end.  Nothing is read from the old pipe before `run`.
     """
 
     def __init__(self, relay: HomeRelay, front: bytes) -> None:
@@ -31,7 +31,7 @@ class Feed:
         self.reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK | (os.O_DIRECT if relay.packets else 0))
         self._sink = sink(relay.number, writer, self._take)
         status = os.fstat(relay.fd)
-        os.fchown(writer, status.st_uid, status.st_gid)  # who may open it again by its name in /proc
+        os.fchown(writer, status.st_uid, status.st_gid)  # the owner can reopen it through /proc
         os.set_blocking(self.reader, os.get_blocking(relay.fd))
         resize(writer, size_of(relay.fd))
         self._sink.give(front)
@@ -39,7 +39,7 @@ class Feed:
             self._take(EndOfInput(relay=relay.number))
 
     async def run(self) -> None:
-        """Be the pipe's writer until the source ends or the process reads no more."""
+        """Copy until the old pipe reaches end of file or the process closes the new one."""
         try:
             self._sink.heed_readers()
             if not self._is_over.is_set():

@@ -11,10 +11,10 @@ from migrated.ptrace.tty_ioctls import set_foreground
 
 
 def take_terminal(leader: Tracee, slave: int, group: int) -> None:
-    """Have a stopped leader of a session take the terminal behind our descriptor `slave`.
+    """Make the terminal behind our descriptor `slave` the controlling terminal of a stopped session leader.
 
-    `group`: the process group in its foreground, as the guest counts it; 0: that of the leader.  Without a descriptor
-    of its own for the terminal it stays without.  Raises MosixError, OSError, TimeoutError.
+    `group`: the foreground process group, by its ID in the jail; 0 for the leader's.  Does nothing if the leader has no
+    descriptor for the terminal.  Raises MosixError, OSError, TimeoutError.
     """
     number = _descriptor_of(leader.tid, slave)
     if number is not None:

@@ -1,7 +1,7 @@
-"""What is typed at home while a job of the foreground is away: it may be for that, for its pager, or for the shell.
+"""Reads the home terminal for a foreground job that is away.  Input may be for the job, its pager or the shell.
 
-A guest that waits for keys gets them at once.  One that does not may be looking for them now and then: it gets what
-nobody has taken in a moment, unless there is a pager.  What it has not read when it ends is put back.
+A body that is blocked reading gets input at once.  Any other body may be polling, so it gets what no other process has
+read after a moment, unless the job has a pager.  Input that is unread when the body ends is put back.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.termios import type_in_front
 from migrated.resources.tty.other_readers import has_pager
 
-_LYING_S, _PAGER_S = 0.03, 1.0
+_UNREAD_S, _PAGER_S = 0.03, 1.0
 _KEPT_BYTES = 2 * WINDOW_BYTES
-"""More than can be unread: the window, and what a pseudo terminal holds."""
+"""How much sent input is remembered.  More than can be unread: the window plus a pseudo terminal's buffer."""
 
 
 class HomeTerminalSource(OnDemand):
-    """The home terminal, paused at first: an empty read of a line is a Ctrl-D, after which the terminal goes on.
+    """Reads the home terminal; paused at first.  An empty read in canonical mode is a Ctrl-D, not the end.
 
-    `in_foreground` is asked before every read; it pauses itself when the answer is no.  `family`: the originals.
+    `in_foreground` is checked before every read, and the source pauses if it is false.  `pids`: the deputies.
     """
 
     def __init__(
-        self, relay: int, fd: int, post: Post, in_foreground: Callable[[], bool], family: Collection[int]
+        self, relay: int, fd: int, post: Post, in_foreground: Callable[[], bool], pids: Collection[int]
     ) -> None:
         self._in_foreground = in_foreground
-        self._family = family
-        self._given = bytearray()
+        self._pids = pids
+        self._sent = bytearray()
         super().__init__(relay, fd, post, terminal=True, paused=True)
 
     def hear(self, answer: InputAnswer) -> None:
-        """As in OnDemand.  The guest's node says only how much is left: it must not be able to type."""
+        """Also flush or put back input.  The host sends only a count, so that it cannot inject keystrokes."""
         super().hear(answer)
         with contextlib.suppress(OSError, termios.error):  # it is hung up
             if isinstance(answer, KeysFlushed) and not self.ended and self._in_foreground():
@@ -44,20 +44,20 @@ class HomeTerminalSource(OnDemand):
                 self._tell_anew()
             elif isinstance(answer, KeysLeft) and not self.ended:
                 with contextlib.closing(self):
-                    if (count := answer.count + self._in_flight) > 0 and self._given and self._in_foreground():
-                        type_in_front(self.fd, bytes(self._given[-count:]))
+                    if (count := answer.count + self._in_flight) > 0 and self._sent and self._in_foreground():
+                        type_in_front(self.fd, bytes(self._sent[-count:]))
 
     def interrupted(self) -> None:
-        """A key has sent a signal, which takes back what was typed ahead (NOFLSH in termios(3))."""
+        """A key has generated a signal, which discards pending input unless NOFLSH is set (termios(3))."""
         with contextlib.suppress(termios.error):  # it is hung up
             if not self.ended and not termios.tcgetattr(self.fd)[3] & termios.NOFLSH:
-                self._given.clear()
+                self._sent.clear()
 
     def _readable(self) -> None:
         if not self._in_foreground():
             self.pause()
         elif self._wanted_bytes:
-            self._give_all()
+            self._send_all()
         else:
             super()._readable()
 
@@ -66,28 +66,28 @@ class HomeTerminalSource(OnDemand):
 
     def _tell(self) -> None:
         super()._tell()
-        self._later(_LYING_S, self._give_unasked)
+        self._later(_UNREAD_S, self._send_unrequested)
 
-    def _give_unasked(self) -> None:
+    def _send_unrequested(self) -> None:
         if not self._is_told:
             return
         if self._paused or not self._in_foreground():
             self._tell_anew()
-        elif has_pager(self.fd, self._family):
+        elif has_pager(self.fd, self._pids):
             self._later(_PAGER_S, self._tell_anew)
         else:
-            self._give_all()
+            self._send_all()
 
-    def _give_all(self) -> None:
-        """Also to who asks for less: the bytes of one key belong together."""
+    def _send_all(self) -> None:
+        """Send all input, even if less was requested: the bytes of one key must stay together."""
         self._take_wanted()
         while self._in_flight < WINDOW_BYTES and self._read_once():
             pass
         self._update()
 
     def _deliver(self, data: bytes) -> None:
-        self._given += data
-        del self._given[:-_KEPT_BYTES]
+        self._sent += data
+        del self._sent[:-_KEPT_BYTES]
         super()._deliver(data)
 
     def _at_end(self) -> None:
@@ -96,6 +96,6 @@ class HomeTerminalSource(OnDemand):
             return
         modes = termios.tcgetattr(self.fd)
         if not modes[3] & termios.ICANON:
-            return  # with VMIN 0 that is how a terminal says that there is nothing
+            return  # with VMIN 0, an empty read only means that there is no input
         end_of_file = modes[6][termios.VEOF]
         self._deliver(end_of_file if isinstance(end_of_file, bytes) else bytes([end_of_file]))

@@ -40,7 +40,7 @@ class HomeTerminal(HomeSide):
         super().__init__(home)
         self._is_foreground = self._is_controlling = False
         self._state: TerminalState | None = None
-        """As the guest knows it."""
+        """The terminal's state as the host knows it."""
         self._deferred = 0
 
     async def before_freeze(self) -> None:

@@ -1,7 +1,7 @@
-"""Pseudo terminals of which a family has the master itself: they travel with it, but not the sessions on them.
+"""Internal pseudo terminals, whose master the tree holds.  They move with the tree, but sessions on them do not.
 
-The deputies keep theirs, so that a homecoming in place need only give those the modes, the size and the unread bytes of
-the body's.  Ends are told apart by number and name: the same descriptor must be the same end at home.
+The deputies keep theirs, so a restore in place only copies the modes, the size and the unread data from the body's.
+Ends are matched by descriptor number and name: a descriptor must be the same end at home.
 """
 
 from __future__ import annotations
@@ -26,10 +26,9 @@ _READ_BYTES = 65536
 
 
 def take_own_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> dict[str, OwnTerminal]:
-    """Path of the slave -> state of each terminal whose master one of `pids`, which are stopped, holds; emptied.
+    """Empty the terminals whose masters the stopped `pids` hold, and return their states by slave path.
 
-    `groups`: their process groups as this machine counts them -> as they do themselves.  Raises ProcessVanished,
-    OSError.
+    `groups`: process group ID on this machine -> ID in the jail.  Raises ProcessVanished, OSError.
     """
     found: dict[str, OwnTerminal] = {}
     for pid in pids:
@@ -42,7 +41,7 @@ def take_own_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> dict[s
 
 
 def fill_own_terminals(pid: int, terminals: Mapping[str, OwnTerminal]) -> None:
-    """Put what was taken into the terminals whose masters `pid` holds.  Raises MosixError, OSError."""
+    """Write saved states into the terminals whose masters `pid` holds.  Raises MosixError, OSError."""
     for entry in read_descriptors(pid):
         own = terminals.get(entry.terminal) if entry.kind == "master" else None
         if own is None:
@@ -59,7 +58,7 @@ def fill_own_terminals(pid: int, terminals: Mapping[str, OwnTerminal]) -> None:
 
 
 def pair_own_terminals(at_home: Iterable[Descriptor], body: list[OpenFile], own: Iterable[str]) -> dict[str, int]:
-    """The body's link of each end of an own terminal -> the original's descriptor for that end."""
+    """The body's link of each end of an internal terminal -> the deputy's descriptor for that end."""
     ours, slaves = {entry.fd: entry for entry in at_home}, set(own)
     pairs: dict[str, int] = {}
     for file in body:
@@ -73,7 +72,7 @@ def pair_own_terminals(at_home: Iterable[Descriptor], body: list[OpenFile], own:
 
 @contextlib.contextmanager
 def _ends(pid: int, number: int) -> Iterator[tuple[int, int]]:
-    """Our copies of the master behind a descriptor of `pid` (opened anew it would be another one) and of its slave."""
+    """Descriptors for a master of `pid` and for its slave.  The master is copied: reopening would create a new one."""
     master = copy_descriptor(pid, number)
     try:
         slave = peer_of(master)

@@ -9,8 +9,9 @@ from migrated.wire.messages import Captured, Message, Prepare, Section
 
 
 class OwnTerminal(msgspec.Struct):
-    """A pseudo terminal that a family has for itself: its state, the group in its foreground (0 unknown), and what its
-    master and its slave have not read yet.
+    """The state of an internal pseudo terminal.
+
+    `foreground`: its foreground process group, 0 if unknown.  `output`, `input`: unread data at master and slave.
     """
 
     state: TerminalState

@@ -1,7 +1,7 @@
-"""Who else reads the terminal of a process that moves.
+"""Finds other processes that read the terminal of a process that moves.
 
-The client of tmux (or screen) gives its terminal to the server, which reads it from a session of its own.  What is
-typed would go after the client, and be lost.  Looks at every process of this machine, which takes some ms.
+A tmux or screen client passes its terminal to the server, which reads it from another session.  If the client moved,
+input would be relayed to it and lost.  The search scans all processes, which takes a few milliseconds.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from migrated.probe.tree import Survey
 
 
 def reader_elsewhere(found: Survey) -> int | None:
-    """A process of another session that waits for input from a terminal that the family is to take along."""
+    """A process of another session that is blocked reading a terminal that would be relayed, or None."""
     terminals = {entry.target for _, entry in found.relayed if entry.kind == "tty"}
     if not terminals:
         return None
@@ -26,22 +26,23 @@ def reader_elsewhere(found: Survey) -> int | None:
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
         with contextlib.suppress(OSError, ProcessVanished):
             numbers = [fd for fd in os.listdir(f"/proc/{pid}/fd") if os.readlink(f"/proc/{pid}/fd/{fd}") in terminals]
-            if numbers and _is_stranger(read_facts(pid), sessions):
+            if numbers and _is_outside(read_facts(pid), sessions):
                 status = stat_cached(f"/proc/{pid}/fd/{numbers[0]}")
                 if wanted_bytes(pid, (status.st_dev, status.st_ino)):
                     return pid
     return None
 
 
-def has_pager(terminal: int, family: Collection[int]) -> bool:
-    """Whether another process of the family's job has opened its terminal, our descriptor, besides what it has for
-    input, output and errors.  Shells do, too, but they have children.
+def has_pager(terminal: int, job_pids: Collection[int]) -> bool:
+    """Whether another process of the job has opened `terminal` at a descriptor above 2, as pagers do.
+
+    Shells do that too, so processes with children do not count.
     """
     devices = {os.fstat(terminal).st_rdev, OWN_TERMINAL}
-    groups = {_group_of(pid) for pid in family} - {None}
+    groups = {_group_of(pid) for pid in job_pids} - {None}
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
         with contextlib.suppress(OSError, ProcessVanished):
-            if _group_of(pid) in groups and pid not in family and not children(pid):
+            if _group_of(pid) in groups and pid not in job_pids and not children(pid):
                 further = (fd for fd in os.listdir(f"/proc/{pid}/fd") if int(fd) > 2)
                 if any(stat_cached(f"/proc/{pid}/fd/{fd}").st_rdev in devices for fd in further):
                     return True
@@ -54,6 +55,6 @@ def _group_of(pid: int) -> int | None:
     return None
 
 
-def _is_stranger(facts: ProcessFacts, sessions: set[int]) -> bool:
-    """A home shim is none: it reads for a job of that terminal that is away."""
+def _is_outside(facts: ProcessFacts, sessions: set[int]) -> bool:
+    """Whether the process is outside `sessions`.  A home shim does not count: it reads for a job that is away."""
     return facts.sid not in sessions and (facts.uid, facts.comm) != (0, SHIM_NAMES["home"])

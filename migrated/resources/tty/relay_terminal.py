@@ -1,4 +1,4 @@
-"""The pseudo terminal that stands for home's at the guest: its modes, and the two ends of its relay."""
+"""The pseudo terminal that replaces home's on the host: its modes, and the two ends of its relay."""
 
 from __future__ import annotations
 
@@ -29,55 +29,57 @@ _NEWLINE_WAIT_S = 0.02
 
 
 class RelayTerminal:
-    """`source` owns `master`, which is in packet mode; `slave` stays the caller's."""
+    """The relay terminal.  `source` owns `master`, which is in packet mode; the caller keeps `slave`."""
 
     def __init__(self, relay: int, master: int, slave: int, post: Post) -> None:
         self._slave = slave
         self._post = post
-        self._homes: TerminalState | None = None
+        self._home_state: TerminalState | None = None
         self.source = GuestTerminalSource(relay, master, post, self._changed)
         self.sink = GuestTerminalSink(relay, os.dup(master), slave, post)
 
     def set_modes(self, state: TerminalState) -> None:
-        """Have the modes that go with `state` at home."""
+        """Set the modes that correspond to `state` at home."""
         write_modes(self._slave, as_relay(state))
-        self._homes, self.source.adds_returns = state, adds_returns(state.modes)
+        self._home_state, self.source.adds_returns = state, adds_returns(state.modes)
 
     def hang_up(self) -> None:
-        """As home's terminal has been.  Idempotent."""
+        """Hang up, because home's terminal has hung up.  Idempotent."""
         self.source.close()
         self.sink.close()
 
     def _changed(self, status: int) -> None:
-        """The body has set modes or thrown input away: keep the relay's own modes, and tell home what it meant."""
-        if self._homes is None:
+        """The body has set modes or flushed input: keep the modes that the relay needs, and tell home."""
+        if self._home_state is None:
             return
         if status & termios.TIOCPKT_FLUSHREAD:
             self.sink.unwritten()
             self._post(KeysFlushed(self.sink.relay))
         state = read_state(self._slave)
         self.source.adds_returns = adds_returns(state.modes)
-        before, self._homes = self._homes, home_state(state, self._homes.modes)
-        if state.modes != as_relay(self._homes).modes:
-            self.set_modes(self._homes)
-        if not are_alike(before, self._homes):
-            self._post(ModesChanged(terminal=self._homes))
+        before, self._home_state = self._home_state, home_state(state, self._home_state.modes)
+        if state.modes != as_relay(self._home_state).modes:
+            self.set_modes(self._home_state)
+        if not are_alike(before, self._home_state):
+            self._post(ModesChanged(terminal=self._home_state))
         self.sink.go_on()
 
 
 class GuestTerminalSink(Sink):
-    """The master.  Under EXTPROC a read takes all there is, and only a lone end-of-file character is the end: so who
-    reads lines is given the next when it has read the last.
+    """Writes input to the master, in canonical mode one line at a time.
+
+    Under EXTPROC a read returns everything queued, and only a lone end-of-file character means end of file.  So the
+    next line is written only when the body has read the previous one.
     """
 
     def __init__(self, relay: int, fd: int, slave: int, post: Post) -> None:
         super().__init__(relay, fd, post)
         self._slave = slave
-        self._reads = select.epoll()  # each of the slave wakes who writes to the master (n_tty_check_unthrottle)
+        self._reads = select.epoll()  # every read of the slave wakes the master's writers (n_tty_check_unthrottle)
         self._reads.register(fd, select.EPOLLOUT | select.EPOLLET)
 
     def go_on(self) -> None:
-        """The body has read, or set other modes."""
+        """Continue writing: the body has read input or changed the modes."""
         if self.fd >= 0:
             self._reads.poll(0)
             self._writable()
@@ -91,7 +93,7 @@ class GuestTerminalSink(Sink):
         with contextlib.suppress(termios.error):  # it is hung up
             modes = termios.tcgetattr(self._slave)
             if modes[3] & termios.ICANON:
-                # A word of the body comes first: it may have thrown away what it has, and so all this.
+                # A pending status byte goes first: the body may have flushed its input, including this data.
                 if readable([self._slave], 0) or _has_status(self.fd):
                     raise BlockingIOError
                 line = re.match(rb"[^\n%s]*\n?" % re.escape(modes[6][termios.VEOF]), data)
@@ -113,10 +115,10 @@ def _has_status(master: int) -> bool:
 
 
 class GuestTerminalSource(Source):
-    """The master of the relay terminal in packet mode: strips the control byte and reports one that is set.
+    """Reads the master in packet mode: strips the status byte, and passes a non-zero one to `changed`.
 
-    `adds_returns`: so the terminal does, and they are taken away again.  One at the end of what there is waits a moment
-    for its newline.
+    `adds_returns`: the terminal translates NL to CR NL, which is undone here.  A trailing CR is held back briefly in
+    case its NL follows.
     """
 
     def __init__(self, relay: int, fd: int, post: Post, changed: Callable[[int], None]) -> None:
@@ -129,7 +131,7 @@ class GuestTerminalSource(Source):
     def drain(self) -> None:
         """Read and post everything that is there now."""
         super().drain()
-        self._let_return_go()
+        self._flush_return()
 
     def close(self) -> None:
         """Stop and close the description."""
@@ -139,7 +141,7 @@ class GuestTerminalSource(Source):
 
     def _deliver(self, data: bytes) -> None:
         if data[0]:
-            self._let_return_go()
+            self._flush_return()
             self._changed(data[0])
             return
         written = self._return + data[1:]
@@ -149,9 +151,9 @@ class GuestTerminalSource(Source):
         if written:
             super()._deliver(written)
         if self._return:
-            self._timer = self._loop.call_later(_NEWLINE_WAIT_S, self._let_return_go)
+            self._timer = self._loop.call_later(_NEWLINE_WAIT_S, self._flush_return)
 
-    def _let_return_go(self) -> None:
+    def _flush_return(self) -> None:
         waiting, self._return = self._return, b""
         if waiting:
             super()._deliver(waiting)

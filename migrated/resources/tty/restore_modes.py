@@ -1,9 +1,9 @@
-"""Terminals after a homecoming: what a program has noted of the relay's modes away must not stay on home's terminal.
+"""Removes the relay terminal's modes from home's terminal after a process has returned.
 
-Programs read the modes of their terminal and set them again when they are done: a shell at each prompt, an editor at
-its end.  Noted away and set at home, they would switch off keys and line ends there (see shim.terminal).  No kernel
-tells of that, so the terminals of processes that have come home are looked at, for as long as they exist.  Works in
-the daemon's loop: a look takes microseconds and keeps nothing open.
+Programs save the terminal modes and set them again later: a shell at each prompt, an editor on exit.  Modes saved on a
+host and set at home would disable special keys and line endings (see `migrated.relay.termios`).  The kernel reports no
+such change, so these terminals are polled for as long as they exist.  This runs in the daemon's loop: a poll takes
+microseconds and keeps nothing open.
 """
 
 from __future__ import annotations
@@ -16,35 +16,35 @@ import termios
 from migrated.relay.termios import EXTPROC, home_state, read_state, write_modes
 from omprotocol.errors import MosixError
 
-_LOOK_S = 0.1
+_POLL_S = 0.1
 _PLAIN = [0, termios.OPOST | termios.ONLCR, 0, 0]
 _LOCAL = 3
 
 
 class TerminalCare:
-    """One per daemon."""
+    """Polls the terminals of processes that have returned.  One per daemon."""
 
     def __init__(self) -> None:
         self._paths: set[str] = set()
         self._more = asyncio.Event()
 
     def add(self, path: str) -> None:
-        """Look after this pseudo terminal from now on."""
+        """Poll this pseudo terminal from now on."""
         if path.startswith("/dev/pts/"):
             self._paths.add(path)
             self._more.set()
 
     async def run(self) -> None:
-        """Until cancelled; sleeps while there is no terminal."""
+        """Poll until cancelled; sleeps while there is no terminal."""
         while True:
-            self._paths = {path for path in self._paths if _put_right(path)}
+            self._paths = {path for path in self._paths if _repair_modes(path)}
             if not self._paths:
                 self._more.clear()
                 await self._more.wait()
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
 
-def _put_right(path: str) -> bool:
+def _repair_modes(path: str) -> bool:
     """Take the relay's modes off the terminal; False when it is gone."""
     try:
         terminal = os.open(path, os.O_RDWR | os.O_NOCTTY | os.O_NONBLOCK | os.O_CLOEXEC)

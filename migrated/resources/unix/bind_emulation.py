@@ -1,6 +1,7 @@
-"""Names that the body gives to unix sockets for datagrams: this shim does it for them, so that home is told in time.
+"""Emulates bind(2) for the body's unix datagram sockets, so that home learns of the name in time.
 
-Whoever reads the datagram after that must find the name at home, and home must know that it is one for datagrams.
+A process that then receives a datagram from the socket must find its name at home, and home must know that the name
+belongs to a datagram socket.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _ADDRESS_BYTES: Final = 110
 
 
 class ToldBindings(OpenAnswers):
-    """Those of one guest."""
+    """The emulated bind(2) calls of one guest."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,7 +50,7 @@ class ToldBindings(OpenAnswers):
     async def _bind(
         self, listener: int, call: InterceptedCall, pid: int, sock: socket.socket, datagrams: GuestDatagrams
     ) -> None:
-        error: int | None = None  # the kernel is to do it, and says what is wrong
+        error: int | None = None  # None leaves the call to the kernel, which reports any error
         # A thread of its own, as the root directory stays changed.
         thread = ThreadPoolExecutor(1, "bind")
         try:
@@ -58,7 +59,7 @@ class ToldBindings(OpenAnswers):
                 if name.startswith(b"\0"):
                     await datagrams.claim(name)
                 elif name and self.is_at_home:
-                    return  # the kernel does what is wanted: others find the file
+                    return  # a plain bind(2) is enough: other processes see the same file
                 await asyncio.get_running_loop().run_in_executor(thread, _bind_as, pid, sock, name)
                 datagrams.begins(sock)
                 error = 0
@@ -72,18 +73,18 @@ class ToldBindings(OpenAnswers):
 
 
 def _name(call: InterceptedCall) -> bytes:
-    """The name in the caller's memory; b"" when the kernel is to find one.  Raises OSError."""
+    """The address in the caller's memory; b"" for an autobind.  Raises OSError."""
     with open(f"/proc/{call.tid}/mem", "rb", buffering=0) as memory:
         memory.seek(call.words[1])
         address = memory.read(min(call.integer(2), _ADDRESS_BYTES))
     if address[: _FAMILY.size] != _FAMILY.pack(socket.AF_UNIX):
-        raise OSError  # the kernel says what is wrong
+        raise OSError  # the kernel reports the error
     name = address[_FAMILY.size :]
     return name if name.startswith(b"\0") else name.partition(b"\0")[0]
 
 
 def _bind_as(pid: int, sock: socket.socket, name: bytes) -> None:
-    """What bind(2) does when `pid` calls it."""
+    """Bind with the root, working directory, umask and credentials of `pid`.  Changes the thread's root."""
     facts = read_facts(pid)
     syscalls.unshare(syscalls.CLONE_FS)
     os.umask(int(read_status(pid)["Umask"], 8))

@@ -1,4 +1,4 @@
-"""Which unix sockets a family has for itself, and which are for others at home, too."""
+"""Classifies a tree's unix sockets as internal or external."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ from migrated.probe.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
 
 
 def known_sockets(descriptors: list[Descriptor]) -> dict[int, UnixSocket]:
-    """All unix sockets by inode if there is one among these; none when the kernel does not tell: then every one is a
-    reason.
+    """All unix sockets of this node by inode, if any of `descriptors` is a socket.
+
+    Empty if the kernel cannot be queried; every socket is then a reason to refuse the move.
     """
     with contextlib.suppress(OSError):
         if any(entry.kind == "socket" for entry in descriptors):
@@ -27,9 +28,9 @@ def known_sockets(descriptors: list[Descriptor]) -> dict[int, UnixSocket]:
 
 
 def inner_sockets(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> set[int]:
-    """Inodes of connected unix sockets of which the table holds both: they travel with the process.
+    """Inodes of the connected unix sockets of which the table holds both ends.  They move with the tree.
 
-    A datagram socket with a name is not among them, nor who is connected with one: others may send there, too.
+    Named datagram sockets and their peers are excluded, because other processes may send to them too.
     """
     own = {entry.inode for entry in descriptors if entry.kind == "socket"}
     pairs = {inode for inode in own if inode in known and known[inode].peer in own}
@@ -37,21 +38,23 @@ def inner_sockets(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -
 
 
 def with_outer_sockets(table: list[Descriptor], known: dict[int, UnixSocket], pairs: set[int]) -> list[Descriptor]:
-    """The table with the sockets named that are connected with others at home, or which others may call."""
-    outer = {
+    """The table, with kind "unix" for sockets that are connected to, or reachable by, other processes at home."""
+    external = {
         inode
         for inode, one in known.items()
         if (one.is_connected or one.listens or _is_named(one)) and inode not in pairs
     }
     return [
-        msgspec.structs.replace(entry, kind="unix") if entry.kind == "socket" and entry.inode in outer else entry
+        msgspec.structs.replace(entry, kind="unix") if entry.kind == "socket" and entry.inode in external else entry
         for entry in table
     ]
 
 
 def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> list[str]:
-    """A datagram tells whose it is by the name of its sender only, which must mean one socket of the family.  And a
-    connected socket hears only its peer, so two of them cannot talk through a relay each.
+    """Reasons to refuse named datagram sockets.
+
+    A relayed datagram identifies its sender by name only, so names must be unique in the tree.  And a connected socket
+    accepts datagrams only from its peer, so two sockets of the tree cannot be connected through two relays.
     """
     own = {entry.inode for entry in descriptors if entry.kind == "unix"}
     named = [known[inode] for inode in own if inode in known and _is_named(known[inode])]
@@ -62,8 +65,10 @@ def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) ->
 
 
 def lost_name_reasons(pid: int) -> list[str]:
-    """CRIU must find a relative name at the end of the path of the socket's file: it is not there when that was
-    renamed, or bound by way of ".." or a link.
+    """Reasons to refuse sockets with a relative name that CRIU cannot resolve.
+
+    CRIU needs the path of the socket's file to end with that name.  It does not if the file was renamed, or bound
+    through ".." or a symbolic link.
     """
     for number in socket_links(pid).values():
         with contextlib.suppress(OSError), contextlib.ExitStack() as held:  # closed meanwhile, or one without a file

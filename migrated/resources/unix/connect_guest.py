@@ -1,10 +1,11 @@
-"""Unix sockets at home that the body may call while it is away: the guest's side.
+"""The host's side of connections from the body to unix sockets at home.
 
-A door is a socket of ours, bound to the inode that the body finds under the path of the true one.  A connection made
-through it becomes a relay.  Datagrams sent through a door are one relay for all who send them, and tell their senders'
-names; only when the body goes on does each socket that is connected with a door get its own.
+A proxy is a socket of the guest shim, bound to the inode that the body finds at the path of the real socket.  Each
+connection to it becomes a relay.  Datagrams sent to a proxy share one relay and carry their senders' names; only at the
+next move does each socket that is connected to the proxy get its own relay.
 
-The kernel of this node finds no abstract name of home.  Who has one, and sends to the body, gets a door of that name.
+Home's abstract names do not exist on the host.  A socket at home that has one gets a proxy of that name when it sends
+to the body.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ _BACKLOG = 128
 _NAMES_MAX = 256
 
 Key = int | bytes
-"""Of a door: its number, or the abstract name for which it stands."""
+"""Identifies a proxy: its number, or the abstract name that it represents."""
 
 
 class GuestDoors:
-    """Those of one guest; `jail_pid`: a process that has the body's root, `relays`: all of its relays by number."""
+    """The proxies of one guest.  `jail_pid`: a process with the body's root.  `relays`: all its relays, by number."""
 
     def __init__(
         self, jail_pid: int, sockets: JailSockets, relays: dict[int, GuestRelay], post: Post, *, is_at_home: bool
@@ -46,45 +47,46 @@ class GuestDoors:
         self._relays = relays
         self._post = post
         self._is_at_home = is_at_home
-        self._doors: dict[Key, socket.socket] = {}
+        self._proxies: dict[Key, socket.socket] = {}
         self._datagrams: dict[Key, int] = {}
-        self._outer: dict[int, OuterSocket] = {}
+        self._external: dict[int, OuterSocket] = {}
         self._tasks: set[asyncio.Task[object]] = set()
         self._loop = asyncio.get_running_loop()
 
-    def make(self, door: Door) -> None:
-        """Have a door as home wants it, soon."""
-        self._begin(self._make(door), f"door {door.number}")
+    def make(self, request: Door) -> None:
+        """Start creating or removing a proxy, as home requests."""
+        self._begin(self._make(request), f"door {request.number}")
 
     def find(self, path: bytes) -> None:
-        """Have the kernel see a directory under its new name: of one that it knows it takes back the old name then."""
+        """Look up a renamed directory by its new path, which makes the kernel drop the cached old name."""
         self._begin(asyncio.to_thread(os.path.exists, self._root.encode() + path), "renamed directory")
 
     def look(self) -> None:
-        """Take up whom the (stopped) body has called."""
-        for number, sock in self._doors.items():
-            while sock.type != socket.SOCK_DGRAM and self._called(number, sock):
+        """Accept the pending connections of the stopped body."""
+        for number, sock in self._proxies.items():
+            while sock.type != socket.SOCK_DGRAM and self._accept(number, sock):
                 pass
 
     def adopt_senders(self, named: Mapping[int, int]) -> None:
-        """Give a relay to each datagram socket that the (stopped) body has connected with a door.  `named`: those that
-        had one and were connected since, by relay, with the inodes of their peers.  Raises OSError.
+        """Give a relay to each datagram socket that the stopped body has connected to a proxy.  Raises OSError.
+
+        `named`: relay number -> inode of the peer, for the sockets that already had a relay and were connected since.
         """
         if named and self._is_at_home:
             raise OSError("it has connected a datagram socket that has a name")
-        doors = {os.fstat(sock.fileno()).st_ino: number for number, sock in self._doors.items()}
+        proxies = {os.fstat(sock.fileno()).st_ino: number for number, sock in self._proxies.items()}
         relayed = {relay.identity for relay in self._relays.values()}
-        for found in self._sockets.known().values() if doors else ():
+        for found in self._sockets.known().values() if proxies else ():
             link = f"socket:[{found.inode}]"
-            if found.type == socket.SOCK_DGRAM and found.peer in doors and link not in relayed:
-                self._tell(doors[found.peer], self._new_relay(found.type, link).spec.relay)
+            if found.type == socket.SOCK_DGRAM and found.peer in proxies and link not in relayed:
+                self._request_connection(proxies[found.peer], self._new_relay(found.type, link).spec.relay)
         for relay, peer in named.items():
-            if peer in doors:
-                self._tell(doors[peer], relay)
+            if peer in proxies:
+                self._request_connection(proxies[peer], relay)
 
     def named(self, name: bytes) -> socket.socket | None:
-        """The door of this abstract name; None when somebody here has that himself."""
-        if name not in self._doors:
+        """The proxy for this abstract name, created on demand; None if a socket on the host has the name."""
+        if name not in self._proxies:
             sock = self._sockets.one(socket.SOCK_DGRAM)
             try:
                 room_to_send(sock)
@@ -92,71 +94,69 @@ class GuestDoors:
             except OSError:
                 sock.close()
                 return None
-            self._doors[name] = sock
+            self._proxies[name] = sock
             self._watch(name, sock)
-            names = [key for key in self._doors if isinstance(key, bytes)]
+            names = [key for key in self._proxies if isinstance(key, bytes)]
             if len(names) > _NAMES_MAX:
                 self._drop(names[0])
-        return self._doors[name]
+        return self._proxies[name]
 
     def give_up(self, name: bytes) -> None:
-        """Nobody at home has this abstract name any more."""
+        """Remove the proxy for an abstract name that no socket at home has any more."""
         self._drop(name)
 
-    def adopt_outer(self, family: list[int]) -> None:
-        """Give a relay to each socket that the (stopped) body, being at home, has connected or listens with there."""
-        held = {
-            entry.inode: (pid, entry) for pid in family for entry in read_descriptors(pid) if entry.kind == "socket"
-        }
+    def adopt_outer(self, pids: list[int]) -> None:
+        """Give a relay to each external socket that a stopped local guest has connected or bound at home itself."""
+        held = {entry.inode: (pid, entry) for pid in pids for entry in read_descriptors(pid) if entry.kind == "socket"}
         relayed = {relay.identity for relay in self._relays.values()}
         for inode, found in self._sockets.known().items() if held and self._is_at_home else ():
             is_named = found.type == socket.SOCK_DGRAM and bool(found.name) and not found.is_connected
-            is_outer = found.listens or is_named or (found.is_connected and found.peer not in held)
-            if inode in held and is_outer and held[inode][1].target not in relayed:
+            is_external = found.listens or is_named or (found.is_connected and found.peer not in held)
+            if inode in held and is_external and held[inode][1].target not in relayed:
                 pid, entry = held[inode]
-                outer = OuterSocket.take(pid, entry.fd)
-                if outer is not None:
+                external = OuterSocket.take(pid, entry.fd)
+                if external is not None:
                     relay = self._new_relay(found.type, entry.target)
-                    self._outer[relay.spec.relay] = outer
-                    self._post(Found(relay=relay.spec.relay, pid=os.getpid(), fd=outer.copy.fileno()))
+                    self._external[relay.spec.relay] = external
+                    self._post(Found(relay=relay.spec.relay, pid=os.getpid(), fd=external.copy.fileno()))
 
     def forget_outer(self) -> None:
-        """The body goes on here, with what it has connected itself."""
-        for number, outer in self._outer.items():
+        """Undo `adopt_external`: the body stays here and keeps its sockets."""
+        for number, external in self._external.items():
             del self._relays[number]
-            outer.give_back()
-        self._outer.clear()
+            external.give_back()
+        self._external.clear()
 
     def close(self) -> None:
-        """Drop them all."""
-        for outer in self._outer.values():
-            outer.close()
+        """Close all proxies."""
+        for external in self._external.values():
+            external.close()
         for task in self._tasks:
             task.cancel()
-        for sock in self._doors.values():
+        for sock in self._proxies.values():
             self._loop.remove_reader(sock.fileno())
             sock.close()
-        self._doors.clear()
+        self._proxies.clear()
 
     def _begin(self, work: Coroutine[Any, Any, object], name: str) -> None:
         task = self._loop.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _make(self, door: Door) -> None:
-        self._drop(door.number)
-        kind = door.type
+    async def _make(self, request: Door) -> None:
+        self._drop(request.number)
+        kind = request.type
         if kind:
             try:
-                self._doors[door.number] = sock = await asyncio.to_thread(self._bound, door.number, kind)
+                self._proxies[request.number] = sock = await asyncio.to_thread(self._bound, request.number, kind)
             except OSError:
-                kind = 0  # the body is told that nobody is there
+                kind = 0  # the body's connection is refused
             else:
-                self._watch(door.number, sock)
-        self._post(DoorMade(number=door.number, type=kind))
+                self._watch(request.number, sock)
+        self._post(DoorMade(number=request.number, type=kind))
 
     def _bound(self, number: int, kind: int) -> socket.socket:
-        """Asks home for files, and so may block."""
+        """Create and bind the proxy's socket.  Accesses home's files, and so may block."""
         sock = self._sockets.one(kind)
         try:
             directory = os.open(f"{self._root}/{DIRECTORY.decode()}", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -175,29 +175,29 @@ class GuestDoors:
         refuse_descriptors(sock)
         if sock.type != socket.SOCK_DGRAM:
             sock.setblocking(False)
-            self._loop.add_reader(sock.fileno(), self._called, key, sock)
+            self._loop.add_reader(sock.fileno(), self._accept, key, sock)
             return
         relay = self._new_relay(sock.type, "")
         number = self._datagrams[key] = relay.spec.relay
-        relay.source = _DoorSource(number, sock.dup(), self._post, lambda: self._drop(key))
-        self._tell(key, number, with_sender=True)
+        relay.source = _ProxySource(number, sock.dup(), self._post, lambda: self._drop(key))
+        self._request_connection(key, number, with_sender=True)
 
-    def _tell(self, key: Key, relay: int, *, with_sender: bool = False) -> None:
-        """Home is to connect the new relay with whom the door stands for."""
+    def _request_connection(self, key: Key, relay: int, *, with_sender: bool = False) -> None:
+        """Ask home to connect the new relay to the socket that the proxy represents."""
         if isinstance(key, bytes):
             self._post(CalledByName(name=key, relay=relay, with_sender=with_sender))
         else:
             self._post(Called(door=key, relay=relay, with_sender=with_sender))
 
-    def _called(self, key: Key, door: socket.socket) -> bool:
+    def _accept(self, key: Key, proxy: socket.socket) -> bool:
         try:
-            sock, _ = door.accept()
+            sock, _ = proxy.accept()
         except BlockingIOError:
             return False
         peer = self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)
         relay = self._new_relay(sock.type, f"socket:[{peer}]" if peer else "")
         relay.connect(sock, self._sockets, self._post)
-        self._tell(key, relay.spec.relay)
+        self._request_connection(key, relay.spec.relay)
         return True
 
     def _new_relay(self, kind: int, link: str) -> GuestRelay:
@@ -207,7 +207,7 @@ class GuestDoors:
         return relay
 
     def _drop(self, key: Key) -> None:
-        sock = self._doors.pop(key, None)
+        sock = self._proxies.pop(key, None)
         if sock is None:
             return
         if key in self._datagrams:
@@ -221,9 +221,10 @@ class GuestDoors:
         sock.close()
 
 
-class _DoorSource(AddressedSource):
-    """Reads what is sent through a door.  `drop`: called when nobody is there any more, which whoever sends is to hear
-    from the kernel.
+class _ProxySource(AddressedSource):
+    """Reads the datagrams sent to a proxy.
+
+    `drop` is called when the socket at home is gone, so that senders get an error from the kernel.
     """
 
     def __init__(self, relay: int, sock: socket.socket, post: Post, drop: Callable[[], None]) -> None:
@@ -231,5 +232,5 @@ class _DoorSource(AddressedSource):
         super().__init__(relay, sock, post, lambda: False, paused=True)
 
     def hang_up(self) -> None:
-        """Have no door there."""
+        """Remove the proxy."""
         self._drop()

@@ -1,8 +1,8 @@
-"""Unix sockets at home that the body may call while it is away: the home side.
+"""Home's side of connections from the body to unix sockets at home.
 
-The file server says which it has found, the guest's shim makes a door for each, and a call through a door is made here
-for real, with the rights of the process's user.  What becomes of the connection is the business of its relay.  Where
-the body begins to listen, home listens for it.
+The file server reports each socket file that the body looks up, and the guest shim creates a proxy for it.  When the
+body connects to a proxy, home connects to the real socket with the user's credentials, and a relay takes over. When the
+body starts to listen, home listens on its behalf.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from omprotocol.timeouts import scaled
 
 DOORS_MAX = 1000
 _WAIT_S = scaled(5.0)
-"""For a door; a body that is being stopped cannot be held up for longer."""
+"""How long to wait for a proxy.  A body that is being frozen cannot be held up for longer."""
 _BUSY_S = 0.01
 
 
 class HomeDoors:
-    """Those of one residence.  `channel`, which is owned, leads to its file server, `post` to the guest's shim.
+    """The proxies of one session.  Owns `channel`, which leads to the file server; `post` sends to the guest shim.
 
-    Behind its deputy a body has no file server, and only its abstract names are dealt with here.
+    A local guest has no file server, and only its abstract names are handled here.
     """
 
     def __init__(self, channel: socket.socket | None, post: Post) -> None:
@@ -50,14 +50,14 @@ class HomeDoors:
         self._loop = asyncio.get_running_loop()
         if channel is not None:
             channel.setblocking(False)
-            self._loop.add_reader(channel.fileno(), self._asked)
+            self._loop.add_reader(channel.fileno(), self._read_request)
 
     def expect(self) -> None:
-        """The body is about to run.  Whoever has found a socket before that only restores it, and needs no door."""
+        """The body is about to run.  Earlier lookups of sockets come from the restore, and need no proxy."""
         self._is_awaited = True
 
     def open(self, sockets: HomeSockets, user: Credentials) -> None:
-        """The body runs: ask for doors, and connect whom it calls."""
+        """The body runs: request the pending proxies, and handle the messages that arrived early."""
         self._sockets, self._user = sockets, user
         if not self._is_open:
             self._is_open = True
@@ -68,23 +68,23 @@ class HomeDoors:
                 self.handle(message)
 
     def handle(self, message: DoorMade | Called | Listens | Claim) -> None:
-        """Take a word of the guest."""
+        """Act on a message from the host."""
         if isinstance(message, DoorMade):
             self._made(message.number, message.type)
         elif not self._is_open:
-            self._early.append(message)  # the body runs, which is not known here yet
+            self._early.append(message)  # the body runs, but `open` has not been called yet
         elif isinstance(message, Listens):
             try:
                 self._listen(message)
-            except OSError:  # somebody here has that name: the body is called by its family only
+            except OSError:  # the name is in use at home: only the tree itself can connect
                 self._post(Broken(relay=message.relay))
         elif isinstance(message, Claim):
             self._claim(message.name)
         elif message.door in self._files:
-            self._call(message)
+            self._connect(message)
 
     def close(self) -> None:
-        """Let nobody call any more."""
+        """Close the channel and all sockets that are not relayed yet."""
         if self._channel is not None:
             self._loop.remove_reader(self._channel.fileno())
             self._channel.close()
@@ -100,7 +100,7 @@ class HomeDoors:
         self._waiting.clear()
         self._files.clear()
 
-    def _asked(self) -> None:
+    def _read_request(self) -> None:
         assert self._channel is not None
         try:
             request, files, _, _ = socket.recv_fds(self._channel, REQUEST.size, 1)
@@ -138,7 +138,7 @@ class HomeDoors:
     def _listen(self, message: Listens) -> None:
         if message.file:
             while message.file not in self._bound and self._channel is not None and readable([self._channel], 0):
-                self._asked()  # the file server has said it before
+                self._read_request()  # the file server has already sent the socket
             sock = self._bound.pop(message.file, None)
             if sock is None:
                 raise OSError("it has been bound to no file of home")
@@ -174,10 +174,10 @@ class HomeDoors:
         timer.cancel()
         if not kind:
             os.close(self._files.pop(number))
-        with contextlib.suppress(OSError):  # the file server has ended, and somebody else sees that
+        with contextlib.suppress(OSError):  # the file server has ended, which is handled elsewhere
             self._channel.send(ANSWER.pack(number, kind))
 
-    def _call(self, message: Called) -> None:
+    def _connect(self, message: Called) -> None:
         file, relay = self._files.get(message.door, -1), message.relay
         if file < 0:
             return
@@ -190,12 +190,12 @@ class HomeDoors:
                 try:
                     sock.connect(f"/proc/self/fd/{file}")
                 except OSError as error:
-                    # Who hears one socket only may still hear one of the body's.
+                    # A connected datagram socket may still accept one of the body's sockets as the sender.
                     if error.errno != errno.EPERM or not message.with_sender:
                         sock.close()
                         raise
-        except BlockingIOError:  # so many call there that one has to wait
-            self._loop.call_later(_BUSY_S, self._call, message)
+        except BlockingIOError:  # the listener's backlog is full
+            self._loop.call_later(_BUSY_S, self._connect, message)
         except OSError:
             self._post(EndOfInput(relay=relay))
             self._post(Broken(relay=relay))

@@ -1,7 +1,8 @@
-"""Datagram sockets of the body to which anybody may send: what home has got for them is sent to them here.
+"""Delivers datagrams from home to the body's named, unconnected datagram sockets.
 
-The body's socket has the name that it has at home, but not its place: whoever calls that, also the body itself, sends
-through a door to home, and the datagram comes from there like any other.  Only abstract names are this node's own.
+The body's socket reports the same name as at home, but is not reachable at that path.  Every sender, even the body
+itself, goes through a proxy to home, and the datagram is relayed back like any other.  Only abstract names are really
+bound on the host.
 """
 
 from __future__ import annotations
@@ -34,12 +35,14 @@ from omprotocol.timeouts import scaled
 _SENDERS_MAX = 64
 _CLAIM_S = scaled(3.0)
 _NOBODY = 65534
-"""Whose word it is for whoever asks (SO_PASSCRED): home does not know."""
+"""The sender's user and group for SO_PASSCRED, since home does not know the real ones."""
 
 
 class GuestDatagrams:
-    """Those of one guest; `relays`: all of its relays by number.  `directory`: to be made, and ours alone; `doors`: for
-    abstract names of home.
+    """The named datagram sockets of one guest.
+
+    `relays`: all its relays, by number.  `directory`: a private directory to create.  `proxies`: provides the senders
+    for home's abstract names.
     """
 
     def __init__(
@@ -48,27 +51,27 @@ class GuestDatagrams:
         relays: dict[int, GuestRelay],
         directory: Path,
         post: Post,
-        doors: GuestDoors,
+        proxies: GuestDoors,
     ) -> None:
         self._sockets = sockets
         self._relays = relays
         self._post = post
-        self._doors = doors
+        self._proxies = proxies
         self.hidden = HiddenNames(directory)
         self._senders: OrderedDict[bytes, socket.socket] = OrderedDict()
         self._inodes: dict[int, int] = {}
         self._claims: dict[bytes, asyncio.Future[int]] = {}
         self.unknown: set[int] = set()
-        """Relays that home does not have, as the body's socket could not have its name there."""
+        """Relays that home does not have, because the socket's name could not be bound there."""
 
     def make(self, spec: RelaySpec) -> socket.socket:
-        """The body's socket.  Raises OSError."""
+        """Create and bind the body's socket.  Raises OSError."""
         sock = self._sockets.one(socket.SOCK_DGRAM)
         self._bind(sock, spec.name)
         return sock
 
     def connect(self, relay: GuestRelay, body: socket.socket) -> None:
-        """Send what home says to `body`.  Raises OSError."""
+        """Deliver the relay's datagrams to the socket `body`.  Raises OSError."""
         self._inodes[relay.spec.relay] = inode = os.fstat(body.fileno()).st_ino
         relay.is_filled = partial(self._is_filled, inode)
         relay.sink = AddressedSink(
@@ -83,7 +86,7 @@ class GuestDatagrams:
         )
 
     async def claim(self, name: bytes) -> None:
-        """Have this abstract name at home for a socket that is to get it.  Raises OSError as bind(2) does there."""
+        """Bind this abstract name at home, before the body gets it.  Raises the OSError of home's bind(2)."""
         if name not in self._claims:
             self._claims[name] = asyncio.get_running_loop().create_future()
             self._post(Claim(name=name))
@@ -93,16 +96,16 @@ class GuestDatagrams:
                 error = await asyncio.shield(self._claims[name])
         if error:
             raise OSError(error, os.strerror(error))
-        self._doors.give_up(name)
+        self._proxies.give_up(name)
 
     def claimed(self, name: bytes, error: int) -> None:
-        """The answer of home."""
+        """Home has answered a `claim`."""
         claim = self._claims.pop(name, None)
         if claim is not None:
             claim.set_result(error)
 
     def begins(self, sock: socket.socket) -> None:
-        """The body has just given `sock` a name: home is to have one of that name.  Raises OSError."""
+        """The body has just bound `sock`: start a relay, and have home bind the same name.  Raises OSError."""
         name, inode = os.fsencode(sock.getsockname()), 0
         if not name.startswith(b"\0"):
             file = fcntl.ioctl(sock, OPEN_FILE)
@@ -116,14 +119,14 @@ class GuestDatagrams:
         self._post(Listens(relay=number, file=inode, backlog=0, directory="", name=name, type=sock.type))
 
     def connected(self) -> dict[int, int]:
-        """Those that the body has connected since it has them here: relay -> inode of the peer."""
+        """The sockets that the body has connected on this host: relay number -> inode of the peer."""
         known = self._sockets.known() if self._inodes else {}
         return {
             relay: known[inode].peer for relay, inode in self._inodes.items() if inode in known and known[inode].peer
         }
 
     def reason_to_stay(self) -> str:
-        """Why the (stopped) body cannot go on to another node; empty when it can.  Raises OSError."""
+        """Why the stopped body cannot move to another node; empty if it can.  Raises OSError."""
         if self.unknown & set(self._inodes):
             return "it has a datagram socket with a name that it cannot have at home"
         own = set(self._inodes.values())
@@ -132,7 +135,7 @@ class GuestDatagrams:
         return ""
 
     def has_unread(self) -> bool:
-        """Whether the body has still to read what home has sent."""
+        """Whether the body has unread datagrams from home."""
         relays = [self._relays[number] for number in self._inodes]
         return any(
             (relay.sink is not None and not relay.sink.is_written)
@@ -141,14 +144,14 @@ class GuestDatagrams:
         )
 
     def tend(self) -> None:
-        """Tell home which of them the body has closed."""
+        """Tell home which of these sockets the body has closed."""
         known = self._sockets.known() if self._inodes else {}
         for relay in [relay for relay, inode in self._inodes.items() if inode not in known]:
             del self._inodes[relay]
             self._post(Closed(relay=relay))
 
     def close(self) -> None:
-        """Send no more."""
+        """Close the sockets used for sending."""
         self.hidden.close()
         while self._senders:
             self._senders.popitem()[1].close()
@@ -161,20 +164,20 @@ class GuestDatagrams:
         return inode not in self._sockets.known()
 
     def _peer_of(self, inode: int) -> socket.socket | None:
-        """A door, which is ours, or at home anybody's socket."""
+        """A copy of the socket's peer: a proxy or, for a local guest, any socket at home."""
         return find_socket(self._sockets.peer_of(inode))
 
     def _named(self, name: bytes) -> socket.socket | None:
         if name.startswith(b"\0"):
-            if (door := self._doors.named(name)) is not None:
-                return door.dup()
+            if (proxy := self._proxies.named(name)) is not None:
+                return proxy.dup()
             return next((find_socket(one.inode) for one in self._sockets.known().values() if one.name == name), None)
         if name not in self._senders:
             sock = self._sender()
             self._bind(sock, name)
             self._senders[name] = sock
             if len(self._senders) > _SENDERS_MAX:
-                self._senders.popitem(last=False)[1].close()  # what it has sent keeps its name
+                self._senders.popitem(last=False)[1].close()  # its queued datagrams keep the sender's name
         self._senders.move_to_end(name)
         return self._senders[name].dup()
 

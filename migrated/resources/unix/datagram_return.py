@@ -1,7 +1,7 @@
-"""Datagrams that a process away has not read, put back into its own socket at home, in front of those that wait there.
+"""Puts the datagrams that a returning process has not read back into its socket at home, before newer ones.
 
-The kernel only adds to what waits.  So all of it is taken out, and sent once more from sockets with the names of those
-who had sent it.  When somebody says something just then, it is done again.
+The kernel can only append to the queue.  So the queue is emptied and everything is sent again, from sockets with the
+original senders' names.  If another datagram arrives in between, this is repeated.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TRIES = 10
 
 
 def fits(relay: HomeRelay, unread: bytes) -> bool:
-    """Whether the socket of a relay can have `unread` back, and what is in front at home, if there is anything."""
+    """Whether the relay's socket can take back `unread` and `relay.front`."""
     if not (unread or relay.front):
         return True
     if not relay.name or relay.is_shared:
@@ -39,10 +39,10 @@ def fits(relay: HomeRelay, unread: bytes) -> bool:
 
 
 def put_back(relays: Iterable[HomeRelay], unread: Mapping[int, bytes], directory: Path) -> bool:
-    """Have the sockets of these relays hold what was `unread`, by relay, and what is in front at home.  False when one
-    of them does not take it, as more was said meanwhile: all but what was unread is in front at home then.
+    """Requeue each relay's `unread` datagrams and its `front` in its socket.  Raises OSError.
 
-    `directory`: to be made, and ours alone.  Raises OSError.
+    Returns False if a socket cannot take them because more have arrived.  Everything except `unread` is then in the
+    relays' `front`.  `directory`: a private directory to create.
     """
     names = HiddenNames(directory)
     filled: list[tuple[HomeRelay, list[bytes]]] = []
@@ -64,7 +64,7 @@ def put_back(relays: Iterable[HomeRelay], unread: Mapping[int, bytes], directory
 
 
 def _take_out(filled: Iterable[tuple[HomeRelay, list[bytes]]]) -> None:
-    """Have in front at home what these hold, but for what was unread of each."""
+    """Undo the requeueing: move each socket's queue into `relay.front`, without the unread datagrams."""
     for relay, first in filled:
         with socket_of(relay.fd) as sock:
             rest = _without(unframed(unread_in(sock, with_sender=True)), first)
@@ -72,7 +72,7 @@ def _take_out(filled: Iterable[tuple[HomeRelay, list[bytes]]]) -> None:
 
 
 def _put_in_front(sock: socket.socket, packets: list[bytes], names: HiddenNames) -> list[bytes]:
-    """Nothing when `sock` holds them in front of all others; else they and all others, which it holds no more."""
+    """Queue `packets` before all others and return [].  On failure, empty the socket and return all packets."""
     wanted, sent = packets, 0
     address = address_of(sock)
     try:
@@ -92,7 +92,7 @@ def _put_in_front(sock: socket.socket, packets: list[bytes], names: HiddenNames)
 
 
 def _without(packets: list[bytes], known: list[bytes]) -> list[bytes]:
-    """`packets` but for the `known` ones, which are among them in this order."""
+    """`packets` without `known`, which is a subsequence of them."""
     others, left = [], iter(known)
     expected = next(left, None)
     for packet in packets:
@@ -110,7 +110,7 @@ def _send(packet: bytes, address: int | bytes, names: HiddenNames) -> None:
 
 
 def _sender(name: bytes, names: HiddenNames) -> socket.socket:
-    """A socket of this name: an abstract one belongs to one socket at a time, whoever has that."""
+    """A socket with this name.  An abstract name is unique, so the socket that has it is borrowed if there is one."""
     if name.startswith(b"\0"):
         for one in unix_sockets().values():
             if one.name == name and (found := find_socket(one.inode)) is not None:

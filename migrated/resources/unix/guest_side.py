@@ -32,7 +32,7 @@ _POLL_S = 0.001
 
 
 class _Namespace:
-    """What lives in the jail's network namespace, once that exists.  Raises OSError."""
+    """The shim's sockets in the jail's network namespace, created once that exists.  Raises OSError."""
 
     def __init__(self, guest: Guest, images_dir: str) -> None:
         self._relays, self._post = guest.relays.by_number, guest.post_output
@@ -129,7 +129,7 @@ class GuestUnix(GuestSide):
         self._namespace.listeners.look()
 
     def poll(self) -> None:
-        """Tell home of the sockets that the body has closed after a shutdown, or at which it listened."""
+        """Tell home which listeners, datagram sockets and shut-down connections the body has closed."""
         self._namespace.listeners.tend()
         self._namespace.datagrams.tend()
         for relay in self.guest.relays:

@@ -20,14 +20,14 @@ from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW
 
 
 class HomeSockets:
-    """The unix sockets in `table`.  `sender`: the process, user and group in whose name they are written to."""
+    """The unix sockets in `table`.  `sender`: the PID, user and group that receivers see (SO_PASSCRED)."""
 
     def __init__(self, table: HomeRelays, sender: tuple[int, int, int]) -> None:
         self._table = table
         self._sender = sender
 
     def attach(self) -> None:
-        """Give each its ends.  Input stays paused."""
+        """Create the source and sink of each socket.  Input stays paused."""
         for relay in self._table.of("unix"):
             self._attach_socket(relay)
 
@@ -42,7 +42,7 @@ class HomeSockets:
         relay = self._table.find(message.relay)
         match message:
             case CalledByName(relay=number, name=name):
-                self._call(number, name, name if message.with_sender else b"")
+                self._connect_abstract(number, name, name if message.with_sender else b"")
             case Answered() if relay is not None and relay.is_waiting:
                 relay.listener = -1
                 self._begin(relay)
@@ -86,8 +86,8 @@ class HomeSockets:
                 return socket_of(relay.fd)
         return None
 
-    def _accepted(self, listener: int, caller: socket.socket) -> None:
-        relay = self.keep(random.randrange(FIRST_NEW, LAST_NEW), caller)
+    def _accepted(self, listener: int, client: socket.socket) -> None:
+        relay = self.keep(random.randrange(FIRST_NEW, LAST_NEW), client)
         relay.listener = listener
         self._announce(relay)
 
@@ -95,7 +95,7 @@ class HomeSockets:
         self._table.post(Incoming(relay=relay.number, listener=relay.listener, peer=peer_of(relay.fd)))
 
     def keep(self, number: int, sock: socket.socket) -> HomeRelay:
-        """Carry a socket, which is owned, from the next `attach` on; it is forgotten if the body goes on before."""
+        """Take over `sock`, to be relayed from the next `attach` on.  It is dropped if the body resumes before that."""
         relay = HomeRelay(number, NEW_SOCKET, sock.detach())
         self._table.relays.append(relay)
         return relay
@@ -103,21 +103,22 @@ class HomeSockets:
     def add(
         self, number: int, sock: socket.socket, place: tuple[str, bytes] = ("", b""), address: int | bytes = b""
     ) -> None:
-        """Carry a socket that the body has connected, or at which it listens in `place`, since it is away; with an
-        `address`, by which several send there.  Owns them.
+        """Start relaying a socket that the body has connected or bound while away.  Owns `sock` and `address`.
+
+        `place` and `address` are as in HomeRelay.
         """
         relay = self.keep(number, sock)
         relay.place, relay.address = place, address
         self._begin(relay)
 
     def _begin(self, relay: HomeRelay) -> None:
-        """Carry a new socket.  What would be read for a body that is on its way would go to where it was."""
+        """Start relaying a new socket.  During a move it stays paused, or its input would go to the old host."""
         self._attach_socket(relay)
         if relay.source is not None and not self._table.is_paused:
             relay.source.resume()
 
-    def _call(self, number: int, name: bytes, address: bytes) -> None:
-        """Whoever has this abstract name may have gone, which is told when something is sent there."""
+    def _connect_abstract(self, number: int, name: bytes, address: bytes) -> None:
+        """Connect a relay to an abstract name.  If that is gone, the error is reported at the first send."""
         if name.startswith(b"\0") and not self.connect(number, name):
             sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             with contextlib.suppress(OSError):
@@ -126,14 +127,14 @@ class HomeSockets:
             self._table.post(Answered(relay=number))
 
     def connect(self, number: int, to: str | bytes) -> bool:
-        """Connect the socket of a relay, as the body has done with its own; false when there is no such relay."""
+        """Connect a relay's socket, as the body has connected its own.  False if there is no such relay."""
         relay = self._table.find(number)
         if relay is not None:
-            with socket_of(relay.fd) as sock, contextlib.suppress(OSError):  # who was there has gone
+            with socket_of(relay.fd) as sock, contextlib.suppress(OSError):  # the peer has gone
                 sock.connect(to)
         return relay is not None
 
 
 def _is_never() -> bool:
-    """Whether the peer here has closed its end: the guest need not know more than that it neither says nor hears."""
+    """The `is_gone` of home's sockets: the host need not tell a closed peer from one that is shut down."""
     return False

@@ -1,7 +1,7 @@
-"""Unix sockets that a tree has for itself, on their way home: created again there, with their unread data.
+"""Internal unix sockets in a restore in place: they are recreated at home with their unread data.
 
-Looking changes nothing: the family may have to go on where it is.  What cannot be made again is left out, and the
-family then comes home behind its deputies.  Source: unix(7); unix_stream_read_generic and unix_release_sock.
+Reading their state changes nothing, because the tree may have to stay on its host.  A socket that cannot be recreated
+is left out, and the tree then returns as a local guest.  Sources: unix(7), unix_stream_read_generic, unix_release_sock.
 """
 
 from __future__ import annotations
@@ -28,19 +28,22 @@ _ENDED = _ENDS_RECEIVING | _ENDS_SENDING
 def read_sockets(
     files: Mapping[int, Iterable[OpenFile]], others: Container[str], known: Mapping[int, UnixSocket]
 ) -> list[OwnSocket]:
-    """Those of a stopped tree, except `others`.  `files`: by PID; `known`: all in its namespace, by inode."""
+    """The state of a stopped tree's internal sockets, except the links in `others`.
+
+    `files`: by PID.  `known`: all sockets of its namespace, by inode.
+    """
     holders = {file.inode: (pid, file) for pid, entries in files.items() for file in entries if file.kind == "socket"}
     found = []
     for inode, (pid, file) in holders.items():
         one = known.get(inode)
         if one is None or file.link in others or one.listens or file.flags & os.O_ASYNC:
             continue
-        is_called = one.is_connected and not one.peer and one.shutdown != _ENDED  # and nobody has accepted it yet
-        if is_called or (one.peer and one.peer not in holders) or (one.name and not one.is_connected):
+        is_pending = one.is_connected and not one.peer and one.shutdown != _ENDED  # connected, but not accepted yet
+        if is_pending or (one.peer and one.peer not in holders) or (one.name and not one.is_connected):
             continue
         with contextlib.suppress(OSError), copy_socket(pid, file.fd) as sock:
             if sock.type == socket.SOCK_DGRAM and readable([sock], 0):
-                continue  # a look would hide empty ones from the dump, should there be one after all
+                continue  # peeking would hide empty datagrams from a later dump
             parts, has_descriptors = peek_queue(sock)
             if not has_descriptors:
                 peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
@@ -94,7 +97,7 @@ class RecreatedSockets:
 
 
 def _fill(sender: socket.socket, parts: Iterable[bytes]) -> None:
-    """Say what the other end has not read."""
+    """Send the data that the other end had not read."""
     usual_bytes = sender.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
     room_to_send(sender)
     for part in parts:

@@ -1,7 +1,7 @@
-"""Unix sockets at which a body away listens: its end of a call that home has accepted is made here.
+"""The body's listening unix sockets on the host: each connection that home accepts is repeated here.
 
-Home sends nothing of a call before the body has accepted it, so that one which has to wait for that can still be made
-again at another node.
+Home relays no data of a connection until the body has accepted it, so a pending connection can still be repeated on
+another host after a move.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.1
 
 
 class GuestListeners:
-    """Those of one guest; `relays`: all of its relays by number.  `is_at_home`: the files it sees are home's own."""
+    """The listeners of one guest.  `relays`: all its relays, by number.  `is_at_home`: it is a local guest."""
 
     def __init__(
         self, jail_pid: int, sockets: JailSockets, relays: dict[int, GuestRelay], post: Post, *, is_at_home: bool
@@ -44,35 +44,35 @@ class GuestListeners:
         self._root = f"/proc/{jail_pid}/root/{DIRECTORY.decode()}"
         self._files: list[int] = []
         self._names: dict[int, str | bytes] = {}
-        self._calls: dict[int, asyncio.Task[None]] = {}
+        self._connections: dict[int, asyncio.Task[None]] = {}
         self._waiting: dict[int, tuple[Incoming, socket.socket]] = {}
 
     async def make(self, spec: RelaySpec, backlog: int, hidden: HiddenNames) -> socket.socket:
-        """The socket at which the body is to listen, where it did at home if that can be.  Raises OSError."""
+        """Create the body's listening socket, at the same path as at home if possible.  Raises OSError."""
         sock = self._sockets.one(spec.socket_type)
         file = -1
         if spec.name and spec.directory:
             file = await bind_at_home(sock, self._root, spec.directory, spec.name)
-            if file < 0:  # it is called by way of home then, also by its family
+            if file < 0:  # then all clients, even in the tree, connect through home
                 hidden.bind(sock, spec.name)
                 file = fcntl.ioctl(sock, OPEN_FILE)
-                os.chmod(f"/proc/self/fd/{file}", 0o666)  # home has checked the caller
+                os.chmod(f"/proc/self/fd/{file}", 0o666)  # home has checked the client's permissions
         if file >= 0:
             self._files.append(file)
         else:
-            sock.bind("" if spec.directory else spec.name)  # "": the kernel finds a name
+            sock.bind("" if spec.directory else spec.name)  # "": autobind
         sock.listen(backlog)
         self._names[spec.relay] = f"/proc/self/fd/{file}" if file >= 0 else sock.getsockname()
         return sock
 
     def begins(self, pid: int, sock: socket.socket, backlog: int) -> None:
-        """The body, in its process `pid`, is about to listen at `sock`, which it has bound.  Raises OSError."""
+        """Process `pid` is about to listen on `sock`: have home listen too.  Raises OSError."""
         link = f"socket:[{os.fstat(sock.fileno()).st_ino}]"
         name = os.fsencode(sock.getsockname())
         if sock.type != socket.SOCK_STREAM or not name or any(one.identity == link for one in self._relays.values()):
             return
         if self._is_at_home and not name.startswith(b"\0"):
-            return  # everybody there can call it, until it goes on: see `GuestDoors.adopt_outer`
+            return  # reachable at home without a relay; for a move, see `GuestProxies.adopt_external`
         number = random.randrange(FIRST_NEW, LAST_NEW)
         inode, directory = 0, ""
         self._names[number] = name
@@ -85,15 +85,17 @@ class GuestListeners:
         self._post(Listens(relay=number, file=inode, backlog=backlog, directory=directory, name=name))
 
     def call(self, incoming: Incoming) -> None:
-        """Somebody at home calls the body.  One that is waiting already is not called again."""
-        if incoming.relay not in self._calls:
-            self._calls[incoming.relay] = asyncio.create_task(self._call(incoming), name=f"call {incoming.relay}")
+        """Connect to the body's listener for a client at home.  A repeated announcement is ignored."""
+        if incoming.relay not in self._connections:
+            self._connections[incoming.relay] = asyncio.create_task(
+                self._connect(incoming), name=f"call {incoming.relay}"
+            )
 
     def look(self) -> None:
-        """Tell home which calls the body has accepted."""
+        """Start a relay for each connection that the body has accepted, and tell home."""
         for incoming, sock in list(self._waiting.values()):
             peer = self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)
-            if peer or readable([sock], 0):  # it may have answered and hung up already
+            if peer or readable([sock], 0):  # the body may already have replied and closed
                 del self._waiting[incoming.relay]
                 link = f"socket:[{peer}]" if peer else ""
                 spec = RelaySpec(incoming.relay, link, "unix", inward=True, outward=True, socket_type=sock.type)
@@ -105,29 +107,29 @@ class GuestListeners:
                 relay.source.resume()
 
     def tend(self) -> None:
-        """Tell home where the body has ceased to listen."""
+        """Tell home which listeners the body has closed."""
         known = {f"socket:[{inode}]" for inode in self._sockets.known()} if self._names else set()
         for number in [one for one in self._names if self._relays[one].identity not in known]:
             del self._names[number]
             self._post(Closed(relay=number))
 
     def close(self) -> None:
-        """Drop the calls that nobody has accepted."""
-        for task in self._calls.values():
+        """Drop the connections that the body has not accepted."""
+        for task in self._connections.values():
             task.cancel()
         for _, sock in self._waiting.values():
             sock.close()
         while self._files:
             os.close(self._files.pop())
 
-    async def _call(self, incoming: Incoming) -> None:
+    async def _connect(self, incoming: Incoming) -> None:
         pause_s = _FIRST_PAUSE_S
         while incoming.relay not in self._waiting:
             try:
                 self._waiting[incoming.relay] = incoming, self._connected(incoming)
-            except BlockingIOError:  # too many wait already
+            except BlockingIOError:  # the backlog is full
                 await asyncio.sleep(_LONGEST_PAUSE_S)
-            except (OSError, KeyError):  # it listens no more
+            except (OSError, KeyError):  # the listener is closed
                 self._post(Closed(relay=incoming.relay))
                 return
         while incoming.relay in self._waiting:
@@ -141,10 +143,10 @@ class GuestListeners:
 
 
 async def bind_at_home(sock: socket.socket, root: str, directory: str, name: bytes) -> int:
-    """Bind `sock` to the file of home that has this name (see `migrated.mfs.server.socket_files`).  `root`: where home's directories
-    are found for that.
+    """Bind `sock` to home's socket file of this name (see `migrated.mfs.server.socket_files`).
 
-    Returns a descriptor of that file; -1 when it cannot be, as where /dev/shm or /usr is this node's own.
+    `root`: where home's directories appear for this purpose.  Returns a descriptor of the file, or -1 if it cannot be
+    bound, as when /dev/shm or /usr is the host's own.
     """
 
     def bind() -> None:

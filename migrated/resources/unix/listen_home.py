@@ -1,4 +1,4 @@
-"""A unix socket at which the body listens, at home: whoever calls there is accepted here and announced to the guest."""
+"""Home's end of a listening unix socket: accepts connections, which are then announced to the host."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from migrated.relay.read_on_demand import OnDemand
 
 
 class HomeListener(Source):
-    """Accepts calls while it is not paused and hands them to `accepted`.  Owns `sock`, which no longer blocks."""
+    """Accepts connections unless paused, and passes them to `accepted`.  Owns `sock` and makes it non-blocking."""
 
     def __init__(self, relay: int, sock: socket.socket, post: Post, accepted: Callable[[socket.socket], None]) -> None:
         self._sock = sock
@@ -29,26 +29,27 @@ class HomeListener(Source):
 
     def _read_once(self) -> bool:
         try:
-            caller, _ = self._sock.accept()
+            client, _ = self._sock.accept()
         except OSError:
-            return False  # it has thought better of it
-        self._accepted(caller)
+            return False  # the client has given up
+        self._accepted(client)
         return True
 
 
 class SharedListener(OnDemand, HomeListener):
-    """One at which others at home listen, too: a call is for the body only when it waits for one.
+    """A listener that other processes at home share: accepts a connection only when the body waits for one.
 
-    Where accept(2) would wait, all calls are left to them: one of them may always be faster.
+    If the socket is blocking, all connections are left to the others: one of them could be faster, and accept(2) would
+    then block the shim.
     """
 
-    _is_left = False
+    _is_left_to_others = False
 
     def _prepare(self) -> None:
-        self._is_left = os.get_blocking(self._sock.fileno())
+        self._is_left_to_others = os.get_blocking(self._sock.fileno())
 
     def _may_read(self) -> bool:
-        return not self._is_left and super()._may_read()
+        return not self._is_left_to_others and super()._may_read()
 
     def _has_input(self) -> bool:
         return True

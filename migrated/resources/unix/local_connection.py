@@ -1,8 +1,8 @@
-"""A socket that a body at its home node has connected there itself, when it is to leave.
+"""Hands a socket that a local guest has connected or bound itself over to the home shim, for a move.
 
-A stream is simply handed over, and so is a socket to which anybody may send datagrams.  CRIU cannot dump a datagram
-socket whose peer is in another network namespace, so that one is parted from its peer until the body goes on here, and
-a new one is connected in its place.
+A stream socket or an unconnected, named datagram socket is simply copied.  CRIU cannot dump a datagram socket whose
+peer is in another network namespace, so such a socket is disconnected, and home gets a new one with the same peer. If
+the move fails, the body's socket is connected again.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from migrated.relay.datagram_ends import name_if_addressed
 
 
 class OuterSocket:
-    """`copy` is what home is to carry; `parted` the body's own socket, if it had to be parted from its peer."""
+    """`copy` is the socket for home to relay; `disconnected` is the body's own, if it had to be disconnected."""
 
-    def __init__(self, copy: socket.socket, parted: socket.socket | None = None, peer: str = "") -> None:
+    def __init__(self, copy: socket.socket, disconnected: socket.socket | None = None, peer: str = "") -> None:
         self.copy = copy
-        self._parted = parted
+        self._disconnected = disconnected
         self._peer = peer
 
     @classmethod
     def take(cls, pid: int, fd: int) -> OuterSocket | None:
-        """The socket that `pid` has at `fd`; None when it must stay what it is."""
+        """Take the socket at descriptor `fd` of `pid`; None if it cannot be handed over."""
         try:
             own = copy_socket(pid, fd)
         except OSError:
@@ -51,19 +51,19 @@ class OuterSocket:
         return cls(new, own, peer)
 
     def give_back(self) -> None:
-        """The body keeps it."""
-        if self._parted is not None:
+        """The move has failed: reconnect the body's socket."""
+        if self._disconnected is not None:
             try:
-                self._parted.connect(self._peer)
+                self._disconnected.connect(self._peer)
             except OSError:
-                pass  # its peer has ended meanwhile, which it finds out itself
+                pass  # the peer has ended meanwhile, which the body will notice
         self.close()
 
     def close(self) -> None:
         """Drop our descriptors."""
         self.copy.close()
-        if self._parted is not None:
-            self._parted.close()
+        if self._disconnected is not None:
+            self._disconnected.close()
 
 
 def _has_unread(sock: socket.socket) -> bool:

@@ -1,4 +1,4 @@
-"""What the two shims say about unix sockets, and about names; `migrated.mfs.server.socket_files` tells what a door is."""
+"""The messages and sections of unix sockets.  `connect_guest` explains proxies."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from migrated.wire.messages import Captured, Delivery, Message, Section
 
 
 class Door(Message, tag="Door"):
-    """Home: a socket of this type is wanted where the body finds the number; type 0: none any more."""
+    """From home: create a proxy of this socket type for socket file `number`.  Type 0 removes it."""
 
     delivery = Delivery.URGENT
     number: int
@@ -19,15 +19,16 @@ class Door(Message, tag="Door"):
 
 
 class DoorMade(Message, tag="DoorMade"):
-    """The guest: the door is as it was wanted; type 0 also when it could not be made."""
+    """From the host: the answer to CreateProxy.  `type` is 0 if the proxy was removed or could not be created."""
 
     number: int
     type: int
 
 
 class Called(Message, tag="Called"):
-    """The guest: the body has called somebody through a door.  The new relay waits for Answered.  `with_sender`: it
-    brings datagrams of everybody who sends through that door, each with its sender's name.
+    """From the host: the body has connected to proxy number `door`.  The new relay waits for ConnectionAccepted.
+
+    `with_sender`: the relay carries all datagrams sent to that proxy, each with its sender's name.
     """
 
     door: int
@@ -36,7 +37,7 @@ class Called(Message, tag="Called"):
 
 
 class CalledByName(Message, tag="CalledByName"):
-    """The same for an abstract name at home."""
+    """From the host: like ProxyConnected, for an abstract name at home."""
 
     name: bytes
     relay: int
@@ -44,14 +45,14 @@ class CalledByName(Message, tag="CalledByName"):
 
 
 class Answered(Message, tag="Answered"):
-    """Home: the connection stands.  A call that is refused is told as a relay without anybody: EndOfInput, Broken."""
+    """From either side: the connection is established.  Home reports a refusal with EndOfInput and Broken."""
 
     delivery = Delivery.STREAM
     relay: int
 
 
 class Found(Message, tag="Found"):
-    """A guest at its home node: there it has connected a socket itself, of which process `pid` has a copy at `fd`."""
+    """From a local guest: the body has connected a socket itself, and process `pid` has a copy at `fd`."""
 
     is_effect = False
     relay: int
@@ -60,8 +61,9 @@ class Found(Message, tag="Found"):
 
 
 class Incoming(Message, tag="Incoming"):
-    """Home: somebody, of user and group `peer`, calls where the body listens.  The relay begins with Answered, which
-    the guest says when the body has accepted; Closed refuses.
+    """From home: a client with the user and group `peer` has connected to the body's listener.
+
+    The host answers ConnectionAccepted once the body has accepted it, which starts the relay, or refuses with Closed.
     """
 
     delivery = Delivery.STREAM
@@ -71,9 +73,10 @@ class Incoming(Message, tag="Incoming"):
 
 
 class Listens(Message, tag="Listens"):
-    """The guest: the body listens at a stream socket that it has bound while away, as `name` in `directory`, or has
-    bound one for datagrams.  `file`: inode number of that, 0 for a name that is no file.  A relay begins, as for one
-    with which it has left home.
+    """From the host: the body listens on a stream socket that it bound while away, or has bound a datagram socket.
+
+    The socket is bound to `name` in `directory`.  `file`: the inode of its file, 0 for an abstract name.  A relay
+    starts, as for a socket that the process had when it left home.
     """
 
     relay: int
@@ -85,13 +88,13 @@ class Listens(Message, tag="Listens"):
 
 
 class Claim(Message, tag="Claim"):
-    """The guest: the body wants to give this abstract name to a socket for datagrams, which waits for Claimed."""
+    """From the host: the body is binding a datagram socket to this abstract name, and waits for BindReply."""
 
     name: bytes
 
 
 class Claimed(Message, tag="Claimed"):
-    """Home: it is the body's (`error` 0), or why it cannot have it there, as an errno."""
+    """From home: the answer to BindRequest.  `error` is 0 or an errno."""
 
     delivery = Delivery.URGENT
     name: bytes
@@ -99,15 +102,17 @@ class Claimed(Message, tag="Claimed"):
 
 
 class Renamed(Message, tag="Renamed"):
-    """Home: a directory that the body knows has this path now."""
+    """From home: a directory that the body has looked up was renamed to this path."""
 
     delivery = Delivery.URGENT
     path: bytes
 
 
 class OwnSocket(msgspec.Struct):
-    """One end: what it has not read, and how it is set.  `peer`: link of the other end, "" when that is closed, None
-    when it was never connected; `shutdown`: see UnixSocket.
+    """One end of an internal socket: its unread data and its settings.
+
+    `peer`: the link of the other end; "" if that is closed, None if it was never connected.  `shutdown`: see
+    UnixSocket.
     """
 
     link: str
@@ -119,7 +124,7 @@ class OwnSocket(msgspec.Struct):
 
 
 class InternalSockets(Section):
-    """The unix sockets that a returning tree has for itself."""
+    """The internal unix sockets of a returning tree."""
 
     carriers = (Captured,)
     own_sockets: list[OwnSocket] = []

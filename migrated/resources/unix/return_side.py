@@ -1,4 +1,4 @@
-"""Unix sockets in a return in place: home's own get the body's options and unread datagrams, internal ones are new."""
+"""Unix sockets in a restore in place: relayed ones get the body's options and datagrams, internal ones are new."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names for unix sockets that lead nowhere: a socket tells the name by which it was bound, wherever that was."""
+"""Binds unix sockets to paths at which they cannot be reached, so that getsockname(2) reports the wanted name."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ROOT = "root"
 
 
 class HiddenNames:
-    """Binds sockets below `directory`, which is made for that, and leaves nothing there."""
+    """Binds sockets in a temporary root below `directory`, which it creates, and deletes their files at once."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -22,11 +22,11 @@ class HiddenNames:
         self._thread = ThreadPoolExecutor(1, "names", initializer=self._begin)
 
     def bind(self, sock: socket.socket, name: bytes) -> None:
-        """Give it this name, which is a path.  Soon done.  Raises OSError."""
+        """Bind `sock` to the path `name`.  Blocks only briefly.  Raises OSError."""
         self._thread.submit(self._bind, sock, name).result()
 
     def close(self) -> None:
-        """Bind no more."""
+        """Stop the thread and remove the directory."""
         self._thread.shutdown()
         shutil.rmtree(self._directory, ignore_errors=True)
 

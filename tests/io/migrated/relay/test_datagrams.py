@@ -1,4 +1,4 @@
-"""Datagrams that are sent to a name keep the names of their senders on their way through a relay."""
+"""Datagrams sent to a named socket keep their senders' names through a relay."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def datagram_socket(timeout_s: float | None = TIMEOUT_S) -> socket.socket:
     return sock
 
 
-def test_a_name_leads_nowhere_and_can_be_given_again(tmp_path: Path) -> None:
+def test_a_name_is_unreachable_and_can_be_bound_again(tmp_path: Path) -> None:
     names = HiddenNames(tmp_path / "names")
     before = os.getcwd()
     for name in (*NAMES, *NAMES, b"client/below", b"client"):
@@ -37,7 +37,7 @@ def test_a_name_leads_nowhere_and_can_be_given_again(tmp_path: Path) -> None:
 
 
 async def test_senders_keep_their_names(tmp_path: Path) -> None:
-    """More datagrams than wait in a socket, so that the relay has to wait for who reads them."""
+    """More datagrams than a socket can queue, so that the relay has to wait for the reader."""
     names = HiddenNames(tmp_path / "names")
     told: list[Message] = []
 

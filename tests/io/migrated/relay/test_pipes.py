@@ -15,7 +15,7 @@ from migrated.wire.messages import Message
 
 
 @pytest.mark.parametrize("kind", [Source, PacketSource])
-def test_a_new_writer_who_says_nothing_does_not_hold_up_the_source(tmp_path: Path, kind: type[Source]) -> None:
+def test_a_silent_new_writer_does_not_block_the_source(tmp_path: Path, kind: type[Source]) -> None:
     os.mkfifo(fifo := tmp_path / "fifo")
     told: list[Message] = []
 

@@ -19,11 +19,13 @@ TIMEOUT_S = 60.0
 
 
 class Relay:
-    """From `said`, into which a test writes, to `heard`; `told` has what is neither data nor their receipt."""
+    """A relay from `said`, which the test writes, to `heard`.  `told`: all messages but Data and Taken."""
 
     def __init__(self, kind: int, is_gone: Callable[[], bool] = lambda: False) -> None:
         self.said, source = socket.socketpair(socket.AF_UNIX, kind)
-        self.kept, self.heard = socket.socketpair(socket.AF_UNIX, kind)  # as a source for the other direction has it
+        self.kept, self.heard = socket.socketpair(
+            socket.AF_UNIX, kind
+        )  # a source for the other direction would hold it
         self.heard.settimeout(TIMEOUT_S)
         self.told: list[Message] = []
         self.changed = asyncio.Event()
@@ -62,7 +64,7 @@ async def test_what_is_sent_arrives_as_it_was_sent(kind: int) -> None:
     relay.close()
 
 
-async def test_the_end_is_told_and_the_other_direction_is_left_alone() -> None:
+async def test_a_shutdown_is_relayed_in_one_direction_only() -> None:
     relay = Relay(socket.SOCK_STREAM)
     relay.said.shutdown(socket.SHUT_WR)
     assert await relay.tells() == [EndOfInput(relay=1)]
@@ -72,7 +74,7 @@ async def test_the_end_is_told_and_the_other_direction_is_left_alone() -> None:
     relay.close()
 
 
-async def test_a_closed_end_is_more_than_a_silent_one() -> None:
+async def test_a_close_is_distinguished_from_a_shutdown() -> None:
     relay = Relay(socket.SOCK_STREAM)
     relay.said.close()
     assert await relay.tells() == [EndOfInput(relay=1), Broken(relay=1)]

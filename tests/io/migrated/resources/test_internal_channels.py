@@ -1,4 +1,4 @@
-"""Pipes and sockets that a process has with itself are made again with what lies in them, and keep it."""
+"""Internal pipes and sockets are recreated with their unread data, which the originals keep."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_a_pair_whose_other_end_is_closed(held: ExitStack) -> None:
         new.send(b"x")
 
 
-def test_descriptors_on_their_way_are_not_lost(held: ExitStack) -> None:
+def test_descriptors_in_flight_are_not_lost(held: ExitStack) -> None:
     left, right = map(held.enter_context, socket.socketpair())
     left.sendmsg([b"x"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [0]))])
     assert _again(held, left, right) == []

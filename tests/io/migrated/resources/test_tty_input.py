@@ -1,4 +1,4 @@
-"""What home reads from a terminal for a process away."""
+"""What home reads from a terminal for a process that is away."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from migrated.resources.tty.home_input import HomeTerminalSource
 from migrated.wire.messages import Message
 
 
-def test_nothing_to_read_is_the_end_of_a_line_only() -> None:
+def test_an_empty_read_is_end_of_file_only_in_canonical_mode() -> None:
     async def read() -> list[Message]:
         master, slave = os.openpty()
         os.set_blocking(slave, False)

@@ -1,4 +1,4 @@
-"""Who else reads a terminal, as the server of tmux does for its client."""
+"""Finding other readers of a terminal, which the tmux server is for its client."""
 
 from __future__ import annotations
 

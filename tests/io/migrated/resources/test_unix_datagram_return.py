@@ -1,4 +1,4 @@
-"""What a process away has not read waits in its own socket again, in front of what has come since."""
+"""Datagrams that a returning process has not read are requeued before newer ones."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def heard(sock: socket.socket) -> list[tuple[bytes, str | bytes | None]]:
 
 
 def test_all_come_in_order_with_their_senders(server: socket.socket, tmp_path: Path) -> None:
-    """One sender still has its abstract name, one is gone, and one says something in the middle of it."""
+    """One sender still has its abstract name, one is gone, and one sends during the requeueing."""
     client = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     client.bind(ABSTRACT)
     relay = HomeRelay(7, NEW_SOCKET, os.dup(server.fileno()), front=packet(b"c", b"3"))
@@ -70,7 +70,7 @@ def test_all_come_in_order_with_their_senders(server: socket.socket, tmp_path: P
         sock.close()
 
 
-def test_what_is_too_much_waits_in_front(server: socket.socket, tmp_path: Path) -> None:
+def test_datagrams_that_do_not_fit_stay_in_the_relay(server: socket.socket, tmp_path: Path) -> None:
     most = int(Path("/proc/sys/net/unix/max_dgram_qlen").read_text())
     relay = HomeRelay(7, NEW_SOCKET, os.dup(server.fileno()), front=packet(b"", b"front"))
     unread = b"".join(packet(b"", b"%d" % number) for number in range(most + 5))

@@ -1,4 +1,4 @@
-"""The names of FIFOs in images, for a body that is home behind its deputy."""
+"""Substitute FIFOs in the images of a local guest."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _images(*files: tuple[str, int]) -> dict[str, bytes]:
     return {"files.img": image_bytes(*entries), "other": b""}
 
 
-def test_only_a_fifo_gets_another_name_and_its_own_again(tmp_path: Path) -> None:
+def test_only_a_fifo_is_renamed_and_renamed_back(tmp_path: Path) -> None:
     fifo, file = tmp_path / "fifo", tmp_path / "file"
     os.mkfifo(fifo, 0o620)
     file.touch()

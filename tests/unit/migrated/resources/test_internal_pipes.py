@@ -1,4 +1,4 @@
-"""Pipes that a process holds both ends of find their own again."""
+"""Internal pipes are matched with the deputy's in a restore in place."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_a_pipe_opened_while_away_is_a_reason() -> None:
     assert plan_descriptors([], body, {}).reasons
 
 
-def test_pipes_are_kept_that_are_at_home_as_they_were() -> None:
+def test_unchanged_pipes_are_reused() -> None:
     reading, writing = ("pipe:[7]", os.O_RDONLY), ("pipe:[7]", os.O_WRONLY)
     body = [_pipe(3, "pipe:[90]", os.O_RDONLY), _pipe(4, "pipe:[90]", os.O_WRONLY)]
     homes = {1: {3: reading, 4: writing}, 2: {4: writing}}
