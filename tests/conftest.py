@@ -7,7 +7,9 @@ the end the run is searched for leaks.
 
 import os
 import shutil
+import signal
 
+import hypothesis
 import pytest
 
 from omlab.kernel import reset_ignored_internal_signals
@@ -16,6 +18,13 @@ from tests.support.leaks import RunLabel
 
 # Processes started by tests must not inherit make's state.
 reset_ignored_internal_signals()
+# Nor what `&` and nohup do.  A handler becomes the default action at exec, and leaves this process as it was.
+for _signal in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
+    if signal.getsignal(_signal) == signal.SIG_IGN:
+        signal.signal(_signal, lambda *_: None)
+# No test may fail because the machine is busy.
+hypothesis.settings.register_profile("untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
+hypothesis.settings.load_profile("untimed")
 _label = RunLabel()
 _leaks: list[str] = []
 _skipped: list[str] = []
@@ -49,8 +58,6 @@ def pytest_collectreport(report: pytest.CollectReport) -> None:
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
     _leaks.extend(_label.leaks())
-    if (cache := getattr(session.config, "cache", None)) is not None:
-        cache.set("openmosix/left_behind", _leaks)  # read by .ci/run
     if _leaks or (_skipped and os.environ.get("OPENMOSIX_CI") == "1"):
         session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
 

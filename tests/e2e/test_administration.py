@@ -22,7 +22,7 @@ HPC = "/run/openmosix/hpc"
 def switches_off(cluster: Cluster) -> Iterator[None]:
     yield
     for node in cluster.nodes.values():
-        for word in ("noblock", "nolstay", "nostay", "undrain"):
+        for word in ("noblock", "nolstay", "stay", "undrain"):
             node.run(["mosctl", word])
 
 
@@ -92,7 +92,7 @@ def test_bring_returns_processes_home_and_keeps_them_there(home: Node) -> None:
         migrate(home, process, 3)
         assert said(home, "mosctl", "bring") == "All local processes were brought back and will stay here."
         assert where(home, process.pid) == "0"
-        assert said(home, "mosctl", "status") == "up,lstay."
+        assert said(home, "mosctl", "status") == "up,stay,lstay."
         assert ask(process, "check") == "ok"
 
 

@@ -232,7 +232,7 @@ def test_a_guest_moves_on_to_a_second_jail(guest: Guest, scratch: Path, jails: l
     restore(second, guest)
     assert guest.beat() == before
     release(second)
-    assert first.kill(LIMIT_S) or True
+    assert first.kill(LIMIT_S)
     guest.say("log on the second node")
     guest.answer()
     assert guest.ask("ids()") == at_first

@@ -66,4 +66,4 @@ def test_helpers_fit_into_the_only_gap() -> None:
 def test_pids_for_children_forked_on_the_host_are_unused_at_home() -> None:
     unused = fork_with_pid.unused_pid_range()
     assert len(unused) >= fork_with_pid.HELPER_RUN
-    assert not [pid for pid in unused if Path(f"/proc/{pid}").exists()]
+    assert not [path for path in Path("/proc").glob("[0-9]*") if int(path.name) in unused]
