@@ -47,11 +47,11 @@ soak: setup ## everyday programs under the balancer, random moves and faults; 30
 demo: setup ## three virtual nodes, six jobs, about a minute (root)
 	$(BIN)/python -m omlab.demo
 
-conformance: setup ## what holds when a process moves; ARGS=--write renews docs/TRANSPARENCY.md (root, minutes)
+conformance: setup ## what holds when a process moves; ARGS=--write renews docs/conformance.md (root, minutes)
 	@sh setup/conformance.sh
 	$(BIN)/python -m tests.conformance $(ARGS)
 
-real: setup ## programs of Debian, moved while they work; ARGS=--write renews docs/TRANSPARENCY.md (root, installs)
+real: setup ## programs of Debian, moved while they work; ARGS=--write renews docs/conformance.md (root, installs)
 	$(BIN)/python -m tests.real $(ARGS)
 
 install: setup ## install below PREFIX (default /usr/local), honours DESTDIR

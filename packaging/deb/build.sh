@@ -17,8 +17,8 @@ python=$(basename "$(echo "$stage"/usr/lib/openmosix/venv/lib/python3.*)")
 documents=$stage/usr/share/doc/openmosix
 install -d -m 755 "$documents"
 install -m 644 "$here/copyright" "$documents/copyright"
-for page in README.md docs/INSTALL.md docs/SECURITY.md docs/FOLLOWING-THE-HOWTO.md; do
-    [ -f "$root/$page" ] && install -m 644 "$root/$page" "$documents/"
+for page in "$root"/README.md "$root"/docs/admin/*.md "$root"/docs/user/*.md; do
+    install -D -m 644 "$page" "$documents/${page#"$root"/}"
 done
 printf 'openmosix (%s) unstable; urgency=medium\n\n  * openMosix in user space.\n\n -- %s  %s\n' "$version" \
     "openMosix maintainers <maintainers@openmosix.invalid>" "$(date -R -u -d @"${SOURCE_DATE_EPOCH:-0}")" |
