@@ -19,8 +19,9 @@ examples:
   omlab exec 1 showmap            a command on node 1
   omlab exec -u om 1 make -j8     the same as the ordinary user om
   omlab shell 2                   a shell on node 2
-  omlab link 3 loss 20            node 3's cable loses a fifth of all packets
-  omlab link 3 down               ... and is cut;  "up" mends it
+  omlab link 3 loss 20            node 3's link loses a fifth of all packets
+  omlab link 3 rate 1000          ... carries 1 Gbit/s;  "rate 0" ends that limit
+  omlab link 3 down               ... and is cut;  "up" restores it
   omlab down                      nothing is left
 """
 
@@ -74,10 +75,10 @@ def _parser() -> argparse.ArgumentParser:
 
     command("status", _status, "the clusters and their nodes")
 
-    link = command("link", _link, "cut, mend or worsen the cable of node K")
+    link = command("link", _link, "cut, restore or degrade the link of node K")
     link.add_argument("node", type=int, metavar="K")
-    link.add_argument("state", choices=("down", "up", "loss"))
-    link.add_argument("percent", type=float, nargs="?", metavar="P", help="loss in percent, each way")
+    link.add_argument("state", choices=("down", "up", "loss", "rate"))
+    link.add_argument("percent", type=float, nargs="?", metavar="P", help="loss in percent or rate in Mbit/s, each way")
 
     down = command("down", _down, "remove the cluster")
     down.add_argument("--all", action="store_true", help="all clusters, also what a crash left of one")
@@ -150,6 +151,12 @@ def _daemon_answers(node: Node) -> bool:
 
 
 def _link(arguments: argparse.Namespace) -> int:
+    if arguments.state == "rate":
+        if arguments.percent is None or not (arguments.percent == 0 or 0.01 <= arguments.percent <= 1e5):
+            print('omlab: "rate" needs 0.01 to 100000 Mbit/s, or 0 for no limit', file=sys.stderr)
+            return 2
+        _node(arguments).limit_rate(arguments.percent)
+        return 0
     if (arguments.state == "loss") != (arguments.percent is not None):
         print('omlab: "loss" needs a percentage, and only "loss" has one', file=sys.stderr)
         return 2

@@ -8,6 +8,7 @@ side, like a faulty cable or switch.
 import subprocess
 
 NODES_MAX = 99
+_BURST_S, _BURST_MIN_BYTES = 0.001, 70_000  # a veth passes segments of 64 kB
 _NFT_TABLE = "bridge omlab"
 
 
@@ -76,6 +77,19 @@ def set_link(keeper_pid: int, node: int, state: str, loss_percent: float = 0.0) 
     if state != "down":
         _run([*inside, "nft", "-f", "-"], "\n".join(rules))
     _run([*inside, "ip", "link", "set", f"v{node}", "down" if state == "down" else "up"], "")
+
+
+def set_rate(keeper_pid: int, init_pid: int, node: int, mbit: float) -> None:
+    """Limit a node's link to `mbit` Mbit/s in each direction, by a token bucket at both of its ends; 0 ends the limit.
+
+    Raises RuntimeError with the output of tc if the change fails.
+    """
+    burst_bytes = max(_BURST_MIN_BYTES, round(mbit * 1e6 / 8 * _BURST_S))
+    for pid, device in ((keeper_pid, f"v{node}"), (init_pid, "eth1")):
+        # "replace" first, so that deleting never fails.
+        lines = [f"qdisc replace dev {device} root tbf rate {mbit or 1:f}mbit burst {burst_bytes} latency 20ms"]
+        lines += [] if mbit else [f"qdisc delete dev {device} root"]
+        _run(["nsenter", f"--net=/proc/{pid}/ns/net", "tc", "-batch", "-"], "\n".join(lines))
 
 
 def _ip(lines: list[str]) -> None:

@@ -107,6 +107,10 @@ class Node:
         """Set the node's link to "down", "up" or "loss" (drop `loss_percent` of the packets in each direction)."""
         network.set_link(self._keeper_pid, self.number, state_wanted, loss_percent)
 
+    def limit_rate(self, mbit: float) -> None:
+        """Limit the node's link to so many Mbit/s in each direction; 0 ends the limit."""
+        network.set_rate(self._keeper_pid, self.init_pid, self.number, mbit)
+
     def wait_for(self, predicate: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
         """Poll until the predicate returns a true value, and return that. Raises TimeoutError naming `what`.
 

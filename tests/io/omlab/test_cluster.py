@@ -143,6 +143,14 @@ def test_announcements_reach_all_until_a_link_is_cut(cluster: Cluster) -> None:
         assert at_two.communicate()[0] == b"lost\n" * 20 + b"end\n"
 
 
+def test_a_link_can_be_limited_to_a_rate(cluster: Cluster) -> None:
+    node = cluster.nodes[2]
+    node.limit_rate(1000)
+    assert "rate 1Gbit" in node.run(["tc", "qdisc", "show", "dev", "eth1"]).stdout
+    node.limit_rate(0)
+    assert "tbf" not in node.run(["tc", "qdisc", "show", "dev", "eth1"]).stdout
+
+
 def test_a_cable_can_be_pulled(cluster: Cluster) -> None:
     node = cluster.nodes[2]
 
