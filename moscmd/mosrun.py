@@ -28,6 +28,16 @@ EXIT_NOT_FOUND = 127
 ANSWER_S = scaled(10.0)
 BLOCK = 16
 UP = 2
+MPI_ENVIRONMENT = {
+    # Open MPI
+    "OMPI_MCA_btl": "self,tcp",
+    "OMPI_MCA_btl_tcp_if_include": "lo",
+    "PMIX_MCA_gds": "hash",
+    # MPICH
+    "MPIR_CVAR_NOLOCAL": "1",
+    "UCX_TLS": "tcp,self",
+}
+"""Makes the ranks of one machine talk by TCP.  With shared memory, their default, they cannot move separately."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -48,7 +58,7 @@ def parser() -> CommandParser:
         has_json=False,
     )
     arg_parser.usage = (
-        "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] PROGRAM [ARG ...]"
+        "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] PROGRAM [ARG ...]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -73,6 +83,7 @@ def parser() -> CommandParser:
     other.add_argument("-r", action="store_true", help="children do not inherit the decay setting")
     other.add_argument("-R", action="store_true", help="children inherit the decay setting")
     other.add_argument("-z", action="store_true", help="the argument after program becomes its argv[0]")
+    other.add_argument("--mpi", action="store_true", help="for mpirun: let its ranks migrate separately; implies -l")
     return arg_parser
 
 
@@ -81,6 +92,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
         parser().parse_args(arguments)
         return EXIT_OWN_FAULT
     options = parse_wishes(list(arguments))
+    if options.is_mpi:
+        os.environ.update(MPI_ENVIRONMENT | os.environ)
     try:
         require_home()
         _prepare(options)
@@ -103,7 +116,7 @@ def _prepare(options: Wishes) -> None:
     if node is not None:
         request("process.place", {"to": node}, timeout_s=ANSWER_S)
         watch_placement(node)
-    elif options.lock is False and not options.is_home:
+    elif options.lock is False and not (options.is_home or options.is_mpi):  # mpirun itself is to stay
         request("process.place", {"to": "balance"}, timeout_s=ANSWER_S)
 
 

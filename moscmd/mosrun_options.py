@@ -38,6 +38,7 @@ class Wishes:
     survives_exec: bool | None = None
     is_inherited: bool | None = None
     hosts: list[str] = field(default_factory=list)
+    is_mpi: bool = False
 
     @property
     def names_a_node(self) -> bool:
@@ -57,7 +58,9 @@ def parse_wishes(arguments: list[str]) -> Wishes:
         if word == "--":
             break
         letter, rest = word[1], word[2:]
-        if word == "--node":
+        if word == "--mpi":
+            result.is_mpi = True
+        elif word == "--node":
             if position >= len(arguments):
                 raise usage("--node needs a node")
             _place_on(result, arguments[position])
@@ -177,6 +180,8 @@ def _custom_decay(result: Wishes, letter: str, text: str) -> None:
 def _lock(result: Wishes, letter: str | None) -> bool | None:
     if letter is not None:
         return None if letter == "k" else letter == "L"
+    if result.is_mpi:  # the ranks inherit the lock
+        return False
     # As in openMosix: lock the process if a placement is given, or if no decay option is given.
     return True if result.is_home or result.names_a_node or result.decay is None else None
 

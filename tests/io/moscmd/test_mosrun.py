@@ -86,6 +86,11 @@ async def test_without_a_daemon_the_program_just_runs(bench: CommandBench) -> No
     assert said.startswith("mosrun: warning: the program runs at home. No openMosix daemon")
 
 
+async def test_mpi_ranks_are_unlocked_and_use_tcp_unless_told_otherwise(bench: CommandBench) -> None:
+    assert (await rules_of_a_job(bench, "mosrun --mpi"))["lock"] is False
+    assert await sh("UCX_TLS=own mosrun --mpi printenv OMPI_MCA_btl UCX_TLS") == (0, "self,tcp\nown\n")
+
+
 async def test_settings_reach_the_program_and_its_children(bench: CommandBench) -> None:
     assert (await rules_of_a_job(bench, "mosrun"))["lock"] is True
     assert (await rules_of_a_job(bench, "mosrun -l -c"))["decay"] == "cpujob"
