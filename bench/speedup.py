@@ -1,0 +1,173 @@
+"""How much faster a second machine makes everyday parallel work, with unchanged commands.
+
+    python -m bench.speedup [--rounds N] [--only NAME]... [--rate MBIT] [--scale FACTOR]
+
+Each workload runs on one node with one core, on two such nodes with the balancer, and on one node with both cores,
+which is the limit.  distcc and GNU parallel over ssh do the same work on the two nodes where they can.  The rounds are
+interleaved, every output is compared, and the table shows medians.  Needs root, two idle cores, and Debian's packages
+that it names when they are missing.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import statistics
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.speedup_workloads import DISTCC, FILES, PARALLEL, SSH_PORT, Workload, download_source, workloads
+from bench.spread_jobs import Bench, one_core_each
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
+
+ALONE, BALANCER, LIMIT = "one node", "balancer", "limit"
+PEER_PACKAGES = {DISTCC: ("distcc",), PARALLEL: ("parallel", "openssh-server", "openssh-client")}
+_TIMEOUT_S = 600.0
+_SETTLE_S = 2.0
+"""After a run, so that the next does not begin with its load."""
+_SSH_CONFIG = f"""\
+Port {SSH_PORT}
+IdentityFile {ORDINARY_HOME}/key
+UserKnownHostsFile /dev/null
+StrictHostKeyChecking no
+LogLevel ERROR
+"""
+
+
+@dataclass(frozen=True)
+class Run:
+    """One run of one workload."""
+
+    seconds: float
+    output: str
+    moves: int
+
+
+def run(node: Node, command: str, *, is_balanced: bool) -> Run:
+    """Run a shell command as the ordinary user.  Raises if it fails."""
+    node.run(["mosctl", "nostay" if is_balanced else "stay"])
+    time.sleep(_SETTLE_S)
+    moves, began = node.log().count("move.done "), time.monotonic()
+    argv = ["bash", "-eo", "pipefail", "-c", command.replace("{work}", ORDINARY_HOME)]
+    done = node.run(argv, user=ORDINARY_USER, directory=ORDINARY_HOME, timeout_s=_TIMEOUT_S)
+    return Run(time.monotonic() - began, done.stdout, node.log().count("move.done ") - moves)
+
+
+def measure(pair: Cluster, both_cores: Node, chosen: list[Workload], rounds: int) -> dict[str, dict[str, list[Run]]]:
+    """All runs, by workload and method."""
+    runs: dict[str, dict[str, list[Run]]] = {one.name: defaultdict(list) for one in chosen}
+    for number in range(rounds):
+        for one in chosen:
+            methods = {ALONE: one.command, BALANCER: one.command, LIMIT: one.command} | one.peers
+            for method in reversed(methods) if number % 2 else methods:
+                node = both_cores if method == LIMIT else pair.nodes[1]
+                runs[one.name][method].append(done := run(node, methods[method], is_balanced=method == BALANCER))
+                print(f"round {number + 1}: {one.name}, {method}: {done.seconds:.1f} s", file=sys.stderr)
+    return runs
+
+
+def row(workload: Workload, runs: dict[str, list[Run]]) -> str:
+    """One line of the table."""
+    seconds = {method: statistics.median(one.seconds for one in found) for method, found in runs.items()}
+    speedup = {method: seconds[ALONE] / value for method, value in seconds.items()}
+    cells = [
+        workload.name,
+        f"{seconds[ALONE]:.1f} s",
+        f"{speedup[BALANCER]:.2f}",
+        f"{speedup[LIMIT]:.2f}",
+        f"{speedup[BALANCER] / speedup[LIMIT]:.2f}",
+        f"{workload.target:.2f}" if workload.target else "",
+        f"{statistics.median(one.moves for one in runs[BALANCER]):g}",
+        ", ".join(f"{peer}: {speedup[peer]:.2f}" for peer in workload.peers),
+    ]
+    return f"| {' | '.join(cells)} |"
+
+
+def _install_files(nodes: list[Node], source: Path | None) -> None:
+    contents = {name: text.encode() for name, text in (FILES | {"ssh_config": _SSH_CONFIG}).items()}
+    if source is not None:
+        contents["source.tar.gz"] = source.read_bytes()
+    for node in nodes:
+        for name, data in contents.items():
+            node.run(["sh", "-c", f"cat >{name}"], user=ORDINARY_USER, directory=ORDINARY_HOME, data=data)
+
+
+def _start_peers(pair: Cluster, peers: set[str]) -> None:
+    """Start their servers on node 2.  They end with the cluster."""
+    home, host = pair.nodes[1], pair.nodes[2]
+
+    def as_user(node: Node, command: str, data: bytes = b"") -> str:
+        return node.run(["sh", "-ec", command], user=ORDINARY_USER, directory=ORDINARY_HOME, data=data).stdout
+
+    if DISTCC in peers:
+        as_user(host, "distccd --daemon --allow 10.77.0.1 --jobs 2 --log-file distccd.log")
+    if PARALLEL in peers:
+        public_key = as_user(home, "ssh-keygen -q -t ed25519 -N '' -f key; cat key.pub")
+        options = f"-h $PWD/host_key -p {SSH_PORT} -oAuthorizedKeysFile=$PWD/keys -oStrictModes=no -oPidFile=none"
+        server = f"cat >keys; ssh-keygen -q -t ed25519 -N '' -f host_key; /usr/sbin/sshd -f /dev/null {options}"
+        as_user(host, server, public_key.encode())
+
+
+def _missing(packages: set[str]) -> list[str]:
+    def is_installed(name: str) -> bool:
+        query = ["dpkg-query", "--show", "--showformat=${db:Status-Status}", name]
+        return subprocess.run(query, capture_output=True, text=True, check=False).stdout == "installed"
+
+    return sorted(name for name in packages if not is_installed(name))
+
+
+def main() -> int:
+    """Print the table.  The exit status is 1 if two runs of a workload gave different results."""
+    parser = argparse.ArgumentParser(prog="python -m bench.speedup", description=__doc__.splitlines()[0])
+    parser.add_argument("--rounds", type=int, default=3, help="default: 3")
+    parser.add_argument("--only", action="append", metavar="NAME", help="workloads whose names begin so; repeatable")
+    parser.add_argument("--rate", type=float, metavar="MBIT", help="limit the link between the nodes, such as 1000")
+    parser.add_argument("--scale", type=float, default=1.0, help="multiply the amount of work (default: 1)")
+    options = parser.parse_args()
+    if options.rounds < 1 or options.scale < 0.1 or (options.rate is not None and options.rate <= 0):
+        parser.error("--rounds must be at least 1, --scale at least 0.1, and --rate above 0")
+    if os.geteuid() != 0 or len(os.sched_getaffinity(0)) < 2 or not shutil.which("dpkg-query"):
+        parser.error("this needs root and two cores, on Debian")
+    known = workloads(options.scale)
+    chosen = [one for one in known if one.name.startswith(tuple(options.only or [""]))]
+    if not chosen:
+        parser.error(f"no such workload; there are {', '.join(one.name for one in known)}")
+    peers = {peer for one in chosen for peer in one.peers}
+    packages = {name for one in chosen for name in one.needs} | {name for peer in peers for name in PEER_PACKAGES[peer]}
+    if missing := _missing(packages):
+        parser.error(f"first run: apt-get install {' '.join(missing)}")
+    source = download_source(Path("build/speedup")) if DISTCC in peers else None
+
+    cores = one_core_each(2)
+    with contextlib.ExitStack() as stack:
+        pair = stack.enter_context(Cluster(2, quota_percent=100, cores=cores))
+        single = stack.enter_context(Cluster(1, name=f"{pair.name}-limit", cores=[",".join(cores)])).nodes[1]
+        Bench(pair, [1, 1], 100)  # waits until the nodes know each other, and gives them the same speed
+        if options.rate is not None:
+            pair.nodes[2].limit_rate(options.rate)
+        _install_files([*pair.nodes.values(), single], source)
+        _start_peers(pair, peers)
+        runs = measure(pair, single, chosen, options.rounds)
+
+    print("| workload | one node | with the balancer | limit | share of the limit | target | moves | other tools |")
+    print("|---" * 8 + "|")
+    for one in chosen:
+        print(row(one, runs[one.name]))
+    differing = [
+        name for name, found in runs.items() if len({run.output for some in found.values() for run in some}) > 1
+    ]
+    if differing:
+        print(f"Different results in: {', '.join(differing)}.", file=sys.stderr)
+    return 1 if differing else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
