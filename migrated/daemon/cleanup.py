@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from migrated.daemon.recovery import clear_work_dir
-from migrated.deputy.core_dump import ROOM_PREFIX
+from migrated.deputy.core_dump import CORE_DIR_PREFIX
 from migrated.deputy.process_lock import is_free
 from migrated.guest.main import NEVER_RAN, RAN
 from migrated.jail.guest_records import read_guest
@@ -80,8 +80,8 @@ def sweep_away(run_dir: Path, known: set[int]) -> None:
             with contextlib.suppress(OSError):
                 (directory / "claim").unlink(missing_ok=True)
                 directory.rmdir()
-    for core_dir in run_dir.glob(f"{ROOM_PREFIX}*"):
-        if int(core_dir.name.removeprefix(ROOM_PREFIX)) not in known:
+    for core_dir in run_dir.glob(f"{CORE_DIR_PREFIX}*"):
+        if int(core_dir.name.removeprefix(CORE_DIR_PREFIX)) not in known:
             shutil.rmtree(core_dir, ignore_errors=True)
 
 

@@ -31,13 +31,13 @@ from migrated.daemon.shim_client import Progress, Sequel, ShimExited, ShimStatus
 from migrated.deputy.process_lock import is_free
 from migrated.guest.main import NEVER_RAN, RAN
 from migrated.home.journal import Journal, Record
-from migrated.home.outcome_query import Fate, ask_node
-from migrated.home.reservation import booked_ahead
+from migrated.home.outcome_query import CopyOutcome, ask_node
+from migrated.home.reservation import reserving
 from migrated.home.state import Destination, HomeSpec
 from migrated.jail.guest_records import Away, Guest, GuestSpec, known_guests, read_guests, reported_descendants
 from migrated.linux.spawn import Shims
 from migrated.probe.status import ProcessFacts, ProcessVanished, boot_id, children, descendants, read_facts
-from migrated.resources.tty.restore_modes import TerminalCare
+from migrated.resources.tty.restore_modes import TerminalModeRepair
 from migrated.survey.check import survey
 from migrated.survey.retry import has_ended_for
 from migrated.wire.fault_points import fault_point
@@ -90,7 +90,7 @@ class MigrationService:
         self._terms = terms or LeaseTerms()
         self._ports = ports
         self._background: asyncio.TaskGroup | None = None
-        self._terminals = TerminalCare()
+        self._terminals = TerminalModeRepair()
 
     async def run(self) -> None:
         """Adopt or clean up what an earlier daemon left, then run background tasks until cancelled."""
@@ -167,7 +167,7 @@ class MigrationService:
         await self._bring_descendants_home(pid, progress)
         spec = home_spec(self._node, self._terms, facts)
         async with (
-            contextlib.nullcontext() if children(pid) else booked_ahead(spec, facts, hints, destination) as reservation
+            contextlib.nullcontext() if children(pid) else reserving(spec, facts, hints, destination) as reservation
         ):
             await self._start_home_shim(spec, facts)
             return await self._ask_shim(pid, facts, request, progress, to, reservation)
@@ -241,8 +241,8 @@ class MigrationService:
         with contextlib.suppress(OSError):
             return directory.with_suffix(".fate").read_text()
         if (directory / "ran").exists():
-            return Fate.RUNNING
-        return Fate.PENDING if directory.exists() else NEVER_RAN
+            return CopyOutcome.RUNNING
+        return CopyOutcome.PENDING if directory.exists() else NEVER_RAN
 
     async def wants(self, pid: int, migration_id: str) -> bool:
         """Whether a guest that has lost its link should keep waiting for its home shim.  True when in doubt."""

@@ -17,20 +17,20 @@ from pathlib import Path
 from migrated.probe.status import ProcessVanished, read_facts
 
 _PATTERN = Path("/proc/sys/kernel/core_pattern")
-ROOM_PREFIX = "core-"
+CORE_DIR_PREFIX = "core-"
 
 
-def is_left_in_place() -> bool:
+def writes_core_to_cwd() -> bool:
     """Whether this node's kernel writes a core file into the working directory of the dying process."""
     pattern = _PATTERN.read_text().strip()
     return bool(pattern) and "/" not in pattern and not pattern.startswith("|")
 
 
 @contextlib.contextmanager
-def room_for_core(run_dir: Path, pid: int, how: str) -> Iterator[str]:
+def core_directory(run_dir: Path, pid: int, how: str) -> Iterator[str]:
     """Yield a temporary directory, private to process `pid`, for its core file; "" if it should dump none."""
-    room = run_dir / f"{ROOM_PREFIX}{pid}"
-    if how != "core" or not is_left_in_place():
+    room = run_dir / f"{CORE_DIR_PREFIX}{pid}"
+    if how != "core" or not writes_core_to_cwd():
         yield ""
         return
     try:

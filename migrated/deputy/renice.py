@@ -27,7 +27,7 @@ _SIGN = 1 << 63
 _Value = TypeVar("_Value")
 
 
-class HomeSteering:
+class SettingsWatch:
     """Detects changes of nice value, CPU affinity and resource limits in the deputies `pids`."""
 
     def __init__(self, pids: Callable[[], Collection[int]]) -> None:
@@ -48,7 +48,7 @@ class HomeSteering:
         return found
 
 
-def steer(bodies: Mapping[int, int], changes: Mapping[int, Settings]) -> None:
+def apply_settings(bodies: Mapping[int, int], changes: Mapping[int, Settings]) -> None:
     """On the host: apply `changes`.  `bodies`: PID at home -> PID on this machine.  Blocks for some milliseconds."""
     for pid, settings in changes.items():
         try:

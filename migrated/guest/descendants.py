@@ -15,7 +15,7 @@ from migrated.core.errors import ProcessGone
 from migrated.jail.jail import Jail
 from migrated.probe.maps import read_status
 from migrated.probe.status import state_of
-from migrated.wire.messages import BORN_AWAY, ChildBorn, MemberGone, MemberStopped, Message, Signal
+from migrated.wire.messages import REMOTE_CHILDREN, ChildForked, DescendantGone, DescendantStopped, Message, Signal
 
 _POLL_S = 0.1
 _NEW_CHILD_POLL_S = 0.001
@@ -50,24 +50,24 @@ class GuestDescendants:
             for pid in [pid for pid, pidfd in self._pidfds.items() if _is_gone(pidfd)]:
                 os.close(self._pidfds.pop(pid))
                 del self.host_pids[pid]
-                post(MemberGone(pid=pid))
+                post(DescendantGone(pid=pid))
             for pid, host_pid in self.host_pids.items():
                 stopped = state_of(host_pid) == "T"
                 if self._reported_stopped.get(pid) != stopped:
                     self._reported_stopped[pid] = stopped
-                    post(MemberStopped(pid=pid, stopped=stopped))
+                    post(DescendantStopped(pid=pid, stopped=stopped))
             await asyncio.sleep(_POLL_S)
 
-    def new_child_reports(self) -> list[ChildBorn]:
+    def new_child_reports(self) -> list[ChildForked]:
         """One ChildBorn message when a process without a deputy is first found; otherwise nothing."""
         if self._check_at_s is None or time.monotonic() < self._check_at_s:
             return []
         self._check_at_s = None if self._new_children() else time.monotonic() + _NEW_CHILD_POLL_S
-        return [ChildBorn()] if self._check_at_s is None else []
+        return [ChildForked()] if self._check_at_s is None else []
 
     def addressed(self, message: Signal) -> list[Signal]:
         """The signal itself or, if it is for REMOTE_CHILDREN, one copy for each of them in the root's process group."""
-        if message.pid != BORN_AWAY or self._jail is None:
+        if message.pid != REMOTE_CHILDREN or self._jail is None:
             return [message]
         meant = []
         for host_pid in self._new_children():

@@ -6,7 +6,7 @@ import logging
 import signal
 from typing import Any
 
-from migrated.deputy.core_dump import is_left_in_place
+from migrated.deputy.core_dump import writes_core_to_cwd
 from migrated.guest.root import GuestRoot
 from migrated.guest.state import GuestState
 from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped
@@ -29,9 +29,9 @@ async def report(event: dict[str, Any], guest: GuestState, root: GuestRoot) -> i
             await link.send(BodyContinued())
         case "exit" | "signaled" as how:
             guest.drain_output()
-            guest.relays.return_lent(link.post, has_orphans=bool(event["others"]))
+            guest.relays.return_shared_input(link.post, has_orphans=bool(event["others"]))
             ended = BodyEnded(
-                how="exit" if how == "exit" else "core" if event["core"] and is_left_in_place() else "signal",
+                how="exit" if how == "exit" else "core" if event["core"] and writes_core_to_cwd() else "signal",
                 status=event["status"] if how == "exit" else event["signo"],
                 offsets=event["offsets"],
                 orphans=len(event["others"]),

@@ -23,7 +23,7 @@ import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.criu.page_server import start_page_server
-from migrated.guest.reconnect import answer_again
+from migrated.guest.reconnect import accept_reconnection
 from migrated.guest.root import GuestRoot
 from migrated.guest.shim import GuestShim
 from migrated.jail.guest_records import GuestSpec, write_guest
@@ -38,7 +38,7 @@ from migrated.memory.stream import stream_keys
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.sequence import Order
-from migrated.wire.link import Connection, Link, introduced, peers_count
+from migrated.wire.link import Connection, Link, has_expected_hello, peers_count
 from migrated.wire.messages import Hello
 from migrated.wire.tls_streams import answer, join, notice_outages, tune
 from omprotocol.certificates import Identity, server_context
@@ -118,7 +118,7 @@ async def _serve(
     async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = Connection(reader, writer)
         try:
-            if not await introduced(connection, spec.home, hello) or first.cancelled():
+            if not await has_expected_hello(connection, spec.home, hello) or first.cancelled():
                 connection.abort()
                 return
             tune(writer.get_extra_info("socket"))
@@ -172,7 +172,7 @@ def _run_fuse_proxy(
     stream: Stream = connection
     if spec.protocol != FIRST_PROTOCOL:
         stream = ResumableStream(
-            notice_outages(connection), partial(answer_again, spec, hello, listener, mounted), leads=False
+            notice_outages(connection), partial(accept_reconnection, spec, hello, listener, mounted), leads=False
         )
     if not os.read(mounted, 1):
         return 0

@@ -11,7 +11,7 @@ import os
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import RUNS_32_BIT
 from migrated.guest.migrate_on import freeze_settled, offsets_of
-from migrated.guest.signal_delivery import until_passed
+from migrated.guest.signal_delivery import until_signals_delivered
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.sessions import read_relations
@@ -60,7 +60,7 @@ class GuestCapture:
         body = jail.host_pids_with_guest()[guest.spec.pid]
         if not kernel_features.has(Feature.PAGEMAP_SCAN) and (why := reserved_reason(jail.pids(), PAGEMAP_LIMIT_BYTES)):
             raise Stays(why)
-        await until_passed(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
+        await until_signals_delivered(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
         waits = await freeze_settled(jail, body, calls)
         for _ in range(_CALL_TRIES):
             if not guest.is_unsettled(jail.pids()):

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from migrated.wire.link import CalledOff, Link, LinkLost
+from migrated.wire.link import Link, LinkLost, ReservationCancelled
 from migrated.wire.messages import BadMessage, Images, LeaseAsked, Message, Prepare, Refuse
 from omprotocol.timeouts import scaled
 
@@ -28,13 +28,13 @@ async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
             if order.are_complete:
                 break
     if isinstance(order, Refuse):
-        raise CalledOff("home has called it off")
+        raise ReservationCancelled("home has called it off")
     if not isinstance(order, kind):
         raise LinkLost("home did not send the process")
     return order
 
 
-async def show_life(link: Link) -> None:
+async def send_heartbeats(link: Link) -> None:
     """Send heartbeats until cancelled, so that home does not keep the process frozen for a dead host."""
     with contextlib.suppress(LinkLost):
         while True:
@@ -73,7 +73,7 @@ async def until_hung_up(link: Link, timeout_s: float) -> None:
 
 
 @contextlib.asynccontextmanager
-async def beside(work: Coroutine[Any, Any, None]) -> AsyncIterator[asyncio.Task[None]]:
+async def in_background(work: Coroutine[Any, Any, None]) -> AsyncIterator[asyncio.Task[None]]:
     """Run `work` as a task that is cancelled when the context ends.  Its errors are seen only by awaiting the task."""
     doing = asyncio.create_task(work, name="beside")
     try:

@@ -33,11 +33,11 @@ from migrated.registry.refresh_images import refresh_images
 from migrated.resources.interface import Departure, Stays
 from migrated.survey.retry import SETTLING_S, until_settled
 from migrated.survey.transient_states import (
-    COMPARING_LOOKS,
+    COMPARING_TRIES,
     acquired_reason,
     may_compare_files,
-    passing_reason,
-    unasked_status_reason,
+    transient_reason,
+    zombie_status_reason,
 )
 from migrated.wire.fault_points import fault_point
 from migrated.wire.image_transfer import send_images
@@ -141,9 +141,9 @@ class OnwardMove:
             tree_pids = self._jail.pids()
             obstacles = [why for kind in self._guest.kinds if (why := await kind.obstacle(tree_pids))]
             with_zombies = [*tree_pids, *(child for pid in tree_pids for child in children_or_empty(pid))]
-            transient = passing_reason(with_zombies)
+            transient = transient_reason(with_zombies)
             if not transient and restricted_ids(tree_pids):
-                transient = unasked_status_reason(with_zombies)
+                transient = zombie_status_reason(with_zombies)
             obstacles = [transient] if transient else obstacles
             if not (obstacles or (loop.time() < soon_s and self._guest.is_unsettled(tree_pids))):
                 return waits
@@ -172,7 +172,7 @@ async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]
             await _freeze_jail(jail, calls)
             waits = write_time_left(waits)
             why = _why_not_now(jail.pids(), body)
-            if not why and not (attempt < COMPARING_LOOKS and may_compare_files(jail.pids())):
+            if not why and not (attempt < COMPARING_TRIES and may_compare_files(jail.pids())):
                 if finish_transfers([body, *(pid for pid in jail.pids() if pid != body)], jail):
                     await _freeze_jail(jail, calls)
                 return waits

@@ -21,7 +21,7 @@ from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.recall_causes import cause_of, hpc_entry, mapped_files
 from migrated.linux.seccomp_notify import GETSID, InterceptedCall, answer
 from migrated.probe.maps import read_status
-from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 
@@ -29,7 +29,7 @@ _READING_ALLOWED_S: Final = 1.0
 """How long home's permission to map a file read-only is cached.  Changes at home may take as long to be seen."""
 
 
-class GuestRecalls(OpenAnswers):
+class GuestRecalls(PendingSyscalls):
     """The recalls of one guest.  Calls run unchecked until `begin`, because CRIU makes them too."""
 
     def __init__(self, post: Callable[[Message], None]) -> None:

@@ -38,7 +38,7 @@ async def until_given_up(spec: GuestSpec) -> str:
             return GIVEN_UP
 
 
-def answer_again(spec: GuestSpec, hello: Hello, listener: socket.socket, stop_fd: int) -> ssl.SSLSocket:
+def accept_reconnection(spec: GuestSpec, hello: Hello, listener: socket.socket, stop_fd: int) -> ssl.SSLSocket:
     """In the FUSE proxy: block until the file server reconnects.  Raises StreamLost, also if `stop_fd` is readable."""
     end_s = time.monotonic() + spec.silence_s
     for pause_s in pauses(_PROXY_PAUSE_S):

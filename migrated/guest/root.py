@@ -15,7 +15,7 @@ from migrated.linux.procfs import status_fields
 from omprotocol.timeouts import scaled
 
 KILL_TIMEOUT_S = scaled(1.0)
-CLOSING_PATIENCE_S = scaled(2.0)
+CLOSING_TIMEOUT_S = scaled(2.0)
 STOP_TIMEOUT_S = scaled(2.0)
 
 
@@ -69,7 +69,7 @@ class GuestRoot:
         """
         if self.root:
             with contextlib.suppress(OSError, TimeoutError):
-                async with asyncio.timeout(CLOSING_PATIENCE_S):
+                async with asyncio.timeout(CLOSING_TIMEOUT_S):
                     await asyncio.to_thread(os.statvfs, self.root)
 
     def end(self) -> None:

@@ -18,14 +18,14 @@ import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.lease import GuestLease, LeaseAction
-from migrated.deputy.renice import steer
+from migrated.deputy.renice import apply_settings
 from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.descendants import GuestDescendants
 from migrated.guest.dispatch import Dispatcher
 from migrated.guest.exit_reports import report
 from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_back import GuestCapture
-from migrated.guest.migrate_in import beside, next_order, show_life, until_hung_up, while_linked
+from migrated.guest.migrate_in import in_background, next_order, send_heartbeats, until_hung_up, while_linked
 from migrated.guest.migrate_on import OnwardMove
 from migrated.guest.reconnect import until_given_up
 from migrated.guest.root import GuestRoot
@@ -45,9 +45,9 @@ from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.ptrace.vdso import complete_proxy
 from migrated.resources.interface import Arrival, Stays
 from migrated.wire.fault_points import fault_point
-from migrated.wire.link import CalledOff, Link
+from migrated.wire.link import Link, ReservationCancelled
 from migrated.wire.messages import (
-    AtGate,
+    AtBarrier,
     BadMessage,
     Capture,
     Failed,
@@ -74,7 +74,7 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 PAGES_TIMEOUT_S = scaled(120.0)
-GATE_TIMEOUT_S = scaled(30.0)
+BARRIER_TIMEOUT_S = scaled(30.0)
 _CLOSE_TIMEOUT_S = scaled(3.0)
 
 
@@ -105,7 +105,7 @@ class GuestShim:
     async def run(self) -> None:
         """Serve the guest from home's first message to its end, and then clean up."""
         try:
-            heartbeat = asyncio.create_task(show_life(self._link), name="signs of life")
+            heartbeat = asyncio.create_task(send_heartbeats(self._link), name="signs of life")
             try:
                 arrived = await self._arrive()
             finally:
@@ -113,7 +113,7 @@ class GuestShim:
             if arrived:
                 await self._supervise()
         except (MosixError, OSError, TimeoutError) as error:
-            level = logging.DEBUG if isinstance(error, CalledOff) else logging.WARNING
+            level = logging.DEBUG if isinstance(error, ReservationCancelled) else logging.WARNING
             _log.log(
                 level, "guest.home_lost", extra={"pid": self._spec.pid, "home": self._spec.home, "why": str(error)}
             )
@@ -129,8 +129,8 @@ class GuestShim:
             self._start_jail(arrival)
             self._memory.begin(PAGES_TIMEOUT_S)
             async with (  # while home dumps
-                beside(self._expect("ready")) as built,
-                beside(self._configure(arrival, built)) as arrival.configured,
+                in_background(self._expect("ready")) as built,
+                in_background(self._configure(arrival, built)) as arrival.configured,
             ):
                 await next_order(self._link, Images, self._images)
                 adapt_droppable(arrival.images_dir)
@@ -147,8 +147,8 @@ class GuestShim:
     async def _wait_and_go(self, arrival: Arrival, decision: asyncio.Task[Message]) -> bool:
         await self._at("guest-gate")
         ready_at_s = now()
-        await self._link.send(AtGate())
-        async with asyncio.timeout(GATE_TIMEOUT_S):
+        await self._link.send(AtBarrier())
+        async with asyncio.timeout(BARRIER_TIMEOUT_S):
             go = await decision
         if not isinstance(go, Go):
             return False
@@ -229,7 +229,7 @@ class GuestShim:
 
     async def _expect(self, wanted: str) -> None:
         assert self._events is not None
-        await self._events.expect(wanted, GATE_TIMEOUT_S * 2)
+        await self._events.expect(wanted, BARRIER_TIMEOUT_S * 2)
 
     async def _supervise(self) -> None:
         assert self._events is not None
@@ -338,7 +338,7 @@ class GuestShim:
     def _lease_granted(self, lease: LeaseGranted) -> None:
         assert self._keeper is not None
         self._keeper.granted(lease.number)
-        steer({self._spec.pid: self._guest.body, **self._descendants.host_pids}, lease.changes)
+        apply_settings({self._spec.pid: self._guest.body, **self._descendants.host_pids}, lease.changes)
 
     async def _capture(self) -> None:
         try:

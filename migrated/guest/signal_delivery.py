@@ -44,7 +44,7 @@ def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
         jail.send("queue", siginfo=base64.b64encode(info).decode(), pid=pid, turn=message.turn)
 
 
-async def until_passed(jail: Jail) -> None:
+async def until_signals_delivered(jail: Jail) -> None:
     """Wait until the jail has delivered all queued signals.  Raises MosixError, TimeoutError."""
     jail.send("mark")
     async with asyncio.timeout(_DELIVERY_TIMEOUT_S):

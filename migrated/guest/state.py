@@ -38,7 +38,7 @@ class GuestState:
         if isinstance(message, Data):
             for kind in self.kinds:
                 kind.before_output()
-            self.relays.tell_shown_read()
+            self.relays.report_peeked_reads()
         self.link.post(message)
 
     def drain_output(self) -> None:

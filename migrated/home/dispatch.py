@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, TypeVar, get_args
 
-from migrated.deputy.renice import HomeSteering
+from migrated.deputy.renice import SettingsWatch
 from migrated.home.state import BodyEvent, HomeState
 from migrated.linux.clock import now
 from migrated.resources.interface import Session
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
     BadMessage,
-    ChildBorn,
+    ChildForked,
     Failed,
     LeaseAsked,
     LeaseGranted,
@@ -56,12 +56,12 @@ class Dispatcher:
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
-        self._settings_watch = HomeSteering(lambda: {shim.pid, *shim.descendants.start_ticks})
+        self._settings_watch = SettingsWatch(lambda: {shim.pid, *shim.descendants.start_ticks})
         for kind in shim.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(shim.relays.handles, shim.relays.handle)
         self._add(get_args(BodyEvent), shim.events.put_nowait)
-        self._add((ChildBorn, RecallWanted, LeaseAsked, Usage, Resumed), self._handle)
+        self._add((ChildForked, RecallWanted, LeaseAsked, Usage, Resumed), self._handle)
 
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
         for message in messages:
@@ -154,7 +154,7 @@ class Dispatcher:
 
     def _handle(self, message: Message) -> None:
         match message:
-            case ChildBorn():
+            case ChildForked():
                 self._shim.remote_children.exist = True
                 if self._shim.is_away:
                     self._shim.remote_children.ensure_proxy()

@@ -19,7 +19,7 @@ import msgspec
 from migrated.core.commit_states import State
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.home.dispatch import Dispatcher
-from migrated.home.return_plan import born_away, plan_restore
+from migrated.home.return_plan import forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession, MoveReport
 from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
@@ -142,7 +142,7 @@ def _give_all_deputies(
 
     Raises NotInPlace first if the tree cannot be restored in place, or has such children and `new_children` is None.
     """
-    born = born_away(shim, back)
+    born = forked_on_host(shim, back)
     reasons = [reason for side in sides for reason in side.reasons()]
     if born and new_children is None:
         reasons.insert(0, f"{len(born)} of its child processes were born away")

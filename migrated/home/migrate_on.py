@@ -16,18 +16,18 @@ from typing import Any
 from migrated.core.commit_states import State
 from migrated.home.dispatch import Dispatcher
 from migrated.home.jail_request import preparation
-from migrated.home.migrate_out import GATE_TIMEOUT_S, ProcessLost, until_running
-from migrated.home.outcome_query import ask_fate
+from migrated.home.migrate_out import BARRIER_TIMEOUT_S, ProcessLost, until_running
+from migrated.home.outcome_query import ask_outcome
 from migrated.home.reconnect import survive_outages
 from migrated.home.remote_session import close_session, open_session, while_served
-from migrated.home.reservation import book
+from migrated.home.reservation import reserve
 from migrated.home.send_memory import PAGES_TIMEOUT_S
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.linux.clock import now
 from migrated.resources.interface import Move
 from migrated.wire.image_transfer import send_images
 from migrated.wire.link import LinkLost
-from migrated.wire.messages import AtGate, Dumped, Finish, Go, Images, SendOn
+from migrated.wire.messages import AtBarrier, Dumped, Finish, Go, Images, SendOn
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -62,7 +62,9 @@ async def migrate_on(
     began = time.monotonic()
     report = MoveReport(pid=shim.pid, origin=origin.destination.node, target=destination.node, in_place=False)
     await progress({"phase": "offer"})
-    reservation = await book(shim.spec, shim.tree.facts, shim.hints, destination, root=root, pages_from=report.origin)
+    reservation = await reserve(
+        shim.spec, shim.tree.facts, shim.hints, destination, root=root, pages_from=report.origin
+    )
     session = await open_session(shim, reservation)
     shim.step(State.ONWARD)
     shim.pause()
@@ -114,7 +116,7 @@ async def _transfer(
     await progress({"phase": "restore"})
     await session.link.send(prepare)
     await send_images(session.link, images)
-    await while_served(session, dispatcher.answer(AtGate, GATE_TIMEOUT_S))
+    await while_served(session, dispatcher.answer(AtBarrier, BARRIER_TIMEOUT_S))
     for kind in shim.kinds:
         kind.verify(move)
     await shim.at("home-onward-ready")
@@ -146,7 +148,7 @@ async def _commit(
         if shim.lock.had_effect:
             close_session(shim, origin)  # the supervisor then finds that no body is left
             raise ProcessLost(shim.pid, session.destination.node) from None
-        await ask_fate(shim, session)
+        await ask_outcome(shim, session)
         _settle(shim, origin)
         _switch(shim, origin, None)
         await _resume_on_old_host(shim, old)

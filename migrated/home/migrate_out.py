@@ -28,13 +28,13 @@ from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatcher
 from migrated.home.dump import Dump, dumping
 from migrated.home.jail_request import preparation
-from migrated.home.outcome_query import ask_fate
+from migrated.home.outcome_query import ask_outcome
 from migrated.home.reconnect import survive_outages
 from migrated.home.remote_session import close_session, open_session, while_served
-from migrated.home.reservation import Booking, as_told, book, can_be_streamed
-from migrated.home.send_memory import carried, certain
+from migrated.home.reservation import Reservation, can_be_streamed, reservation_from_reply, reserve
+from migrated.home.send_memory import early_ranges, streaming_memory
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport
-from migrated.home.stopped_tasks import after_hollowing, stop_reasons, stopped_of
+from migrated.home.stopped_tasks import after_deputies_made, stop_reasons, stopped_of
 from migrated.images.pagemap import Run
 from migrated.linux.clock import now
 from migrated.probe.pending_connects import has_transient_socket
@@ -49,16 +49,16 @@ from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface import CannotMove, Move
 from migrated.survey.check import survey
-from migrated.survey.retry import SETTLING_S, survey_patiently, until_settled
-from migrated.survey.transient_states import COMPARING_LOOKS, may_compare_files, passing_reason
+from migrated.survey.retry import SETTLING_S, survey_with_retries, until_settled
+from migrated.survey.transient_states import COMPARING_TRIES, may_compare_files, transient_reason
 from migrated.wire.fault_points import fault_point_blocking
 from migrated.wire.image_transfer import send_images
-from migrated.wire.messages import AtGate, Go, Running
+from migrated.wire.messages import AtBarrier, Go, Running
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 FREEZE_TIMEOUT_S = scaled(5.0)
-GATE_TIMEOUT_S = scaled(60.0)
+BARRIER_TIMEOUT_S = scaled(60.0)
 SLOWEST_BYTES_PER_S = 5e6
 """A slower memory transfer times out.  This is about half the rate of a 100 Mbit/s link."""
 RUNNING_TIMEOUT_S = scaled(10.0)
@@ -100,7 +100,7 @@ async def _attempt_move(
 ) -> MoveReport:
     """Make one attempt.  `has_forked`: an earlier attempt found an unexpected child, so expect more forks."""
     began = time.monotonic()
-    shim.survey = _movable(shim.pid, await survey_patiently(shim.pid))
+    shim.survey = _movable(shim.pid, await survey_with_retries(shim.pid))
     if reasons := stop_reasons(stopped_of(shim)):
         raise CannotMove(shim.pid, reasons)
     await progress({"phase": "offer"})
@@ -141,12 +141,12 @@ async def _attempt_move(
     return report
 
 
-async def _reservation(shim: HomeState, destination: Destination, *, has_forked: bool) -> Booking:
+async def _reservation(shim: HomeState, destination: Destination, *, has_forked: bool) -> Reservation:
     pending_reservation, shim.pending_reservation = shim.pending_reservation, None
     if pending_reservation is not None and (reply := await pending_reservation()):
-        return as_told(reply)
+        return reservation_from_reply(reply)
     streamed = can_be_streamed(shim.tree.facts) and not shim.tree.members and not has_forked
-    return await book(shim.spec, shim.tree.facts, shim.hints, destination, streamed=streamed)
+    return await reserve(shim.spec, shim.tree.facts, shim.hints, destination, streamed=streamed)
 
 
 async def _move_frozen(
@@ -164,7 +164,7 @@ async def _move_frozen(
     prepare = preparation(shim, move)
     await progress({"phase": "copy"})
     session.link.post(prepare)
-    early = certain(shim.tree.facts) if session.streamed else []
+    early = early_ranges(shim.tree.facts) if session.streamed else []
     async with dumping(shim, session, freezer, helper) as dump:
         dispatcher = dispatch(session)
         dispatcher.silence_timeout_s = max(certain_after_s(shim.spec.lease_s), SILENCE_TIMEOUT_S)
@@ -216,7 +216,7 @@ async def _copy(
     progress: Progress,
 ) -> None:
     """Send images and memory, and wait until the copy is complete at the post-restore barrier."""
-    async with carried(session, shim.pid, early) as left_in_process:
+    async with streaming_memory(session, shim.pid, early) as left_in_process:
         images, memory = await dump
         left_in_process(memory)
         for kind in shim.kinds:
@@ -225,8 +225,8 @@ async def _copy(
         await send_images(session.link, images)
         await progress({"phase": "restore"})
         await shim.at("home-prepared")
-        timeout_s = GATE_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
-        await while_served(session, dispatcher.answer(AtGate, timeout_s))
+        timeout_s = BARRIER_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
+        await while_served(session, dispatcher.answer(AtBarrier, timeout_s))
 
 
 async def _commit(shim: HomeState, session: HostSession, move: Move, dispatcher: Dispatcher) -> None:
@@ -262,8 +262,8 @@ async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
         tree_pids = [pid, *descendants(pid)]
         if finish_transfers(tree_pids, freezer):
             freezer.freeze(FREEZE_TIMEOUT_S)
-        transient = passing_reason(tree_pids)
-        compares = attempt < COMPARING_LOOKS and may_compare_files(tree_pids)
+        transient = transient_reason(tree_pids)
+        compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
         if not (transient or compares) and (time.monotonic() > soon_s or not has_transient_socket(tree_pids)):
             return waits
         thaw_and_resume(tree_pids, freezer, waits)
@@ -293,7 +293,7 @@ def _become_deputies(shim: HomeState, move: Move, freezer: Freezer) -> None:
         kind.taken_over(move)
     queued = zip(shim.deputy.pending, shim.deputy.pending_codes, strict=True)
     shim.pending = PendingFilter(shim.signals_in_image, queued)
-    after_hollowing(shim)
+    after_deputies_made(shim)
     shim.record.freezer, shim.record.waits = None, []
     shim.record.hollow = shim.deputy.to_json()
     shim.record.moves += 1
@@ -331,7 +331,7 @@ async def _after_commit(shim: HomeState, session: HostSession, freezer: Freezer,
     """
     close_session(shim, session)
     if not shim.lock.had_effect:
-        await ask_fate(shim, session)
+        await ask_outcome(shim, session)
         return
     shim.close_resources()
     shim.settle(State.DEAD)

@@ -20,7 +20,7 @@ _ASK_TIMEOUT_S = scaled(3.0)
 _PAUSE_S = 0.2
 
 
-class Fate(StrEnum):
+class CopyOutcome(StrEnum):
     """What the host knows about a copy.  Only NEVER_RAN and RAN are final."""
 
     NEVER_RAN = "never-ran"
@@ -30,10 +30,10 @@ class Fate(StrEnum):
     UNKNOWN = "unknown"
 
 
-ENDED = frozenset({Fate.NEVER_RAN, Fate.RAN})
+ENDED = frozenset({CopyOutcome.NEVER_RAN, CopyOutcome.RAN})
 
 
-async def ask_fate(shim: HomeState, session: HostSession) -> Fate:
+async def ask_outcome(shim: HomeState, session: HostSession) -> CopyOutcome:
     """Ask the host for the outcome.  The link must already be closed.  On return the copy no longer executes."""
     destination = session.destination
     within_s = certain_after_s(shim.spec.lease_s)
@@ -42,7 +42,9 @@ async def ask_fate(shim: HomeState, session: HostSession) -> Fate:
     )
 
 
-async def ask_node(identity: Identity, address: str, port: int, node: int, migration_id: str, within_s: float) -> Fate:
+async def ask_node(
+    identity: Identity, address: str, port: int, node: int, migration_id: str, within_s: float
+) -> CopyOutcome:
     """Ask `node` repeatedly until the outcome is final.  Returns UNKNOWN after `within_s`."""
     try:
         async with asyncio.timeout(within_s):
@@ -52,14 +54,14 @@ async def ask_node(identity: Identity, address: str, port: int, node: int, migra
                     return fate
                 await asyncio.sleep(_PAUSE_S)
     except TimeoutError:
-        return Fate.UNKNOWN
+        return CopyOutcome.UNKNOWN
 
 
-async def ask_once(identity: Identity, address: str, port: int, node: int, migration_id: str) -> Fate:
+async def ask_once(identity: Identity, address: str, port: int, node: int, migration_id: str) -> CopyOutcome:
     """What `node` knows of a migration now; UNKNOWN when it does not answer."""
     args = {"migration_id": migration_id}
     try:
         answer = await call(address, port, identity, node, "guest-fate", args, timeout_s=_ASK_TIMEOUT_S)
-        return Fate(str(answer.get("fate")))
+        return CopyOutcome(str(answer.get("fate")))
     except (MosixError, ValueError):
-        return Fate.UNKNOWN
+        return CopyOutcome.UNKNOWN

@@ -12,7 +12,7 @@ from migrated.core.errors import ProcessGone
 from migrated.deputy.channel import KEYS
 from migrated.deputy.child_proxy import ProxyChild
 from migrated.deputy.create import Deputy
-from migrated.wire.messages import BORN_AWAY, Signal
+from migrated.wire.messages import REMOTE_CHILDREN, Signal
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
@@ -55,7 +55,7 @@ class RemoteChildren:
             infos = self._proxy.take_signals() if self._proxy is not None else []
         except ProcessGone:
             self._proxy = None
-            yield Signal(signo=signal.SIGKILL, info=b"", pid=BORN_AWAY)
+            yield Signal(signo=signal.SIGKILL, info=b"", pid=REMOTE_CHILDREN)
             return
         except OSError:  # it is being killed, or frozen with its cgroup
             return
@@ -65,7 +65,7 @@ class RemoteChildren:
                 if self._forwards_keys and signo in KEYS:
                     yield Signal(signo=signo, info=info, group=True)
             elif sender not in (os.getpid(), *self._deputies()):
-                yield Signal(signo=signo, info=info, pid=BORN_AWAY)
+                yield Signal(signo=signo, info=info, pid=REMOTE_CHILDREN)
 
     def last_signals(self) -> list[int]:
         """Close the proxy child, and return the signals that it had not forwarded yet, terminal signals included."""

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.home.reconnect import dial_again
-from migrated.home.reservation import Booking
+from migrated.home.reservation import Reservation
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
@@ -37,7 +37,7 @@ _POLL_S = 0.2
 _Answer = TypeVar("_Answer")
 
 
-async def open_session(shim: HomeState, reservation: Booking) -> HostSession:
+async def open_session(shim: HomeState, reservation: Reservation) -> HostSession:
     """Connect to the guest shim.  Raises PeerUnreachable, PeerRefused; nothing stays open then."""
     destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
     invalidations = InvalidationOrder(ServerOptions().attr_timeout_s)

@@ -40,7 +40,7 @@ class Ports(msgspec.Struct, frozen=True):
     files: _Port
 
 
-class Booking(msgspec.Struct, frozen=True):
+class Reservation(msgspec.Struct, frozen=True):
     """An accepted offer: a guest shim waits 30 seconds for a connection that sends `hello`.
 
     `streamed`: the memory goes by the page stream (`migrated.memory.stream`) and not through CRIU's images.
@@ -58,7 +58,7 @@ def can_be_streamed(facts: ProcessFacts) -> bool:
     return facts.shared_bytes + facts.locked_bytes <= _IMAGED_LIMIT_BYTES
 
 
-async def book(
+async def reserve(
     home: HomeSpec,
     facts: ProcessFacts,
     hints: dict[str, Any],
@@ -67,7 +67,7 @@ async def book(
     root: str = "mfs",
     pages_from: int = 0,
     streamed: bool = False,
-) -> Booking:
+) -> Reservation:
     """Ask the node to take the process.  `pages_from` is the node that will send the memory, 0 for this one.
 
     Raises the node's refusal as a MosixError, PeerUnreachable or PeerRefused.
@@ -97,7 +97,7 @@ async def book(
         why = protocol_obstacle(home.node, PROTOCOL, destination.node, FIRST_PROTOCOL)
         raise Incompatible(facts.pid, destination.node, why)
     try:
-        return Booking(destination, hello, msgspec.convert(answer, Ports), root, streamed)
+        return Reservation(destination, hello, msgspec.convert(answer, Ports), root, streamed)
     except msgspec.ValidationError:
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
 
@@ -121,7 +121,7 @@ def _has_guard_regions(root: int) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def booked_ahead(
+async def reserving(
     home: HomeSpec, facts: ProcessFacts, hints: dict[str, Any], destination: Destination
 ) -> AsyncIterator[asyncio.Task[dict[str, Any]]]:
     """In the daemon: send the offer in the background.  The task's result is for `reservation_from_reply`.
@@ -131,7 +131,7 @@ async def booked_ahead(
 
     async def ask() -> dict[str, Any]:
         try:
-            reservation = await book(home, facts, hints, destination, streamed=can_be_streamed(facts))
+            reservation = await reserve(home, facts, hints, destination, streamed=can_be_streamed(facts))
         except MosixError as error:
             return {"refusal": error.to_wire()}
         return {"booking": msgspec.to_builtins(reservation)}
@@ -142,21 +142,21 @@ async def booked_ahead(
     except MosixError:
         # Errors are harmless: an unreachable guest shim times out, and one that was used no longer listens.
         with contextlib.suppress(MosixError, TimeoutError):
-            await _cancel(home, as_told(await asking))
+            await _cancel(home, reservation_from_reply(await asking))
         raise
     finally:
         asking.cancel()
         await asyncio.wait({asking})
 
 
-def as_told(reply: dict[str, Any]) -> Booking:
+def reservation_from_reply(reply: dict[str, Any]) -> Reservation:
     """Decode the reservation that the daemon has made, or raise the error that `reserve` raised there."""
     if "refusal" in reply:
         raise MosixError.from_wire(reply["refusal"])
-    return msgspec.convert(reply["booking"], Booking)
+    return msgspec.convert(reply["booking"], Reservation)
 
 
-async def _cancel(home: HomeSpec, reservation: Booking) -> None:
+async def _cancel(home: HomeSpec, reservation: Reservation) -> None:
     there = reservation.destination
     async with asyncio.timeout(_CANCEL_TIMEOUT_S):
         link = await connect(

@@ -11,13 +11,13 @@ from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_process import InPlaceRestore
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.inplace.shared_descriptions import first_holders, mark_unshared
-from migrated.inplace.status_flags import rightful_flags
+from migrated.inplace.status_flags import merged_flags
 from migrated.probe.fds import read_descriptors
 from migrated.probe.tree import Survey
 from migrated.resources.interface import ProcessReturn, Return, ReturnSide
 
 
-def born_away(shim: HomeState, back: Return) -> list[int]:
+def forked_on_host(shim: HomeState, back: Return) -> list[int]:
     """The returning processes, living or zombie, that were forked on the host and so have no deputy."""
     zombies, living = back.captured.zombies, [state.pid for state in back.states]
     for pid in shim.descendants.pids:
@@ -89,4 +89,4 @@ def _keep_home_flags(process: ProcessReturn) -> None:
         if before is None or after is None or before.access != file.flags & os.O_ACCMODE:
             continue
         if file.link in process.kept or before.inode == file.inode:
-            file.flags = rightful_flags(before.flags, after.flags, file.flags)
+            file.flags = merged_flags(before.flags, after.flags, file.flags)

@@ -66,7 +66,9 @@ async def dump_leaving_memory(
 
 
 @contextlib.asynccontextmanager
-async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIterator[Callable[[list[Run]], None]]:
+async def streaming_memory(
+    session: HostSession, pid: int, early: list[Run]
+) -> AsyncIterator[Callable[[list[Run]], None]]:
     """Stream the memory of the frozen process while the context is open.
 
     The ranges `early` are sent at once.  Yields a function that takes the ranges found by the dump, and sends the rest.
@@ -107,7 +109,7 @@ async def carried(session: HostSession, pid: int, early: list[Run]) -> AsyncIter
         await sending
 
 
-def certain(facts: ProcessFacts) -> list[Run]:
+def early_ranges(facts: ProcessFacts) -> list[Run]:
     """Large anonymous ranges that can be sent during the dump: CRIU temporarily changes only executable memory.
 
     Mappings far larger than the resident size are skipped, since walking their page tables would prolong the freeze.

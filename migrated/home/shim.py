@@ -123,7 +123,7 @@ class HomeShim:
                 await ask_daemon(self._shim, "input waited for it that cannot be relayed", self._shim.pid)
             except MosixError as error:
                 _log.warning("home.called_in_vain", extra={"pid": self._shim.pid, "why": error.message})
-                self._shim.relays.call_no_more()
+                self._shim.relays.disable_recall()
             self._shim.recall_needed.clear()  # a failed attempt has set it again
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -40,13 +40,13 @@ from migrated.relay.messages import Broken, Closed, EndOfInput
 from migrated.resources.interface import HomeSide, Session
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
-from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, MemberGone, MemberStopped, Usage
+from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, DescendantGone, DescendantStopped, Usage
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
-BodyEvent = BodyEnded | MemberGone | MemberStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
+BodyEvent = BodyEnded | DescendantGone | DescendantStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
 Event = BodyEvent | Callable[[], Awaitable[None]]
 
 

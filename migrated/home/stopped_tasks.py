@@ -48,7 +48,7 @@ def after_dump(stopped: Iterable[int]) -> None:
             _send_sigcont(pid)
 
 
-def after_hollowing(shim: HomeState) -> None:
+def after_deputies_made(shim: HomeState) -> None:
     """Record which bodies were restored stopped, and repeat any SIGCONT that came too late for the images."""
     stop_states, deputies = shim.stop_states, shim.deputies
     for pid in shim.stopped_in_image & deputies.keys():

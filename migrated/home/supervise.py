@@ -13,7 +13,7 @@ import os
 import signal
 
 from migrated.core.commit_states import State
-from migrated.deputy.core_dump import room_for_core
+from migrated.deputy.core_dump import core_directory
 from migrated.deputy.remote_calls import give_foreground
 from migrated.home.descendants import is_ours
 from migrated.home.dispatch import Dispatcher
@@ -27,9 +27,9 @@ from migrated.wire.messages import (
     BodyContinued,
     BodyEnded,
     BodyStopped,
+    DescendantGone,
+    DescendantStopped,
     Finish,
-    MemberGone,
-    MemberStopped,
     Orphaned,
     Signal,
 )
@@ -178,9 +178,9 @@ class Supervisor:
                 self._body_stopped(signo, turn)
             case BodyContinued():
                 self._shim.stop_state.body(stopped=False)
-            case MemberStopped(pid=pid, stopped=stopped):
+            case DescendantStopped(pid=pid, stopped=stopped):
                 self._shim.descendants.body_stopped(pid, self._keep_foreground, stopped=stopped)
-            case MemberGone(pid=pid):
+            case DescendantGone(pid=pid):
                 self._shim.descendant_gone(pid)
                 self._keep_foreground()
             case EndOfInput(relay=number) | Broken(relay=number) | Closed(relay=number):
@@ -244,7 +244,7 @@ class Supervisor:
             self._shim.descendants.kill()
         else:
             self._shim.remote_children.orphaned()
-        with room_for_core(self._shim.run_dir, self._shim.pid, event.how) as core_dir:
+        with core_directory(self._shim.run_dir, self._shim.pid, event.how) as core_dir:
             if event.how == "exit":
                 channel.exit(event.status & 0xFF)
             else:
@@ -262,7 +262,7 @@ class Supervisor:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_WATCH_S):
                     event = await self._shim.events.get()
-                    if isinstance(event, MemberGone):
+                    if isinstance(event, DescendantGone):
                         self._shim.descendant_gone(event.pid)
                     elif isinstance(event, EndOfInput | Broken | Closed):
                         self._closed.add(event.relay)

@@ -30,7 +30,7 @@ _MASK_BYTES = 8
 _STATUS = os.O_NONBLOCK
 
 
-def made(file: OpenFile) -> int:
+def create_like(file: OpenFile) -> int:
     """Create a descriptor like `file`, except that an epoll set is empty and a timer is not armed.  Raises OSError."""
     flags = file.flags & _STATUS | os.O_CLOEXEC
     if file.link == SET:

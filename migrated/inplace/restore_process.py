@@ -32,7 +32,7 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
 from migrated.inplace.replace_exe import become_program, is_other_program, kept_mappings, program_reasons
-from migrated.inplace.restore_event_fds import join_sets, leave_sets, made, set_like
+from migrated.inplace.restore_event_fds import create_like, join_sets, leave_sets, set_like
 from migrated.inplace.restore_state import (
     restore_credentials,
     restore_process_state,
@@ -389,7 +389,7 @@ class InPlaceRestore:
         This covers event descriptors, and files that the body has open but the process has no permission to open.
         """
         if entry.kind == "anonymous":
-            self._hand_over(made(entry), entry)
+            self._hand_over(create_like(entry), entry)
             return True
         if self._file_server is None:
             return False

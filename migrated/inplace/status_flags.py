@@ -20,7 +20,7 @@ _SETTABLE: Final = os.O_APPEND | os.O_NONBLOCK | os.O_NOATIME
 """O_DIRECT is settable too, but on a pipe it means packet mode, which the relays handle."""
 
 
-def rightful_flags(departed: int, at_home: int, of_body: int) -> int:
+def merged_flags(departed: int, at_home: int, of_body: int) -> int:
     """Merge the body's flags with home's.  `departed`: the flags when it left; `at_home`: the deputy's flags now."""
     from_home = _SETTABLE & ~(departed ^ of_body)
     return of_body & ~from_home | at_home & from_home

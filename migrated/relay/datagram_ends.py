@@ -22,7 +22,7 @@ _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
 _SENT_AND_LOST = {errno.EMSGSIZE, errno.EPERM, errno.EACCES}
 _NOT_ITS_PEER = errno.EPERM
 
-Named = Callable[[bytes], socket.socket | None]
+SocketLookup = Callable[[bytes], socket.socket | None]
 """Returns a socket with this name, which the caller must close, or None."""
 
 
@@ -57,7 +57,7 @@ class AddressedSink(SocketSink):
         is_gone: Callable[[], bool],
         sender: tuple[int, int, int],
         address: int | bytes,
-        named: Named,
+        named: SocketLookup,
         peer: Callable[[], socket.socket | None] = lambda: None,
     ) -> None:
         self._address = address
@@ -90,7 +90,7 @@ class AddressedSink(SocketSink):
         self._pause_s = _FIRST_PAUSE_S
 
     def _send_from(self, sock: socket.socket, datagram: bytes) -> None:
-        sock.sendmsg([datagram], self._sender, socket.MSG_DONTWAIT, reach(self._address))
+        sock.sendmsg([datagram], self._sender, socket.MSG_DONTWAIT, sendto_address(self._address))
 
     def _watch(self, wanted: bool) -> None:
         """Retry on a timer, because an unconnected socket always polls as writable."""
@@ -117,7 +117,7 @@ def address_of(sock: socket.socket) -> int | bytes:
     return name if name.startswith(b"\0") else fcntl.ioctl(sock, OPEN_FILE)
 
 
-def reach(address: int | bytes) -> str | bytes:
+def sendto_address(address: int | bytes) -> str | bytes:
     """The result of `address_of` in the form that sendto(2) takes."""
     return f"/proc/self/fd/{address}" if isinstance(address, int) else address
 

@@ -13,14 +13,14 @@ from typing import Final
 
 from migrated.linux import syscalls
 from migrated.linux.seccomp_notify import InterceptedCall, answer, still_waits
-from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.relay.pending_syscalls import PendingSyscalls
 
 _PAGE_BYTES: Final = 4096
 _PATH_MAX: Final = 4096
 AT_FDCWD = -100
 
 
-class ToldCalls(OpenAnswers, ABC):
+class EmulatedSyscalls(PendingSyscalls, ABC):
     """Base class that emulates one group of system calls for one guest."""
 
     def take(self, listener: int, call: InterceptedCall) -> None:

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 
 from migrated.relay.messages import Broken, Data, EndOfInput, Taken
-from migrated.relay.reopen import own_description, read_at_once
+from migrated.relay.reopen import read_nonblocking, reopen_nonblocking
 from migrated.wire.messages import Message
 
 WINDOW_BYTES = 128 << 10
@@ -106,7 +106,7 @@ class Source:
     def _read(self) -> bytes:
         """Read what is available; b"" at end of file.  Raises BlockingIOError."""
         try:
-            return (os.read if self._terminal else read_at_once)(self.fd, _READ_BYTES)
+            return (os.read if self._terminal else read_nonblocking)(self.fd, _READ_BYTES)
         except OSError as error:
             if error.errno == errno.EIO and self._terminal:
                 return b""  # a hung-up terminal reads as its end
@@ -146,11 +146,11 @@ class Sink:
         self._empty.clear()
         self._writable()
 
-    def heed_readers(self) -> None:
+    def watch_readers(self) -> None:
         """For a pipe: notice at once when its last reader closes, not only at the next write.  Idempotent."""
         if self.fd >= 0 and not self.broken:
             self._watches_readers = True
-            self._loop.add_reader(self.fd, self.break_off)  # POLLERR is all that makes a writing end readable
+            self._loop.add_reader(self.fd, self.mark_broken)  # POLLERR is all that makes a writing end readable
 
     def end(self) -> None:
         """The source is at its end: close the description when everything is written."""
@@ -204,7 +204,7 @@ class Sink:
         self._unacknowledged += len(data)
         self.data(data)
 
-    def count_given(self) -> None:
+    def charge_requeued(self) -> None:
         """Count the unwritten bytes from `give` against the source's window, so that it does not send a full one."""
         if self._unacknowledged:
             self._post(Taken(relay=self.relay, count=-self._unacknowledged))
@@ -226,13 +226,13 @@ class Sink:
         os.close(self.fd)
         self.fd = -1
 
-    def break_off(self) -> None:
+    def mark_broken(self) -> None:
         """The descriptor has no reader left: report that once, and drop the queue."""
         if self.broken:
             return
         self.broken = True
         self._drop_queue()
-        self._tell_broken()
+        self._report_broken()
 
     def _drop_queue(self) -> None:
         if self._watches_readers:
@@ -250,7 +250,7 @@ class Sink:
                 self._watch(True)
                 return
             except OSError:
-                self.break_off()
+                self.mark_broken()
                 return
             silent = min(count, self._unacknowledged)
             self._unacknowledged -= silent
@@ -264,7 +264,7 @@ class Sink:
         self._empty.set()
         self._finish_if_done()
 
-    def _tell_broken(self) -> None:
+    def _report_broken(self) -> None:
         self._post(Broken(relay=self.relay))
 
     def _write(self, data: bytes) -> int:
@@ -306,7 +306,7 @@ def reading_end(fd: int) -> int:
     after its last writer closed.  In that case the result is a duplicate of `fd`, which can block if a new writer
     appears between poll and read: read it with `read_nonblocking`.
     """
-    own = own_description(fd, os.O_RDONLY)
+    own = reopen_nonblocking(fd, os.O_RDONLY)
     if hung_up(fd) and not hung_up(own):
         os.dup2(fd, own, inheritable=False)
     return own

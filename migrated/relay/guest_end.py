@@ -16,12 +16,12 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, external_file
 from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink, Source
-from migrated.relay.messages import Data, InputWanted, KeysLeft, PipeResized
-from migrated.relay.peek_ahead import ShownCopy
-from migrated.relay.read_on_demand import Awaited, file_of_socket
-from migrated.relay.reopen import own_description, read_back, resize, size_of
+from migrated.relay.messages import Data, InputWanted, PipeResized, TerminalInputUnread
+from migrated.relay.peek_ahead import PeekedCopy
+from migrated.relay.read_on_demand import AnnouncedInput, file_of_socket
+from migrated.relay.reopen import read_back, reopen_nonblocking, resize, size_of
 from migrated.relay.socket_ends import SocketSink, SocketSource, refuse_descriptors, unread_in
-from migrated.relay.socket_pairs import JailSockets, body_end
+from migrated.relay.socket_pairs import JailSockets, copy_body_descriptor
 from migrated.relay.termios import take_input
 from migrated.wire.relay_spec import RelaySpec
 
@@ -43,7 +43,7 @@ class GuestRelay:
     sink: Sink | None = None
     withheld: bytes = b""
     is_filled: Callable[[], bool] | None = None
-    shown: ShownCopy | None = None
+    peeked: PeekedCopy | None = None
     size_bytes: int = 0
 
     @classmethod
@@ -75,14 +75,14 @@ class GuestRelay:
         elif self.source is not None and self.spec.is_over:
             self.source.hang_up()
 
-    def tell_size(self, post: Post) -> None:
+    def report_size(self, post: Post) -> None:
         """Tell home if the body has changed the capacity of its pipe or FIFO."""
         end = self.sink or self.source
         if self.spec.kind in PIPES and end is not None and end.fd >= 0 and size_of(end.fd) != self.size_bytes:
             self.size_bytes = size_of(end.fd)
             post(PipeResized(self.spec.relay, self.size_bytes))
 
-    def awaited(self, sink: Sink | None) -> Awaited:
+    def awaited(self, sink: Sink | None) -> AnnouncedInput:
         """Describe how to detect that the body waits for input from this relay's `sink` (None: for a connection)."""
 
         def answer(count: int) -> InputWanted:
@@ -91,27 +91,31 @@ class GuestRelay:
         if self.spec.kind == "unix":
             file = file_of_socket(int(self.identity.removeprefix("socket:[").removesuffix("]")))
             if sink is None:
-                return Awaited(file, lambda: False, lambda: False, answer)
+                return AnnouncedInput(file, lambda: False, lambda: False, answer)
             is_filled = self.is_filled or (lambda: unsent_bytes(sink.fd) > 0)
-            return Awaited(file, is_filled, lambda: sink.fd < 0, answer)
+            return AnnouncedInput(file, is_filled, lambda: sink.fd < 0, answer)
         assert sink is not None
         if self.spec.kind == "tty":
             slave = os.fstat(self.body_fd)
-            return Awaited((slave.st_dev, slave.st_ino), lambda: False, lambda: sink.fd < 0, answer, is_terminal=True)
+            return AnnouncedInput(
+                (slave.st_dev, slave.st_ino), lambda: False, lambda: sink.fd < 0, answer, is_terminal=True
+            )
         status = stat_cached(f"/proc/self/fd/{sink.fd}")  # a FIFO is a file of home, which may not answer
-        return Awaited((status.st_dev, status.st_ino), lambda: unread_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer)
+        return AnnouncedInput(
+            (status.st_dev, status.st_ino), lambda: unread_bytes(sink.fd) > 0, lambda: sink.fd < 0, answer
+        )
 
-    def show(self, data: bytes) -> None:
+    def set_peeked(self, data: bytes) -> None:
         """Replace the copy of home's pipe contents that the body can read; b"" only withdraws it.  Raises OSError."""
-        if self.shown is not None:
-            self.shown.withdraw()
-        self.shown = ShownCopy(self.sink, data) if data and self.sink is not None else None
+        if self.peeked is not None:
+            self.peeked.withdraw()
+        self.peeked = PeekedCopy(self.sink, data) if data and self.sink is not None else None
 
-    def return_lent(self, post: Post) -> None:
+    def return_shared_input(self, post: Post) -> None:
         """The tree has ended: give home back the unread input of a terminal or a shared pipe."""
         if self.spec.kind == "tty":
             with contextlib.suppress(OSError, termios.error):  # it was hung up with the end of its session
-                post(KeysLeft(self.spec.relay, len(self.take_unread((), self.body_fd))))
+                post(TerminalInputUnread(self.spec.relay, len(self.take_unread((), self.body_fd))))
         elif self.spec.is_lent and (left := read_back(self.body_fd)):
             post(Data(relay=self.spec.relay, data=left))
 
@@ -119,7 +123,7 @@ class GuestRelay:
         """Take back the input that the stopped processes have not read.  `slave`: their terminal."""
         if self.sink is None:
             return b""
-        self.show(b"")
+        self.set_peeked(b"")
         waiting = self.sink.unwritten()
         if self.spec.kind == "unix":
             in_kernel = self._peek_socket(pids)
@@ -139,7 +143,7 @@ class GuestRelay:
         return entry.target == self.identity
 
     def _peek_socket(self, pids: Iterable[int]) -> bytes:
-        end = body_end(self._is_at, pids)
+        end = copy_body_descriptor(self._is_at, pids)
         if end is None:
             return b""
         with socket.socket(fileno=end) as sock:
@@ -147,7 +151,7 @@ class GuestRelay:
 
     def _reopen_pipe(self, sink: Sink, pids: Iterable[int]) -> None:
         """Reopen a pipe that was closed at end of input, because it may still hold unread data."""
-        end = body_end(self._is_at, pids)
+        end = copy_body_descriptor(self._is_at, pids)
         if end is not None:
-            sink.reopen(own_description(end, os.O_WRONLY))
+            sink.reopen(reopen_nonblocking(end, os.O_WRONLY))
             os.close(end)

@@ -14,7 +14,7 @@ from migrated.probe.fds import read_descriptors
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
-from migrated.relay.messages import Broken, Data, EndOfInput, InputShown, InputWaits, Taken
+from migrated.relay.messages import Broken, Data, EndOfInput, InputAvailable, InputPeeked, Taken
 from migrated.relay.read_on_demand import SharedInput
 from migrated.wire.messages import Message
 
@@ -22,7 +22,7 @@ from migrated.wire.messages import Message
 class GuestRelays:
     """All relays of one guest.  `master` and `slave` are the ends of its terminal, or -1."""
 
-    handles = (Data, Taken, InputWaits, InputShown, EndOfInput, Broken)
+    handles = (Data, Taken, InputAvailable, InputPeeked, EndOfInput, Broken)
 
     def __init__(self) -> None:
         self.by_number: dict[int, GuestRelay] = {}
@@ -73,9 +73,9 @@ class GuestRelays:
             if relay.spec.kind == "unix" and relay.source is not None:
                 relay.source.resume()  # no earlier: home takes any output to mean that the body runs
             if relay.sink is not None:
-                relay.sink.count_given()
+                relay.sink.charge_requeued()
             if relay.spec.kind == "pipe" and relay.sink is not None:
-                relay.sink.heed_readers()
+                relay.sink.watch_readers()
 
     def handle(self, message: Message) -> None:
         """Act on one of `handles`.  A message about an unknown relay is ignored."""
@@ -89,14 +89,14 @@ class GuestRelays:
                 relay = self.by_number.get(number)
                 if relay is not None and relay.source is not None:
                     relay.source.taken(count)
-            case InputWaits(relay=number):
+            case InputAvailable(relay=number):
                 relay = self.by_number.get(number)
                 if relay is not None and ((relay.sink is not None and relay.sink.fd >= 0) or relay.spec.listens):
                     self.shared_input.told(number, relay.awaited(relay.sink))
-            case InputShown(relay=number, data=data) if number in self.by_number:
+            case InputPeeked(relay=number, data=data) if number in self.by_number:
                 if data:
                     self.shared_input.served(number)
-                self.by_number[number].show(data)
+                self.by_number[number].set_peeked(data)
             case EndOfInput(relay=number):
                 relay = self.by_number.get(number)
                 if relay is not None and relay.sink is not None and relay.spec.kind != "tty":
@@ -112,11 +112,11 @@ class GuestRelays:
             if relay.source is not None:
                 relay.source.drain()
 
-    def tell_shown_read(self) -> None:
+    def report_peeked_reads(self) -> None:
         """Tell home how much the body has read of the input that was copied ahead (see `peek_ahead`)."""
         for relay in self:
-            if relay.shown is not None:
-                relay.shown.look()
+            if relay.peeked is not None:
+                relay.peeked.report_read()
 
     def take_unread(self, pids: Collection[int]) -> dict[int, bytes]:
         """Take back all input that the stopped processes `pids` have not read, by relay."""
@@ -130,12 +130,12 @@ class GuestRelays:
                 relay.sink.give(relay.withheld)
             relay.withheld = b""
 
-    def return_lent(self, post: Post, *, has_orphans: bool) -> None:
+    def return_shared_input(self, post: Post, *, has_orphans: bool) -> None:
         """The root has ended: withdraw input that was copied ahead and, without orphans, return unread shared input."""
         for relay in self:
-            relay.show(b"")
+            relay.set_peeked(b"")
             if not has_orphans:
-                relay.return_lent(post)
+                relay.return_shared_input(post)
 
     def close(self) -> None:
         """Close every end."""

@@ -19,9 +19,9 @@ from migrated.relay.datagram_ends import name_if_addressed
 from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
 from migrated.relay.packet_ends import PacketSource
 from migrated.relay.packet_pipes import packets_in
-from migrated.relay.peek_ahead import ShowingSource
-from migrated.relay.read_on_demand import PartedSource, SharedSource, TokenSource
-from migrated.relay.reopen import put_in_front, read_at_once, size_of
+from migrated.relay.peek_ahead import PeekAheadSource
+from migrated.relay.read_on_demand import SharedSource, SplitPipeSource, TokenSource
+from migrated.relay.reopen import put_in_front, read_nonblocking, size_of
 from migrated.wire.relay_spec import RelaySpec
 
 _log = logging.getLogger(__name__)
@@ -79,7 +79,7 @@ class HomeRelay:
             os.close(self.address)
             self.address = b""
 
-    def know_pipe(self, others: OtherEnds) -> None:
+    def inspect_pipe(self, others: OtherEnds) -> None:
         """Work out how to relay this pipe or FIFO.  `others`: the processes outside the tree that have it open."""
         descriptor = self.descriptor
         self.packets = any(flags & os.O_DIRECT for flags in (descriptor.flags, *(flags for _, flags in others)))
@@ -97,9 +97,9 @@ class HomeRelay:
         copied, self._copied = self._copied, b""
         if copied:
             with contextlib.suppress(BlockingIOError):  # another process opened the FIFO and read them first
-                read_at_once(self.fd, len(copied))
+                read_nonblocking(self.fd, len(copied))
 
-    def goes_ahead(self, unread: bytes) -> bool:
+    def fits_in_spec(self, unread: bytes) -> bool:
         """Whether input returned by the last host can be sent in the RelaySpec, before the body runs on the next."""
         return self.descriptor.kind in PIPES and len(unread) <= _AHEAD_BYTES
 
@@ -109,7 +109,7 @@ class HomeRelay:
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
             spec.directory, spec.name, spec.paths = self.place[0], self.name, self.paths
-        elif self.goes_ahead(unread):
+        elif self.fits_in_spec(unread):
             spec.ahead, spec.is_over = unread + self._copied, self._is_over()
         if self.descriptor.kind in PIPES and self.fd >= 0:
             spec.size_bytes = size_of(self.fd)
@@ -133,8 +133,8 @@ class HomeRelay:
             return TokenSource(self.number, fd, post, paused=True)
         has_both_ends = self.descriptor.is_parted or (self.is_lent and self._readers <= self._writers)
         if has_both_ends and call_home is not None:
-            return PartedSource(self.number, fd, post, call_home)
-        return ShowingSource(self.number, fd, post, self._is_body_sole_reader)
+            return SplitPipeSource(self.number, fd, post, call_home)
+        return PeekAheadSource(self.number, fd, post, self._is_body_sole_reader)
 
     def _is_body_sole_reader(self) -> bool:
         return all(only_waits_for(pid, self.numbers) for pid in self._readers)

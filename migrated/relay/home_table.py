@@ -16,7 +16,16 @@ from migrated.probe.pipe_peers import OtherEnds
 from migrated.probe.tree import Survey
 from migrated.relay.ends import Post
 from migrated.relay.home_end import HomeRelay
-from migrated.relay.messages import Broken, Data, EndOfInput, InputWanted, KeysFlushed, KeysLeft, ShownRead, Taken
+from migrated.relay.messages import (
+    Broken,
+    Data,
+    EndOfInput,
+    InputWanted,
+    PeekedInputRead,
+    Taken,
+    TerminalInputFlushed,
+    TerminalInputUnread,
+)
 from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.socket_ends import SocketSource
 from migrated.wire.messages import Message
@@ -26,7 +35,7 @@ from migrated.wire.relay_spec import RelaySpec
 class HomeRelays:
     """All relays of one process tree."""
 
-    handles = (Data, Taken, InputWanted, ShownRead, KeysLeft, KeysFlushed, EndOfInput, Broken)
+    handles = (Data, Taken, InputWanted, PeekedInputRead, TerminalInputUnread, TerminalInputFlushed, EndOfInput, Broken)
 
     def __init__(self) -> None:
         self.relays: list[HomeRelay] = []
@@ -85,10 +94,10 @@ class HomeRelays:
                 relay = self.find(number)
                 if relay is not None and relay.source is not None:
                     relay.source.taken(count)
-            case InputWanted() | ShownRead() | KeysLeft() | KeysFlushed():
+            case InputWanted() | PeekedInputRead() | TerminalInputUnread() | TerminalInputFlushed():
                 relay = self.find(message.relay)
                 if relay is not None and isinstance(relay.source, OnDemand):
-                    relay.source.hear(message)
+                    relay.source.handle_reply(message)
             case EndOfInput(relay=number):
                 relay = self.find(number)
                 if relay is not None and relay.sink is not None and not relay.is_terminal:
@@ -129,9 +138,9 @@ class HomeRelays:
                 self.release(relay)
         for relay in self.relays:
             if relay.sink is not None:
-                relay.sink.count_given()
+                relay.sink.charge_requeued()
                 if relay.descriptor.kind == "pipe":
-                    relay.sink.heed_readers()
+                    relay.sink.watch_readers()
             if relay.source is None:
                 continue
             relay.drop_copied()
@@ -141,12 +150,12 @@ class HomeRelays:
             if not relay.is_terminal:
                 relay.source.resume()
 
-    def call_no_more(self) -> None:
+    def disable_recall(self) -> None:
         """The recall has failed: request no more, and resume reading."""
         self.call_home = None
         for relay in self.relays:
             if isinstance(relay.source, SocketSource):
-                relay.source.call_no_more()
+                relay.source.disable_recall()
                 if not self.is_paused:
                     relay.source.resume()
 
@@ -160,7 +169,7 @@ class HomeRelays:
                     end.close()
             relay.source = relay.sink = None
             front = unread.get(relay.number, b"")
-            relay.front = b"" if relay.goes_ahead(front) else front
+            relay.front = b"" if relay.fits_in_spec(front) else front
 
     def left_behind(self, taken: Container[int]) -> None:
         """After a move: drop the FIFOs, and the relays created while away, whose numbers are not in `taken`."""

@@ -6,7 +6,7 @@ from migrated.linux.socket_options import Option
 from migrated.wire.messages import Captured, Delivery, Message, Section
 
 
-class InputWaits(Message, tag="InputWaits"):
+class InputAvailable(Message, tag="InputWaits"):
     """From home: input is available, and stays there until the body waits for it."""
 
     delivery = Delivery.STREAM
@@ -20,7 +20,7 @@ class InputWanted(Message, tag="InputWanted"):
     count: int
 
 
-class InputShown(Message, tag="InputShown"):
+class InputPeeked(Message, tag="InputShown"):
     """From home: a copy of the data in a shared pipe.  Empty `data` withdraws the previous copy."""
 
     delivery = Delivery.STREAM
@@ -29,7 +29,7 @@ class InputShown(Message, tag="InputShown"):
     data: bytes = b""
 
 
-class ShownRead(Message, tag="ShownRead"):
+class PeekedInputRead(Message, tag="ShownRead"):
     """From the host: the body has read `count` more bytes of the copy.  `is_over`: none of the copy is left there."""
 
     relay: int
@@ -37,20 +37,20 @@ class ShownRead(Message, tag="ShownRead"):
     is_over: bool
 
 
-class KeysLeft(Message, tag="KeysLeft"):
+class TerminalInputUnread(Message, tag="KeysLeft"):
     """From the host: the body has ended without reading the last `count` bytes of terminal input."""
 
     relay: int
     count: int
 
 
-class KeysFlushed(Message, tag="KeysFlushed"):
+class TerminalInputFlushed(Message, tag="KeysFlushed"):
     """From the host: the body has flushed its terminal input, as programs do before a password prompt."""
 
     relay: int
 
 
-InputAnswer = InputWanted | ShownRead | KeysLeft | KeysFlushed
+InputAnswer = InputWanted | PeekedInputRead | TerminalInputUnread | TerminalInputFlushed
 
 
 class Data(Message, tag="Data"):

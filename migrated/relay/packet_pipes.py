@@ -67,7 +67,7 @@ def _of_process(pid: int, host_pid: int, descriptors: list[Descriptor], seen: se
 
 
 @contextlib.contextmanager
-def plain(pipes: list[PacketPipe], pids: Mapping[int, int]) -> Iterator[None]:
+def without_packet_mode(pipes: list[PacketPipe], pids: Mapping[int, int]) -> Iterator[None]:
     """Switch packet mode off for the duration of the context.  Raises OSError, KeyError."""
     with _copies(pipes, pids) as copies:
         try:

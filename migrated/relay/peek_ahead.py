@@ -14,15 +14,15 @@ from collections.abc import Callable
 
 from migrated.linux.queues import unread_bytes
 from migrated.relay.ends import Post, Sink
-from migrated.relay.messages import InputAnswer, InputShown, ShownRead
+from migrated.relay.messages import InputAnswer, InputPeeked, PeekedInputRead
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.read_on_demand import SharedSource
-from migrated.relay.reopen import read_at_once, read_back
+from migrated.relay.reopen import read_back, read_nonblocking
 
 _HOME_POLL_S, _GUEST_POLL_S = 0.1, 0.02
 
 
-class ShowingSource(SharedSource):
+class PeekAheadSource(SharedSource):
     """Home's side, paused at first.  `is_sole_reader`: whether no process at home can read the pipe now."""
 
     def __init__(self, relay: int, fd: int, post: Post, is_sole_reader: Callable[[], bool]) -> None:
@@ -30,37 +30,37 @@ class ShowingSource(SharedSource):
         self._is_sole_reader = is_sole_reader
         self._copied_bytes = 0
 
-    def hear(self, answer: InputAnswer) -> None:
+    def handle_reply(self, answer: InputAnswer) -> None:
         """Consume what the body has read of the copy.  A request for input is ignored while a copy is outstanding."""
-        if isinstance(answer, ShownRead) and not self.ended:
+        if isinstance(answer, PeekedInputRead) and not self.ended:
             count = max(0, min(answer.count, self._copied_bytes))
             self._copied_bytes -= count
             with contextlib.suppress(BlockingIOError):  # another process opened the FIFO and read it first
-                read_at_once(self.fd, count)
+                read_nonblocking(self.fd, count)
             if answer.is_over:
                 self._copied_bytes = 0
-                self._tell_anew()
+                self._announce_again()
         elif not self._copied_bytes:
-            super().hear(answer)
+            super().handle_reply(answer)
 
     def _tell(self) -> None:
         super()._tell()
         self._later(_HOME_POLL_S, self._poll)
 
     def _poll(self) -> None:
-        if not self._is_told:
+        if not self._is_announced:
             return
         self._later(_HOME_POLL_S, self._poll)
         if self._copied_bytes:
             if unread_bytes(self.fd) < self._copied_bytes or not self._is_sole_reader():
-                self._post(InputShown(self.relay))
+                self._post(InputPeeked(self.relay))
         elif not (self._paused or self._wanted_bytes) and self._is_sole_reader():
             for piece in packets_in(f"/proc/self/fd/{self.fd}")[1][:1]:
                 self._copied_bytes = len(piece)
-                self._post(InputShown(self.relay, piece))
+                self._post(InputPeeked(self.relay, piece))
 
 
-class ShownCopy:
+class PeekedCopy:
     """The host's side: writes `data` into the pipe of `sink` once the body has read all earlier input."""
 
     def __init__(self, sink: Sink, data: bytes) -> None:
@@ -69,7 +69,7 @@ class ShownCopy:
         self._left_bytes = 0
         self._timer: asyncio.Handle = asyncio.get_running_loop().call_soon(self._tick)
 
-    def look(self) -> None:
+    def report_read(self) -> None:
         """Tell home how much of the copy the body has read."""
         if self._left_bytes and self._sink.fd >= 0 and (left := unread_bytes(self._sink.fd)) < self._left_bytes:
             self._tell(left, is_over=not left)
@@ -86,10 +86,10 @@ class ShownCopy:
         if self._waiting and self._sink.is_written and not unread_bytes(self._sink.fd):
             with contextlib.suppress(BrokenPipeError, BlockingIOError):  # a FIFO, which the body may open again
                 self._left_bytes, self._waiting = os.write(self._sink.fd, self._waiting), b""
-        self.look()
+        self.report_read()
 
     def _tell(self, left_bytes: int, *, is_over: bool) -> None:
         count, self._left_bytes = self._left_bytes - left_bytes, 0 if is_over else left_bytes
         if is_over:
             self._timer.cancel()
-        self._sink.post(ShownRead(self._sink.relay, count, is_over))
+        self._sink.post(PeekedInputRead(self._sink.relay, count, is_over))

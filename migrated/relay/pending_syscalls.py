@@ -14,7 +14,7 @@ from migrated.probe.maps import read_status
 from migrated.probe.socket_state import copy_socket
 
 
-class OpenAnswers:
+class PendingSyscalls:
     """The unanswered calls of one group, for one guest.  Needs a running loop."""
 
     def __init__(self) -> None:

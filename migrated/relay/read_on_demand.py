@@ -20,8 +20,8 @@ from migrated.linux.queues import unread_bytes
 from migrated.probe.blocked_reads import wanted_bytes
 from migrated.probe.socket_state import polled
 from migrated.relay.ends import Post, Source, hung_up
-from migrated.relay.messages import InputAnswer, InputWaits, InputWanted
-from migrated.relay.reopen import read_at_once
+from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
+from migrated.relay.reopen import read_nonblocking
 from migrated.relay.socket_ends import SocketSource, read_socket
 from migrated.wire.messages import Message
 
@@ -34,11 +34,11 @@ _ENDS = select.POLLRDHUP | select.POLLHUP
 class OnDemand(Source):
     """A Source at home that reads only what the host asks for."""
 
-    _is_told = False
+    _is_announced = False
     _wanted_bytes = 0
     _timer: asyncio.TimerHandle | None = None
 
-    def hear(self, answer: InputAnswer) -> None:
+    def handle_reply(self, answer: InputAnswer) -> None:
         """Act on a message from the host about this input."""
         if isinstance(answer, InputWanted):
             self._wanted_bytes = answer.count
@@ -57,15 +57,15 @@ class OnDemand(Source):
         self._timer = self._loop.call_later(delay_s, callback)
 
     def _tell(self) -> None:
-        self._is_told = True
-        self._post(InputWaits(relay=self.relay))
+        self._is_announced = True
+        self._post(InputAvailable(relay=self.relay))
 
-    def _tell_anew(self) -> None:
-        self._is_told = False
+    def _announce_again(self) -> None:
+        self._is_announced = False
         self._update()
 
     def _may_read(self) -> bool:
-        return super()._may_read() and (not self._is_told or self._wanted_bytes > 0)
+        return super()._may_read() and (not self._is_announced or self._wanted_bytes > 0)
 
     def _readable(self) -> None:
         if self._wanted_bytes > 0:
@@ -83,7 +83,7 @@ class OnDemand(Source):
         return hung_up(self.fd)
 
     def _take_wanted(self) -> int:
-        count, self._wanted_bytes, self._is_told = self._wanted_bytes, 0, False
+        count, self._wanted_bytes, self._is_announced = self._wanted_bytes, 0, False
         return count
 
 
@@ -91,7 +91,7 @@ class SharedSource(OnDemand):
     """Reads a pipe on demand."""
 
     def _read(self) -> bytes:
-        return read_at_once(self.fd, self._take_wanted())
+        return read_nonblocking(self.fd, self._take_wanted())
 
 
 class TokenSource(SharedSource):
@@ -101,7 +101,7 @@ class TokenSource(SharedSource):
         return min(super()._take_wanted(), 1)
 
 
-class PartedSource(SharedSource):
+class SplitPipeSource(SharedSource):
     """Reads on demand a pipe of which the body, or every other reader, has both ends.  Paused at first.
 
     Data that stays unread may be meant for a body that polls without blocking, and so would never get it. In that case
@@ -138,7 +138,7 @@ class SharedSocketSource(OnDemand, SocketSource):
         return read_socket(self._sock, most_bytes=self._take_wanted())
 
 
-class Awaited(NamedTuple):
+class AnnouncedInput(NamedTuple):
     """Input that home has announced and the body has not asked for yet.
 
     `file`: device and inode of the body's end.  `is_filled`: whether earlier input is still unread.  `is_over`: whether
@@ -160,13 +160,13 @@ class SharedInput:
     """The host's side: requests announced input when the body waits for it."""
 
     def __init__(self) -> None:
-        self._waiting: dict[object, Awaited] = {}
-        self._is_told = asyncio.Event()
+        self._waiting: dict[object, AnnouncedInput] = {}
+        self._is_announced = asyncio.Event()
 
-    def told(self, key: object, awaited: Awaited) -> None:
+    def told(self, key: object, awaited: AnnouncedInput) -> None:
         """Home has announced input for `key`."""
         self._waiting[key] = awaited
-        self._is_told.set()
+        self._is_announced.set()
 
     def served(self, key: object) -> None:
         """Input for `key` has arrived without a request."""
@@ -175,15 +175,15 @@ class SharedInput:
     async def run(self, pids: Callable[[], Iterable[int]], post: Post) -> None:
         """Poll for blocked readers while input is announced, until cancelled.  `pids` returns PIDs on this machine."""
         while True:
-            await self._is_told.wait()
-            self._is_told.clear()
+            await self._is_announced.wait()
+            self._is_announced.clear()
             pause_s = _FIRST_PAUSE_S
-            while self._waiting and not self._is_told.is_set():
+            while self._waiting and not self._is_announced.is_set():
                 self._ask(pids, post)
                 if self._waiting:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(pause_s):
-                            await self._is_told.wait()
+                            await self._is_announced.wait()
                     pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
     def _ask(self, pids: Callable[[], Iterable[int]], post: Post) -> None:

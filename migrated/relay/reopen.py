@@ -12,7 +12,7 @@ from migrated.relay.packet_framing import framed
 _READ_BYTES = 64 << 10
 
 
-def own_description(fd: int, flags: int) -> int:
+def reopen_nonblocking(fd: int, flags: int) -> int:
     """Open the pipe, FIFO or terminal behind `fd` again, as a separate, non-blocking description."""
     own = _open_again(f"/proc/self/fd/{fd}", flags | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
     if in_packet_mode(fd):  # open(2) refuses O_DIRECT on a pipe
@@ -20,11 +20,11 @@ def own_description(fd: int, flags: int) -> int:
     return own
 
 
-def read_at_once(fd: int, count: int) -> bytes:
+def read_nonblocking(fd: int, count: int) -> bytes:
     """As os.read of a pipe, but raises BlockingIOError rather than wait, whatever the flags of `fd` are."""
     if not os.get_blocking(fd):
         return os.read(fd, count)
-    own = own_description(fd, os.O_RDONLY)
+    own = reopen_nonblocking(fd, os.O_RDONLY)
     try:
         return os.read(own, count)
     finally:
@@ -67,7 +67,7 @@ def _open_again(path: str, flags: int) -> int:
 def read_back(end: int) -> bytes:
     """Remove and return all unread data of a pipe, given either end.  Packets are framed if it is the write end."""
     has_packets = in_packet_mode(end)
-    reader = own_description(end, os.O_RDONLY)
+    reader = reopen_nonblocking(end, os.O_RDONLY)
     parts = []
     try:
         with contextlib.suppress(BlockingIOError):
@@ -83,7 +83,7 @@ def put_in_front(fd: int, data: bytes) -> None:
 
     This is not atomic: what another process writes in these microseconds comes first.  Raises OSError.
     """
-    writer = own_description(fd, os.O_WRONLY)
+    writer = reopen_nonblocking(fd, os.O_WRONLY)
     try:
         data += read_back(writer)
         while data:

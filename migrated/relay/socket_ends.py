@@ -54,7 +54,7 @@ class SocketSource(Source):
         self._call_home = call_home
         super().__init__(relay, sock.fileno(), post, paused=paused)
 
-    def tell_gone(self) -> bool:
+    def report_if_closed(self) -> bool:
         """If the peer has closed its end, send Closed and return True."""
         is_gone = self.fd >= 0 and self._is_gone()
         if is_gone:
@@ -72,7 +72,7 @@ class SocketSource(Source):
         super().close()
         self._sock.detach()
 
-    def call_no_more(self) -> None:
+    def disable_recall(self) -> None:
         """The recall has failed: passed descriptors now end the connection."""
         self._call_home = None
 
@@ -92,7 +92,7 @@ class SocketSource(Source):
 
     def _at_end(self) -> None:
         self.ended = True
-        if self.tell_gone():
+        if self.report_if_closed():
             return
         self._post(EndOfInput(relay=self.relay))
         if polled(self._sock, select.POLLRDHUP) & select.POLLHUP:
@@ -125,7 +125,7 @@ class SocketSink(Sink):
         super().close()
         self._sock.detach()
 
-    def _tell_broken(self) -> None:
+    def _report_broken(self) -> None:
         self._post(Closed(relay=self.relay) if self._is_gone() else Broken(relay=self.relay))
 
     def _write(self, data: bytes) -> int:
@@ -203,7 +203,7 @@ def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = Fa
     return b"".join(parts)
 
 
-def room_to_send(sock: socket.socket) -> None:
+def enlarge_send_buffer(sock: socket.socket) -> None:
     """Enlarge the send buffer, so that the socket can forward whatever another socket could send."""
     with contextlib.suppress(PermissionError):
         sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _SEND_BUFFER_BYTES)

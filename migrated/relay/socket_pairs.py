@@ -39,7 +39,7 @@ class JailSockets:
         with inside(self._namespace):
             return socket.socket(socket.AF_UNIX, kind)
 
-    def calling(self, kind: int, name: str | bytes, client: Credentials) -> socket.socket:
+    def connect_as(self, kind: int, name: str | bytes, client: Credentials) -> socket.socket:
         """A socket connected to `name` with the credentials `client`, without a check of file permissions.
 
         Raises OSError; BlockingIOError if the listener's backlog is full.
@@ -73,7 +73,7 @@ class JailSockets:
         os.close(self._namespace)
 
 
-def body_end(is_wanted: Callable[[Descriptor], bool], pids: Iterable[int]) -> int | None:
+def copy_body_descriptor(is_wanted: Callable[[Descriptor], bool], pids: Iterable[int]) -> int | None:
     """A copy of the first descriptor of these stopped processes that `is_wanted` accepts, or None."""
     for pid in pids:
         with contextlib.suppress(OSError, ProcessVanished):

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from migrated.relay.reopen import own_description
+from migrated.relay.reopen import reopen_nonblocking
 from omprotocol.errors import MosixError
 
 EXTPROC = 0o200000
@@ -155,7 +155,7 @@ def push_input(fd: int, data: bytes) -> None:
 
 def type_in_front(fd: int, data: bytes) -> None:
     """Like `push_input`, but insert `data` before the input that is already queued."""
-    modes, own = termios.tcgetattr(fd), own_description(fd, os.O_RDONLY)
+    modes, own = termios.tcgetattr(fd), reopen_nonblocking(fd, os.O_RDONLY)
     try:
         with contextlib.suppress(BlockingIOError):
             for _ in range(_INPUT_BYTES if modes[_LFLAG] & termios.ICANON else 0):

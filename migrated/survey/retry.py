@@ -27,7 +27,7 @@ SETTLING_S = scaled(1.0)
 _SETTLE_TRIES, _SETTLE_PAUSE_S = 20, 0.001
 
 
-async def survey_patiently(pid: int) -> Survey:
+async def survey_with_retries(pid: int) -> Survey:
     """Like `survey`, but if the process has children or a socket being set up, reasons must persist for a second.
 
     A refused process without children is surveyed twice, since it may have been forking.  This also checks root's

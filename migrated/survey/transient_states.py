@@ -24,7 +24,7 @@ from migrated.probe.status import (
 )
 from migrated.registry.table import RESOURCES
 
-COMPARING_LOOKS = 10
+COMPARING_TRIES = 10
 """How often a tree is briefly thawed because of `may_compare_files`.  For some programs that is always true."""
 _CALLS_BY_NAME = frozenset({2, 4, 6})
 """open, stat and lstat of x86-64."""
@@ -38,7 +38,7 @@ _FAULTS = sum(
 )
 
 
-def passing_reason(pids: Iterable[int]) -> str:
+def transient_reason(pids: Iterable[int]) -> str:
     """The transient state that prevents a dump now; empty if there is none.  `pids` includes the zombies."""
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
@@ -54,7 +54,7 @@ def passing_reason(pids: Iterable[int]) -> str:
     return ""
 
 
-def unasked_status_reason(pids: Iterable[int]) -> str:
+def zombie_status_reason(pids: Iterable[int]) -> str:
     """Like `transient_reason`, for a tree with its own seccomp filters: finds a zombie with an exit status above 127.
 
     CRIU's system calls are not intercepted when it restores such a tree, so that status could not be restored (see

@@ -20,7 +20,7 @@ from migrated.wire.framing import frame_length, pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
 from migrated.wire.messages import BadMessage, Hello, LeaseAsked, LeaseGranted, Message
 from migrated.wire.tls_streams import notice_outages, tune
-from migrated.wire.write_barrier import BehindFiles
+from migrated.wire.write_barrier import WriteBarrier
 from omprotocol.certificates import Identity, client_context, node_name, peer_node
 from omprotocol.errors import MosixError, PeerRefused, PeerUnreachable
 from omprotocol.timeouts import scaled
@@ -43,7 +43,7 @@ class LinkLost(MosixError):
         super().__init__("link-lost", f"The connection to the other node was lost: {why}.")
 
 
-class CalledOff(LinkLost):
+class ReservationCancelled(LinkLost):
     """Home has cancelled its reservation, because the process turned out to be unable to move."""
 
 
@@ -94,7 +94,7 @@ class Link:
     def __init__(self, connection: Connection, hello: Hello, order: Order | None = None) -> None:
         self.hello = hello
         self._connection = connection
-        self._behind = BehindFiles(order, self._write) if order is not None else None
+        self._behind = WriteBarrier(order, self._write) if order is not None else None
         self.updates: Callable[[], Iterable[Message]] = tuple
         """Returns the messages that must precede every observable message."""
         self.bytes_sent = 0
@@ -331,7 +331,7 @@ async def peers_count(connection: Connection) -> int:
     return message.count
 
 
-async def introduced(connection: Connection, home: int, expected: Hello) -> bool:
+async def has_expected_hello(connection: Connection, home: int, expected: Hello) -> bool:
     """True when the first message of an accepted connection is the expected hello of node `home`."""
     try:
         return await _first_message(connection) == expected and connection.peer == home

@@ -19,7 +19,7 @@ from migrated.probe.sched_attributes import Attributes, Settings
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.errors import MosixError
 
-BORN_AWAY = -1
+REMOTE_CHILDREN = -1
 """As the `pid` of a Signal: every process of the root's process group that was forked on the host."""
 
 
@@ -113,7 +113,7 @@ class Images(Message, tag="Images"):
     are_complete: bool = True
 
 
-class AtGate(Message, tag="AtGate"):
+class AtBarrier(Message, tag="AtGate"):
     """The guest: the copy is complete, and waits at the post-restore barrier without having run."""
 
 
@@ -177,7 +177,7 @@ class Orphaned(Message, tag="Orphaned"):
     """Home: the deputy's parent has died, so the body is reparented too."""
 
 
-class ChildBorn(Message, tag="ChildBorn"):
+class ChildForked(Message, tag="ChildBorn"):
     """The guest, once: the tree has forked a process that has no deputy."""
 
     is_effect = False
@@ -195,13 +195,13 @@ class BodyEnded(Sectioned, tag="BodyEnded"):
     orphans: int = 0
 
 
-class MemberGone(Message, tag="MemberGone"):
+class DescendantGone(Message, tag="MemberGone"):
     """The guest: a descendant that has a deputy has ended, and its parent has waited for it."""
 
     pid: int
 
 
-class MemberStopped(Message, tag="MemberStopped"):
+class DescendantStopped(Message, tag="MemberStopped"):
     """The guest: a descendant that has a deputy was stopped or continued."""
 
     pid: int

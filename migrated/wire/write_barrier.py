@@ -20,7 +20,7 @@ from migrated.mfs.protocol.sequence import Order
 _DRAINED_BYTES = 1 << 16
 
 
-class BehindFiles:
+class WriteBarrier:
     """Passes frames to `write` in order, each after the file operations before it.  Used only in the shim's loop."""
 
     def __init__(self, order: Order, write: Callable[[bytes], None]) -> None:

@@ -7,7 +7,7 @@ from subprocess import TimeoutExpired
 
 import pytest
 
-from migrated.guest.root import CLOSING_PATIENCE_S
+from migrated.guest.root import CLOSING_TIMEOUT_S
 from omlab.cluster import Cluster
 from omlab.process import PIPE
 from tests.support.fault_lab import FaultLab, Program, held
@@ -86,7 +86,7 @@ def test_the_last_writes_arrive_when_home_is_slow(lab: FaultLab) -> None:
         lab.home.run(["/bin/bash", "-c", f"kill -STOP {server}"])
         process.stdin.write(b"end")
         with pytest.raises(TimeoutExpired):
-            process.wait(2 * CLOSING_PATIENCE_S)
+            process.wait(2 * CLOSING_TIMEOUT_S)
         lab.home.run(["/bin/bash", "-c", f"kill -CONT {server}"])
         said, _ = process.communicate()
         assert process.returncode == 7

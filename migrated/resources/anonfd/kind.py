@@ -30,7 +30,7 @@ def anonymous_reasons(pid: int, fd: int, target: str, family: set[int]) -> list[
     return [] if name in _MOVABLE else [_unsupported(fd, name)]
 
 
-def acquired_kinds(pid: int) -> list[str]:
+def unsupported_descriptors(pid: int) -> list[str]:
     """Like `anonymous_reasons`, for all descriptors of a guest.  Its tree is alone in the jail, so shares none."""
     reasons = []
     with contextlib.suppress(OSError):  # it has ended
@@ -86,7 +86,7 @@ class AnonymousCheck(Check):
         return anonymous_reasons(pid, entry.fd, entry.target, self.pids) if entry.kind == "anon" else None
 
     def acquired_reasons(self, pid: int) -> list[str]:
-        return acquired_kinds(pid)
+        return unsupported_descriptors(pid)
 
 
 ANONYMOUS = Resource("anonfd", check=AnonymousCheck)

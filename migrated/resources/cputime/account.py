@@ -16,7 +16,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.x86 import WORD
 from migrated.probe.maps import read_layout
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.cputime.hooks import ACCOUNT_BYTES, find_account, hook
+from migrated.resources.cputime.hooks import ACCOUNT_BYTES, find_account, install_hooks
 
 _log = logging.getLogger(__name__)
 _HEADER: Final = struct.Struct("=4Q6q")
@@ -61,7 +61,7 @@ def write_account(tracee: Tracee, own_pid: int, account: Account, *, may_hook: b
         mappings = read_layout(tracee.tid)
         address = find_account(mappings, tracee.read)
         if address is None and may_hook:
-            address = hook(tracee, mappings)
+            address = install_hooks(tracee, mappings)
         if address is not None:
             generation = (int.from_bytes(tracee.read(address, 8), "little") + 1) & WORD
             tracee.write(address, _HEADER.pack(generation, own_pid, len(threads), len(owed), *times_ns) + entries)

@@ -27,7 +27,7 @@ _GONE: Final = (ProcessGone, ProcessVanished, OSError)
 """A process that is killed meanwhile is skipped.  The move notices its death elsewhere."""
 
 
-def used_by(head: int, given: Mapping[int, Account]) -> dict[int, CpuUsage]:
+def tree_usage(head: int, given: Mapping[int, Account]) -> dict[int, CpuUsage]:
     """The total CPU usage of the root `head` and of each descendant, by PID in their own namespace.
 
     `given` holds their accounts on arrival.  It is used for processes that have none in memory, as after execve(2).

@@ -8,7 +8,7 @@ from migrated.core.cpu_time import Account, Times
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.account import write_account
-from migrated.resources.cputime.counters import accounts_for, used_by
+from migrated.resources.cputime.counters import accounts_for, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded
@@ -31,7 +31,7 @@ class GuestCpuTime(GuestSide):
 
     async def save(self, departure: Departure) -> None:
         if self._accounts:
-            departure.answer.add(UsedTime(used_by(self.guest.body, self._accounts)))
+            departure.answer.add(UsedTime(tree_usage(self.guest.body, self._accounts)))
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
         here = Times(*(round(seconds * 1e9) for seconds in cpu_s))

@@ -20,7 +20,7 @@ from migrated.probe.maps import read_status
 from migrated.probe.status import ProcessVanished, children, read_facts
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
-from migrated.resources.cputime.counters import accounts_for, used_by
+from migrated.resources.cputime.counters import accounts_for, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.interface import Home, HomeSide, Move, Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Prepare
@@ -28,7 +28,7 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-LEAST_NS: Final = 100_000_000
+MIN_CREDIT_NS: Final = 100_000_000
 """Less CPU time than this is not worth stopping an ancestor."""
 _LOCK_TIMEOUT_S: Final = scaled(1.0)
 """The wait for an ancestor's process lock, which the shims of its other children hold for a millisecond each."""
@@ -48,7 +48,7 @@ class HomeCpuTime(HomeSide):
         if move.dumped is not None:
             prepare.add(move.dumped.section(UsedTime))
             return
-        used = used_by(self._pid, {}) if self._is_carried else {}
+        used = tree_usage(self._pid, {}) if self._is_carried else {}
         self._credited = accounts_for(self._pid, used).get(self._pid, Account()).total  # credited at earlier returns
         prepare.add(UsedTime(used))
 
@@ -63,12 +63,12 @@ class HomeCpuTime(HomeSide):
         self._credit_ancestors(accounts.get(self._pid, Account()).total)
 
     def exited(self, ended: BodyEnded) -> None:
-        if self._is_carried and (counted := used_by(self._pid, {}).get(self._pid)) is not None:
+        if self._is_carried and (counted := tree_usage(self._pid, {}).get(self._pid)) is not None:
             self._credit_ancestors(ended.section(TotalTime).used - counted.own - counted.children)
 
     def _credit_ancestors(self, uncounted: Times) -> None:
         more = uncounted - self._credited
-        if more.user_ns + more.system_ns < LEAST_NS:
+        if more.user_ns + more.system_ns < MIN_CREDIT_NS:
             return
         self._credited += more
         for child, parent in itertools.pairwise(_lineage(self._pid)):

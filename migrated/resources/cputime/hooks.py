@@ -56,7 +56,7 @@ def find_account(mappings: list[Mapping], read: Read) -> int | None:
     return None
 
 
-def hook(tracee: Tracee, mappings: list[Mapping]) -> int | None:
+def install_hooks(tracee: Tracee, mappings: list[Mapping]) -> int | None:
     """Install the hooks and return the account's address, or None for a program without the GNU C library.
 
     All threads must be ptrace-stopped, and `tracee.prepare` not yet called.  Raises OSError or ProcessGone; the process

@@ -19,7 +19,7 @@ from migrated.mfs.server.shared_descriptions import has_lost_name, is_tmpfile, o
 _NAME_BYTES_MAX = 255
 
 
-def staying(
+def files_kept_at_home(
     links: Mapping[Key, str], locked: Container[Key], taken: Iterable[str], user: Credentials, local: Iterable[str]
 ) -> list[Key]:
     """The keys of the files that stay at home, among those that the /proc `links` lead to.

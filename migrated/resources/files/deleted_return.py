@@ -20,18 +20,18 @@ from migrated.mfs.server.shared_descriptions import open_in_mount_of
 from migrated.probe.maps import Mapping
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS
 from migrated.ptrace.process_state import BodyState, OpenFile
-from migrated.resources.files.memfd import PREFIX, made_memory
-from migrated.resources.files.messages import OwnMemory
+from migrated.resources.files.memfd import PREFIX, create_memfd
+from migrated.resources.files.messages import MemfdState
 
 
-class NamelessFiles:
+class DeletedFiles:
     """The deleted files and memfds of the tree of `pid`.  `server` is the PID of its file server.
 
     Call `close` once the descriptors have been injected.
     """
 
     def __init__(
-        self, pid: int, server: int | None, states: Iterable[BodyState], memories: Iterable[OwnMemory]
+        self, pid: int, server: int | None, states: Iterable[BodyState], memories: Iterable[MemfdState]
     ) -> None:
         self._root = f"/proc/{pid}/root"
         self._held = contextlib.ExitStack()
@@ -40,12 +40,12 @@ class NamelessFiles:
         names += [one.link for state in states for one in state.files]
         are_there_any = any(name.endswith(DELETED) for name in names)
         self._served = served_files(server) if server is not None and are_there_any else {}
-        self._memories = {one.inode: made_memory(one) for one in memories}
+        self._memories = {one.inode: create_memfd(one) for one in memories}
         self._handed_out: set[int] = set()
         for memory in self._memories.values():
             self._held.callback(os.close, memory)
 
-    def end_of(self, file: OpenFile) -> int | None:
+    def descriptor_for(self, file: OpenFile) -> int | None:
         """The shim's descriptor for the body's `file`, at the same offset; None unless it is deleted or a memfd."""
         if file.kind != "file" or not file.link.endswith(DELETED):
             return None

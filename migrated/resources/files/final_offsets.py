@@ -10,7 +10,7 @@ from migrated.probe.tree import Survey
 from migrated.resources.files.shared_files import SharedFiles
 
 
-def rightful_offset(agreed: int, home: int, body: int) -> int:
+def merged_offset(agreed: int, home: int, body: int) -> int:
     """The offset of a file that home and the body may both have moved since they last `agreed` on it.
 
     The side that moved it wins.  If both did, the higher offset wins, so that nothing is overwritten.
@@ -20,7 +20,7 @@ def rightful_offset(agreed: int, home: int, body: int) -> int:
     return body if home == agreed else max(home, body)
 
 
-def put_offsets(tree: Survey, files: SharedFiles, offsets: dict[str, int]) -> None:
+def apply_final_offsets(tree: Survey, files: SharedFiles, offsets: dict[str, int]) -> None:
     """Apply the body's final `offsets` to the deputy's files, which other processes at home may share."""
     moved = {
         entry.fd: (agreed, offsets[str(entry.fd)])
@@ -32,7 +32,7 @@ def put_offsets(tree: Survey, files: SharedFiles, offsets: dict[str, int]) -> No
     for number, fd in copies_of(tree.facts.pid, list(moved)).items():
         try:
             (agreed, body), home = moved[number], os.lseek(fd, 0, os.SEEK_CUR)
-            if (offset := rightful_offset(agreed, home, body)) != home:  # a needless seek could undo a newer write
+            if (offset := merged_offset(agreed, home, body)) != home:  # a needless seek could undo a newer write
                 os.lseek(fd, offset, os.SEEK_SET)
         finally:
             os.close(fd)

@@ -15,7 +15,7 @@ from typing import Final
 from migrated.core.devices import mount_point
 from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import InterceptedCall
-from migrated.relay.emulated_syscalls import ToldCalls
+from migrated.relay.emulated_syscalls import EmulatedSyscalls
 
 _FUSE: Final = 0x65735546
 _STATFS_BYTES: Final = 120
@@ -35,7 +35,7 @@ MAGIC: Final = {
 """The magic numbers of local file systems.  Files on any other type keep reporting FUSE."""
 
 
-class ToldFileSystems(ToldCalls):
+class FstatfsEmulator(EmulatedSyscalls):
     """Answers fstatfs(2) for one guest.  `kinds` maps home's mount points to their file system types."""
 
     def __init__(self) -> None:

@@ -11,12 +11,12 @@ from migrated.linux.seccomp_notify import FSTATFS, STATS, InterceptedCall
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.relay.guest_end import GuestRelay
-from migrated.resources.files.fstatfs_emulation import ToldFileSystems
-from migrated.resources.files.memfd import read_memories
+from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
+from migrated.resources.files.memfd import read_memfds
 from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved, SeenDevices
 from migrated.resources.files.msync import write_back
 from migrated.resources.files.shared_offsets import GuestOffsets
-from migrated.resources.files.stat_emulation import ToldDevices
+from migrated.resources.files.stat_emulation import StatEmulator
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import Message
 
@@ -29,8 +29,8 @@ class GuestFiles(GuestSide):
     def __init__(self, guest: Guest) -> None:
         super().__init__(guest)
         self._offsets = GuestOffsets()
-        self._file_systems = ToldFileSystems()
-        self._devices = ToldDevices()
+        self._file_systems = FstatfsEmulator()
+        self._devices = StatEmulator()
 
     def prepare(self, arrival: Arrival) -> None:
         plan, devices = arrival.prepare.section(FilePlan), arrival.prepare.section(SeenDevices).devices
@@ -57,7 +57,7 @@ class GuestFiles(GuestSide):
 
     async def obey(self, message: Message) -> None:
         assert isinstance(message, OffsetMoved)
-        await self._offsets.hear(message, self.guest.link.post)
+        await self._offsets.apply(message, self.guest.link.post)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         (self._file_systems if call.number == FSTATFS else self._devices).take(listener, call)
@@ -76,7 +76,7 @@ class GuestFiles(GuestSide):
     async def save(self, departure: Departure) -> None:
         departure.answer.add(SeenDevices(self._devices.known(self.guest.jail)))
         if departure.states is not None:
-            departure.answer.add(MemoryFiles(read_memories(departure.states, departure.room_bytes)))
+            departure.answer.add(MemoryFiles(read_memfds(departure.states, departure.room_bytes)))
 
     def close(self) -> None:
         self._offsets.close()

@@ -14,7 +14,7 @@ from migrated.images.ghost_files import ghost_directories
 from migrated.linux.credentials import acting_as
 from migrated.probe.mounts import devices_of_mounts, kinds_of_mounts, known_devices
 from migrated.ptrace.freezer import Freezer
-from migrated.resources.files.final_offsets import put_offsets
+from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.messages import FilePlan, OffsetMoved, SeenDevices
 from migrated.resources.files.renamed import Names, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
@@ -52,15 +52,15 @@ class HomeFiles(HomeSide):
 
     def edit_images(self, images: Images, move: Move) -> Images:
         if move.source is None:
-            images = self._files.departs(images)
+            images = self._files.rewrite_paths_from_home(images)
         else:
             if move.source.file_server is not None:
-                self._files.take_anew(move.source.file_server.pid, self.home.user)
-            images = self._files.goes_on(images)
+                self._files.reselect_deleted(move.source.file_server.pid, self.home.user)
+            images = self._files.rewrite_paths(images)
         self._ghosts[move.target] = ghost_directories(images)
         self._images, self._handed = images, []
         if not move.target.has_file_server:
-            images, self._handed = self._files.hand_in(images)
+            images, self._handed = self._files.pass_to_local_guest(images)
         return images
 
     def describe(self, prepare: Prepare, move: Move) -> None:
@@ -85,7 +85,7 @@ class HomeFiles(HomeSide):
 
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, OffsetMoved)
-        self._files.offsets.hear(message)
+        self._files.offsets.apply(message)
 
     def updates(self) -> Iterable[Message]:
         return self._files.offsets.changes()
@@ -94,7 +94,7 @@ class HomeFiles(HomeSide):
         return ReturningFiles(self.home, back, self._files)
 
     def exited(self, ended: BodyEnded) -> None:
-        put_offsets(self.home.tree, self._files, ended.offsets)
+        apply_final_offsets(self.home.tree, self._files, ended.offsets)
         self._files.close()  # or the parent could not execute a file that it has written
 
     def close(self) -> None:

@@ -12,12 +12,12 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.linux.sparse_file import data_in
 from migrated.probe.maps import SHARED_ANONYMOUS
 from migrated.ptrace.process_state import BodyState
-from migrated.resources.files.messages import OwnMemory
+from migrated.resources.files.messages import MemfdState
 
 PREFIX = "/memfd:"
 
 
-def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnMemory]:
+def read_memfds(states: Mapping[int, BodyState], most_bytes: int) -> list[MemfdState]:
     """Read the memfds of a stopped tree, up to the first that exceeds the total of `most_bytes`.
 
     `states` is keyed by PID on this machine.
@@ -30,7 +30,7 @@ def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnM
         for one in state.mappings:
             if one.name.startswith(PREFIX) and one.name != SHARED_ANONYMOUS:
                 links.setdefault(one.inode, (one.name, f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}"))
-    found: list[OwnMemory] = []
+    found: list[MemfdState] = []
     for inode, (name, link) in links.items():
         with contextlib.suppress(OSError):
             memory = os.open(link, os.O_RDONLY | os.O_CLOEXEC)
@@ -43,13 +43,13 @@ def read_memories(states: Mapping[int, BodyState], most_bytes: int) -> list[OwnM
                         return found
                 plain = name.removeprefix(PREFIX).removesuffix(DELETED)
                 seals, mode = fcntl.fcntl(memory, fcntl.F_GET_SEALS), stat.S_IMODE(status.st_mode)
-                found.append(OwnMemory(inode, plain, status.st_size, seals, parts, mode, status.st_uid, status.st_gid))
+                found.append(MemfdState(inode, plain, status.st_size, seals, parts, mode, status.st_uid, status.st_gid))
             finally:
                 os.close(memory)
     return found
 
 
-def made_memory(own: OwnMemory) -> int:
+def create_memfd(own: MemfdState) -> int:
     """Create a memfd with the same contents, owner, mode and seals, and return its descriptor.  Raises OSError."""
     memory = os.memfd_create(own.name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:

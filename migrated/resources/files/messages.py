@@ -20,7 +20,7 @@ class OffsetMoved(Message, tag="OffsetMoved"):
     as_told: bool = False
 
 
-class OwnMemory(msgspec.Struct):
+class MemfdState(msgspec.Struct):
     """A memfd: inode number, name, size, seals (F_GET_SEALS), data by offset, permissions and owner."""
 
     inode: int
@@ -58,4 +58,4 @@ class MemoryFiles(Section):
     """The memfds of a returning tree."""
 
     carriers = (Captured,)
-    own_memory: list[OwnMemory] = []
+    own_memory: list[MemfdState] = []

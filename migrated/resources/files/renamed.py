@@ -54,7 +54,7 @@ def check_names(pid: int, changed: Names, images: dict[str, bytes]) -> None:
                 raise MosixError("name-changed", text, 255)
 
 
-def follow_names(pid: int, server: int, states: Sequence[BodyState]) -> None:
+def update_paths(pid: int, server: int, states: Sequence[BodyState]) -> None:
     """Update the paths in `states` to those that the file server's files have at home now.  Raises OSError."""
     root = os.readlink(f"/proc/{pid}/root").rstrip("/")
     reported = {(file.inode, file.link) for state in states for file in state.files if file.kind == "file"}

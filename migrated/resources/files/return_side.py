@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.files.deleted_return import NamelessFiles
-from migrated.resources.files.final_offsets import rightful_offset
+from migrated.resources.files.deleted_return import DeletedFiles
+from migrated.resources.files.final_offsets import merged_offset
 from migrated.resources.files.messages import MemoryFiles, SeenDevices
-from migrated.resources.files.renamed import follow_names
+from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
 from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide, Tables
 
@@ -16,10 +16,10 @@ class ReturningFiles(ReturnSide):
         super().__init__(home, back)
         self._shared = shared
         self._server = back.source.file_server.pid if back.source.file_server is not None else None
-        self._nameless: NamelessFiles | None = None
+        self._nameless: DeletedFiles | None = None
         self._inodes: dict[int, int] = {}
         if self._server is not None:
-            follow_names(home.pid, self._server, back.states)
+            update_paths(home.pid, self._server, back.states)
 
     def reasons(self) -> list[str]:
         devices = self.back.captured.section(SeenDevices).devices
@@ -29,18 +29,18 @@ class ReturningFiles(ReturnSide):
 
     def prepare(self, present: Tables) -> None:
         memfds = self.back.captured.section(MemoryFiles).own_memory
-        self._nameless = NamelessFiles(self.home.pid, self._server, self.back.states, memfds)
+        self._nameless = DeletedFiles(self.home.pid, self._server, self.back.states, memfds)
 
     def match(self, process: ProcessReturn) -> None:
         assert self._nameless is not None
-        process.injected |= self._shared.gifts(process.files)
+        process.injected |= self._shared.logs_to_inject(process.files)
         self._keep_home_offsets(process)
         process.state.mappings, process.mapped = self._nameless.rename(process.state)
         self._inodes = {entry.fd: entry.inode for entry in process.present}
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._nameless is not None
-        return self._nameless.end_of(file) if self._inodes.get(file.fd) != file.inode else None
+        return self._nameless.descriptor_for(file) if self._inodes.get(file.fd) != file.inode else None
 
     def close(self) -> None:
         if self._nameless is not None:
@@ -53,4 +53,4 @@ class ReturningFiles(ReturnSide):
         for file in process.state.files:
             before, after = departed.get(file.fd), here.get(file.fd)
             if before is not None and after is not None and file.link == after.target:
-                file.offset = rightful_offset(self._shared.agreed_offset(before), after.position, file.offset)
+                file.offset = merged_offset(self._shared.agreed_offset(before), after.position, file.offset)

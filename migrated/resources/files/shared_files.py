@@ -28,7 +28,7 @@ from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.tree import Survey
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS, is_same_open_file
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.files.deleted import staying
+from migrated.resources.files.deleted import files_kept_at_home
 from migrated.resources.files.memfd import PREFIX
 from migrated.resources.files.shared_offsets import HomeOffsets
 from migrated.wire.relay_spec import LAST_NEW, RelaySpec
@@ -90,7 +90,7 @@ class SharedFiles(SharedDescriptions):
         shared = [entry for entry in found.files if str(entry.fd) in self.tracked and not entry.flags & os.O_APPEND]
         self.offsets.take(self._pid, [entry for entry in shared if self._log_of(entry) is None])
 
-    def take_anew(self, server: int, user: Credentials) -> None:
+    def reselect_deleted(self, server: int, user: Credentials) -> None:
         """Choose again which unshared deleted files stay at home.  `server` is the PID of the tree's file server."""
         served = served_files(server)
         locked = {identity(_link(lock.fd, pid)) for pid in (server, self._pid) for lock in read_file_locks(pid)}
@@ -115,7 +115,7 @@ class SharedFiles(SharedDescriptions):
     def _staying(self, links: dict[Key, str], locked: set[Key], user: Credentials) -> list[Key]:
         known = {file.key for file in self}
         links = {key: link for key, link in links.items() if key not in known}
-        chosen = staying(links, locked, map(_path, self), user, fingerprints(self._run_dir)) if links else []
+        chosen = files_kept_at_home(links, locked, map(_path, self), user, fingerprints(self._run_dir)) if links else []
         return chosen[: FILES_MAX - len(known)]
 
     @property
@@ -129,17 +129,17 @@ class SharedFiles(SharedDescriptions):
         self.offsets.close()
         self._close_handed()
 
-    def departs(self, images: Images) -> Images:
+    def rewrite_paths_from_home(self, images: Images) -> Images:
         """Like `rewrite_paths`, for a tree that leaves home."""
         if not self._files:
             return images
-        images = self.goes_on(images)
+        images = self.rewrite_paths(images)
         opened = _by_path(images)
         for file in self:
             images = _follow_log(images, file, opened[_path(file)])
         return images
 
-    def goes_on(self, images: Images) -> Images:
+    def rewrite_paths(self, images: Images) -> Images:
         """The images, with each of these files under the path by which a file server knows it.
 
         Raises MosixError if a file server could not tell two of them apart.
@@ -162,7 +162,7 @@ class SharedFiles(SharedDescriptions):
             images = with_path(images, descriptions, _path(file))
         return images
 
-    def hand_in(self, images: Images) -> tuple[Images, list[RelaySpec]]:
+    def pass_to_local_guest(self, images: Images) -> tuple[Images, list[RelaySpec]]:
         """For a local guest: adapt the result of `rewrite_paths`, and list the descriptors that it is to inherit."""
         self._close_handed()
         opened = _by_path(images)
@@ -183,7 +183,7 @@ class SharedFiles(SharedDescriptions):
         specs = [RelaySpec(LAST_NEW + fd, _link(fd)[1:], "file", inward=False, outward=False) for fd in self._handed]
         return images, specs
 
-    def gifts(self, files: Iterable[OpenFile]) -> dict[int, int]:
+    def logs_to_inject(self, files: Iterable[OpenFile]) -> dict[int, int]:
         """For a restore in place: the body's descriptor of each shared log -> the shim's descriptor to inject."""
         ours = {(_path(file), file.key[1]): file for file in self}
         pairs = [(theirs, ours.get((theirs.link, theirs.inode))) for theirs in files]

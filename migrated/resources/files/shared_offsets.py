@@ -93,7 +93,7 @@ class HomeOffsets(_Offsets):
         """The last offset that home and the body both had."""
         return self._body_offsets.get(self._first.get(entry.fd, -1), entry.position)
 
-    def hear(self, moved: OffsetMoved) -> None:
+    def apply(self, moved: OffsetMoved) -> None:
         """Apply an offset that the guest shim has reported."""
         if (file := self._files.get(moved.fd)) is None:
             return
@@ -112,7 +112,7 @@ class GuestOffsets(_Offsets):
                 if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == inode:
                     self._files[number] = _SyncedOffset(copy_descriptor(pid, number), agreed)
 
-    async def hear(self, moved: OffsetMoved, post: Callable[[OffsetMoved], None]) -> None:
+    async def apply(self, moved: OffsetMoved, post: Callable[[OffsetMoved], None]) -> None:
         """Apply an offset that home has reported, and acknowledge it if the seek was done."""
         if (file := self._files.get(moved.fd)) is None:
             return

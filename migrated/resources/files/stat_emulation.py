@@ -19,7 +19,7 @@ from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.seccomp_notify import FSTAT, LSTAT, NEWFSTATAT, STAT, STATX, InterceptedCall, answer
 from migrated.probe.fds import has_directory_open
 from migrated.probe.mounts import compares_devices
-from migrated.relay.emulated_syscalls import ToldCalls, read_path
+from migrated.relay.emulated_syscalls import EmulatedSyscalls, read_path
 
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_SYMLINK_NOFOLLOW = -100, 0x1000, 0x100
 _STAT_BYTES, _STATX_BYTES, _STATX_INODE, _STATX_DEVICE = 144, 256, 32, 136
@@ -35,7 +35,7 @@ class _StatRequest(NamedTuple):
     address: int
 
 
-class ToldDevices(ToldCalls):
+class StatEmulator(EmulatedSyscalls):
     """Answers the stat(2) family for one guest."""
 
     def __init__(self) -> None:

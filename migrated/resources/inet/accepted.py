@@ -13,12 +13,12 @@ from dataclasses import dataclass
 
 from migrated.core.addresses import BoundSocket
 from migrated.core.ip_packets import Address
-from migrated.resources.inet.proxy_namespace import World, plain
-from migrated.resources.inet.splice import break_off
+from migrated.resources.inet.proxy_namespace import ProxyNamespace, normalize_address
+from migrated.resources.inet.splice import reset_on_close
 
 
 @dataclass
-class Call:
+class IncomingConnection:
     """A connection from the client `caller`, which home has accepted as `outer`.
 
     `place` is the port that accepted it, and accepts no more until this one has reached the body; it is None for a
@@ -31,7 +31,7 @@ class Call:
     front: tuple[bytes, bool] = (b"", False)
 
 
-class IncomingCalls:
+class IncomingConnections:
     """The connections on their way to one body.
 
     `on_joined` gets each established connection with its socket in the proxy namespace.  `on_over` gets the accepting
@@ -40,26 +40,26 @@ class IncomingCalls:
 
     def __init__(
         self,
-        world: Callable[[], World],
-        on_joined: Callable[[socket.socket, Call], None],
+        world: Callable[[], ProxyNamespace],
+        on_joined: Callable[[socket.socket, IncomingConnection], None],
         on_over: Callable[[BoundSocket], None],
     ) -> None:
         self._namespace = world
         self._on_joined = on_joined
         self._on_over = on_over
-        self._connecting: dict[socket.socket, Call] = {}
-        self._waiting: list[Call] = []
+        self._connecting: dict[socket.socket, IncomingConnection] = {}
+        self._waiting: list[IncomingConnection] = []
 
     @property
     def are_settled(self) -> bool:
         """Whether no connection attempt is in progress."""
         return not self._connecting
 
-    def make(self, call: Call) -> None:
+    def make(self, call: IncomingConnection) -> None:
         """Start connecting to the body.  Takes ownership of the client's socket."""
         call.outer.setblocking(False)
         try:
-            inner = self._namespace().call(call.caller, plain(call.outer.getsockname()))
+            inner = self._namespace().call(call.caller, normalize_address(call.outer.getsockname()))
         except OSError:
             call.outer.close()  # the client is gone, or its address cannot be bound
             self._release_port(call)
@@ -67,7 +67,7 @@ class IncomingCalls:
         self._connecting[inner] = call
         asyncio.get_running_loop().add_writer(inner.fileno(), self._connect_finished, inner)
 
-    def wait(self, call: Call) -> None:
+    def wait(self, call: IncomingConnection) -> None:
         """Connect to the body at the next `resume`.  Takes ownership of the client's socket."""
         self._waiting.append(call)
 
@@ -75,7 +75,7 @@ class IncomingCalls:
         """The body is stopped: abort the attempts in progress, and queue them for `resume`."""
         for inner, call in list(self._connecting.items()):
             self._forget(inner)
-            break_off(inner)
+            reset_on_close(inner)
             inner.close()
             self._waiting.append(call)
 
@@ -96,16 +96,16 @@ class IncomingCalls:
         call = self._forget(inner)
         self._release_port(call)
         if inner.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            break_off(call.outer)
+            reset_on_close(call.outer)
             inner.close()
             call.outer.close()
         else:
             self._on_joined(inner, call)
 
-    def _forget(self, inner: socket.socket) -> Call:
+    def _forget(self, inner: socket.socket) -> IncomingConnection:
         asyncio.get_running_loop().remove_writer(inner.fileno())
         return self._connecting.pop(inner)
 
-    def _release_port(self, call: Call) -> None:
+    def _release_port(self, call: IncomingConnection) -> None:
         if call.place is not None:
             self._on_over(call.place)

@@ -19,7 +19,7 @@ from migrated.core.ip_packets import TCP, UDP, Address
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.socket_state import copy_socket
-from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.user_sockets import BIND_ADDRESS_NO_PORT, SHARING
 from omprotocol.errors import MosixError
@@ -33,7 +33,7 @@ _REUSE: Final = (socket.SO_REUSEADDR, socket.SO_REUSEPORT)
 _TRIES: Final = 20
 
 
-class ToldPorts(OpenAnswers):
+class BindEmulator(PendingSyscalls):
     """Answers bind(2) on TCP and UDP sockets for one guest."""
 
     def __init__(self, network: GuestNetwork) -> None:

@@ -19,19 +19,19 @@ from migrated.core.addresses import BoundSocket
 from migrated.core.ip_packets import TCP, UDP, Address, Packet, datagram, parse, unreachable
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
-from migrated.resources.inet.inherited import KeptSocket
-from migrated.resources.inet.proxy_namespace import family_of, plain
+from migrated.resources.inet.inherited import InheritedSocket
+from migrated.resources.inet.proxy_namespace import family_of, normalize_address
 from migrated.resources.inet.user_sockets import (
-    arrived_at,
+    destination_host,
     failed_datagrams,
-    listening,
-    receiving,
-    tell_arrivals,
-    tell_errors,
+    open_listener,
+    open_udp,
+    set_pktinfo,
+    set_recverr,
 )
 
 _log = logging.getLogger(__name__)
-PLACES_MAX = 1024
+PORTS_MAX = 1024
 _BATCH = 32
 _DATAGRAM_BYTES = 65535
 _ANCILLARY_BYTES = 256
@@ -51,13 +51,13 @@ class _Port:
     """
 
     sock: socket.socket
-    kept: KeptSocket | None = None
+    kept: InheritedSocket | None = None
     is_taking: bool = False
     source_by_target: dict[Address, Address] = field(default_factory=dict)
-    beside: list[KeptSocket] = field(default_factory=list)
+    beside: list[InheritedSocket] = field(default_factory=list)
 
     @property
-    def all_kept(self) -> list[KeptSocket]:
+    def all_kept(self) -> list[InheritedSocket]:
         """The inherited sockets with this address."""
         return [] if self.kept is None else [self.kept, *self.beside]
 
@@ -85,7 +85,7 @@ class _Port:
             self.sock.sendto(data, socket.MSG_DONTWAIT, packet.destination)  # the error was for an earlier one
 
 
-class Places:
+class BoundPorts:
     """All bound ports of one process tree.
 
     `on_call` gets each accepted connection; the port accepts the next after `accept_again`.  `say` sends a frame to the
@@ -107,11 +107,11 @@ class Places:
         self._is_paused = True
 
     @property
-    def kept(self) -> list[KeptSocket]:
+    def kept(self) -> list[InheritedSocket]:
         """The inherited sockets that are in use as bound ports."""
         return [kept for bound in self._ports.values() for kept in bound.all_kept]
 
-    def keep(self, kept: KeptSocket) -> None:
+    def keep(self, kept: InheritedSocket) -> None:
         """Serve the port of this inherited socket."""
         key = (kept.found.protocol, *kept.found.local)
         bound = self._ports.setdefault(key, _Port(kept.sock, kept))
@@ -120,12 +120,12 @@ class Places:
         if bound.kept is not kept:
             bound.beside.append(kept)
         if kept.found.protocol == UDP:
-            kept.told_arrivals = tell_arrivals(kept.sock, wanted=True)
-            kept.told_errors = tell_errors(kept.sock, wanted=True)
+            kept.told_arrivals = set_pktinfo(kept.sock, wanted=True)
+            kept.told_errors = set_recverr(kept.sock, wanted=True)
 
     def update(self, sockets: list[BoundSocket]) -> None:
         """Open and close ports so that they match the body's `sockets`."""
-        wanted = {(each.protocol, each.host, each.port): each for each in sockets[:PLACES_MAX]}
+        wanted = {(each.protocol, each.host, each.port): each for each in sockets[:PORTS_MAX]}
         for key in self._ports.keys() - wanted.keys():
             all_kept = self._ports[key].all_kept
             self._release(key)
@@ -135,7 +135,7 @@ class Places:
         for key in wanted.keys() - self._ports.keys():
             bound = wanted[key]
             try:
-                opened = listening if bound.protocol == TCP else receiving
+                opened = open_listener if bound.protocol == TCP else open_udp
                 self._ports[key] = _Port(opened(self.user, bound.address, bound.backlog))
             except OSError as error:
                 _log.warning("network.not_bound", extra={"address": bound.address, "why": str(error)})
@@ -193,8 +193,8 @@ class Places:
         if bound.kept is None:
             bound.sock.close()
         for kept in bound.all_kept if key[0] == UDP else ():
-            tell_arrivals(kept.sock, wanted=kept.told_arrivals)
-            tell_errors(kept.sock, wanted=kept.told_errors)
+            set_pktinfo(kept.sock, wanted=kept.told_arrivals)
+            set_recverr(kept.sock, wanted=kept.told_errors)
 
     def _watch(self, key: _Key) -> None:
         bound = self._ports[key]
@@ -228,7 +228,7 @@ class Places:
             return
         bound.is_taking = True
         bound.stop()
-        self._on_call(BoundSocket(*key), outer, plain(address))
+        self._on_call(BoundSocket(*key), outer, normalize_address(address))
 
     def _receive(self, key: _Key, sock: socket.socket) -> None:
         for _ in range(_BATCH):
@@ -238,9 +238,9 @@ class Places:
                 break
             except OSError:
                 continue  # an error report for an earlier datagram
-            host = arrived_at(ancillary) or key[1]
+            host = destination_host(ancillary) or key[1]
             with contextlib.suppress(ValueError):
-                self._send_frame(datagram(plain(address), plain((host, key[2])), data))
+                self._send_frame(datagram(normalize_address(address), normalize_address((host, key[2])), data))
         self._report_failures(self._ports[key])
 
     def _report_failures(self, bound: _Port) -> None:

@@ -12,7 +12,7 @@ _REMEMBERED_MAX = 4096
 _Ends = tuple[Address, Address]
 
 
-class Finished:
+class ClosedConnections:
     """The recently closed connections of one process tree, keyed by the peer's address and the body's."""
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Finished:
         """Forget a connection whose pair of addresses has been reused."""
         self._known.pop(ends, None)
 
-    def breaks_off(self, frame: bytes) -> bool:
+    def intercept_reset(self, frame: bytes) -> bool:
         """Whether this frame from the proxy namespace resets a closed connection.  If so, `answer` takes that over."""
         packet = parse(frame)
         if packet is None or not packet.flags & RST or (packet.origin, packet.destination) not in self._known:

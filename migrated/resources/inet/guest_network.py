@@ -18,20 +18,20 @@ from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_loopback_6, p
 from migrated.probe.inet_diag import LISTENS, InetSocket, inet_sockets
 from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.socket_state import CONNECTING
-from migrated.relay.read_on_demand import Awaited, file_of_socket
+from migrated.relay.read_on_demand import AnnouncedInput, file_of_socket
 from migrated.resources.inet.messages import (
-    Bound,
+    CheckPort,
+    ChoosePort,
     Frame,
-    InputAsked,
-    InputThere,
     NotAccepted,
-    PortAsked,
-    PortFound,
-    PortTried,
+    PortReply,
+    PortsBound,
+    SocketInputReady,
+    SocketInputWanted,
 )
-from migrated.resources.inet.namespaces import BodyNetwork, furnish
-from migrated.resources.inet.proxy_namespace import plain
-from migrated.resources.inet.unread import take_calls, take_datagrams
+from migrated.resources.inet.namespaces import BodyNetwork, configure_body_network
+from migrated.resources.inet.proxy_namespace import normalize_address
+from migrated.resources.inet.unread import take_datagrams, take_unaccepted
 from migrated.wire.link import Link
 from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
@@ -71,7 +71,7 @@ class GuestNetwork:
         self._port_requests: dict[int, asyncio.Future[int]] = {}
         self._loop = asyncio.get_running_loop()
 
-    async def furnish(self, jail_pid: int, addresses: Addresses) -> None:
+    async def configure(self, jail_pid: int, addresses: Addresses) -> None:
         """Set up the network in the namespace of process `jail_pid`.  Raises OSError."""
         self._own = {ip_address(a.split("/")[0]).packed for known in addresses.interfaces.values() for a in known}
         self._own.add(ip_address("::1").packed)
@@ -79,7 +79,7 @@ class GuestNetwork:
         self._inside = dict.fromkeys(addresses.inside)
         namespace = os.open(f"/proc/{jail_pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
-            self._network = await asyncio.to_thread(furnish, namespace, addresses)
+            self._network = await asyncio.to_thread(configure_body_network, namespace, addresses)
         finally:
             os.close(namespace)
 
@@ -117,7 +117,7 @@ class GuestNetwork:
                 os.close(device)
             self._network = None
 
-    async def written(self) -> None:
+    async def flush(self) -> None:
         """Wait until home has all that an ended body has sent.  Link outages do not count towards the timeout."""
         loop = asyncio.get_running_loop()
         end_s = loop.time() + _DRAIN_TIMEOUT_S
@@ -128,7 +128,7 @@ class GuestNetwork:
             if (waited_s := loop.time() - asked_s) > _OUTAGE_S:
                 end_s += waited_s
 
-    async def said(self) -> None:
+    async def drain(self) -> None:
         """Wait, with a timeout, until home has all that the stopped body has sent."""
         if self._network is None:
             return
@@ -147,9 +147,9 @@ class GuestNetwork:
         self._unread += take_datagrams(family)
         return self._unread
 
-    def give_up_calls(self, family: Iterable[int]) -> None:
+    def return_unaccepted(self, family: Iterable[int]) -> None:
         """Hand the connections that the stopped body has not accepted back to home, which opens them again later."""
-        for call in take_calls(family):
+        for call in take_unaccepted(family):
             self._link.post(NotAccepted(call=call))
 
     @property
@@ -158,7 +158,7 @@ class GuestNetwork:
         return list(self._inside)
 
     @property
-    def calls_itself(self) -> bool:
+    def has_unowned_self_connection(self) -> bool:
         """Whether the stopped body has a connection with itself of which one live end has no descriptor.
 
         Such an end is either not accepted yet, or closed with data still to send.
@@ -169,14 +169,14 @@ class GuestNetwork:
     def is_unsettled(self, family: Collection[int]) -> bool:
         """Whether a socket of these stopped processes is connecting, or see migrated.survey.transient_states."""
         is_connecting = any(one.inode and one.state == CONNECTING for one in self._sockets(connections=True))
-        return is_connecting or has_transient_socket(family, self.asking)
+        return is_connecting or has_transient_socket(family, self.diag_socket)
 
     @property
-    def asking(self) -> socket.socket | None:
+    def diag_socket(self) -> socket.socket | None:
         """A sock_diag(7) socket in the body's network namespace; None if the body uses this node's network."""
         return self._network.diag if self._network is not None else None
 
-    def waiting_calls(self) -> int:
+    def count_unaccepted(self) -> int:
         """How many connections the (stopped) body has not accepted."""
         found = self._sockets(connections=True)
         listening = {one.local[1] for one in found if one.protocol == TCP and one.state == LISTENS}
@@ -195,13 +195,13 @@ class GuestNetwork:
 
     async def free_port(self, protocol: int, *, is_6: bool) -> int:
         """Ask home for a free port; 0 if there is none.  Waits for the answer as long as the guest lives."""
-        return await self._ask(PortAsked(next(self._numbers), protocol, is_6))
+        return await self._ask(ChoosePort(next(self._numbers), protocol, is_6))
 
     async def is_taken(self, protocol: int, address: Address, options: list[tuple[int, int]]) -> bool:
         """Ask whether another program at home has this address; see CheckPort.  Waits as `free_port` does."""
-        return not await self._ask(PortTried(next(self._numbers), protocol, address, options))
+        return not await self._ask(CheckPort(next(self._numbers), protocol, address, options))
 
-    async def _ask(self, request: PortAsked | PortTried) -> int:
+    async def _ask(self, request: ChoosePort | CheckPort) -> int:
         self._port_requests[request.number] = self._loop.create_future()
         try:
             self._link.post(request)
@@ -209,27 +209,27 @@ class GuestNetwork:
         finally:
             del self._port_requests[request.number]
 
-    def port_found(self, found: PortFound) -> None:
+    def port_found(self, found: PortReply) -> None:
         """Deliver home's answer to `free_port` or `is_taken`."""
         if (asked := self._port_requests.get(found.number)) is not None and not asked.done():
             asked.set_result(found.port if 0 < found.port < 65536 else 0)
 
-    def awaited(self, there: InputThere) -> Awaited | None:
+    def awaited(self, there: SocketInputReady) -> AnnouncedInput | None:
         """How to detect that the body waits for the input that home has announced; None if the socket is gone."""
 
-        def answer(count: int) -> InputAsked:
-            return InputAsked(local=there.local, remote=there.remote, count=count)
+        def answer(count: int) -> SocketInputWanted:
+            return SocketInputWanted(local=there.local, remote=there.remote, count=count)
 
         for found in self._sockets(connections=True):
-            is_it = (plain(found.local), plain(found.remote)) == (there.local, there.remote)
+            is_it = (normalize_address(found.local), normalize_address(found.remote)) == (there.local, there.remote)
             if found.protocol == TCP and found.inode and (is_it or self._is_server(found, there)):
-                return Awaited(file_of_socket(found.inode), lambda: False, lambda: False, answer)
+                return AnnouncedInput(file_of_socket(found.inode), lambda: False, lambda: False, answer)
         return None
 
-    def _is_server(self, found: InetSocket, there: InputThere) -> bool:
-        return not there.remote[1] and found.state == LISTENS and plain(found.local) == there.local
+    def _is_server(self, found: InetSocket, there: SocketInputReady) -> bool:
+        return not there.remote[1] and found.state == LISTENS and normalize_address(found.local) == there.local
 
-    def before_it_runs(self) -> None:
+    def prepare_port_report(self) -> None:
         """Prepare the first report of bound ports.  An empty one is not sent: it would count as the first effect."""
         self._bound = None if self._bound_sockets() else []
 
@@ -240,12 +240,12 @@ class GuestNetwork:
             if found.protocol == UDP or found.state == LISTENS
         ]
 
-    def look(self) -> None:
+    def report_ports(self) -> None:
         """Report the body's bound ports to home if they have changed."""
         present = self._bound_sockets()
         if present != self._bound:
             self._bound = present
-            self._link.post(Bound(sockets=present))
+            self._link.post(PortsBound(sockets=present))
 
     def _sockets(self, *, connections: bool = False) -> list[InetSocket]:
         if self._network is None or not self._network.counts.any_in_use:
@@ -253,7 +253,7 @@ class GuestNetwork:
         return inet_sockets(self._network.diag, connections=connections)
 
     def _poll_ports(self) -> None:
-        self.look()
+        self.report_ports()
         self._timer = self._loop.call_at(next_beat_s(self._loop.time()), self._poll_ports)
 
     def _read(self) -> None:
@@ -282,7 +282,7 @@ class GuestNetwork:
             self.frame(frame)
             return True
         if packet.opens if packet.protocol == TCP else not self._is_bound(packet.source_port):
-            self.look()  # home may still hold the port of a socket that the body has just closed
+            self.report_ports()  # home may still hold the port of a socket that the body has just closed
         self._has_sent = True
         self._link.post(Frame(data=frame))
         return True
@@ -311,13 +311,13 @@ class GuestNetwork:
     def _has_receiver(self, packet: Packet) -> bool:
         host, port = packet.destination
         there = {(packet.protocol, at, port) for at in (host, *_ANY)} - self._shared
-        return any((found.protocol, *plain(found.local)) in there for found in self._sockets())
+        return any((found.protocol, *normalize_address(found.local)) in there for found in self._sockets())
 
 
 def _internal(sockets: list[InetSocket]) -> set[InetSocket]:
     """The sockets whose peers are also in the list."""
-    directions = {(plain(one.local), plain(one.remote)) for one in sockets}
-    return {one for one in sockets if (plain(one.remote), plain(one.local)) in directions}
+    directions = {(normalize_address(one.local), normalize_address(one.remote)) for one in sockets}
+    return {one for one in sockets if (normalize_address(one.remote), normalize_address(one.local)) in directions}
 
 
 def _has_unacknowledged(found: InetSocket) -> bool:

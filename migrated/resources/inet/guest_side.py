@@ -15,45 +15,45 @@ from migrated.probe.pending_connects import has_pending_connections, has_pending
 from migrated.probe.socket_state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
 from migrated.relay.pending_syscalls import socket_of_call
-from migrated.resources.inet.bind_emulation import ToldPorts
+from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.messages import (
     Frame,
-    InputThere,
+    IdleSockets,
     InternalConnections,
     NetworkPlan,
-    PortFound,
-    QuietSockets,
+    PortReply,
+    SocketInputReady,
     SocketStates,
     UnreadDatagrams,
 )
-from migrated.resources.inet.socket_states import give_states, socket_states
+from migrated.resources.inet.socket_states import apply_socket_states, socket_states
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded, Message
 
 
 class GuestInet(GuestSide):
-    handles = (Frame, PortFound, InputThere)
+    handles = (Frame, PortReply, SocketInputReady)
     syscalls = (BIND, LISTEN)
 
     def __init__(self, guest: Guest) -> None:
         super().__init__(guest)
         self._network = GuestNetwork(guest.link)
-        self._ports = ToldPorts(self._network)
+        self._ports = BindEmulator(self._network)
 
     async def configure(self, arrival: Arrival) -> None:
         if (addresses := arrival.prepare.section(NetworkPlan).addresses) is not None:
-            await self._network.furnish(self.guest.jail.init_pid, addresses)
+            await self._network.configure(self.guest.jail.init_pid, addresses)
 
     async def before_restore(self, arrival: Arrival) -> None:
         if uses_network(arrival.images_dir):  # otherwise the restore need not wait for the interfaces
             await arrival.configured
 
     def restored(self, arrival: Arrival) -> None:
-        give_states(arrival.prepare.section(SocketStates).socket_states, arrival.host_pids)
+        apply_socket_states(arrival.prepare.section(SocketStates).socket_states, arrival.host_pids)
 
     def before_start(self, arrival: Arrival) -> None:
-        self._network.before_it_runs()
+        self._network.prepare_port_report()
 
     def resume(self) -> None:
         self._network.start()
@@ -62,9 +62,9 @@ class GuestInet(GuestSide):
         match message:
             case Frame(data=data):
                 self._network.frame(data)
-            case PortFound():
+            case PortReply():
                 self._network.port_found(message)
-            case InputThere() if (awaited := self._network.awaited(message)) is not None:
+            case SocketInputReady() if (awaited := self._network.awaited(message)) is not None:
                 self.guest.relays.shared_input.told((message.local, message.remote), awaited)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
@@ -75,7 +75,7 @@ class GuestInet(GuestSide):
             with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
                 if sock.family != socket.AF_UNIX:
                     sock.listen(call.integer(1))
-                    self._network.look()
+                    self._network.report_ports()
         return False
 
     @property
@@ -83,12 +83,12 @@ class GuestInet(GuestSide):
         return self._ports.is_busy
 
     def before_output(self) -> None:
-        self._network.look()  # the output may say that the body listens now
+        self._network.report_ports()  # the output may say that the body listens now
 
     async def obstacle(self, pids: list[int]) -> str:
-        await self._network.said()
-        if self._network.calls_itself or has_pending_self_connect(
-            pids, self._network.asking
+        await self._network.drain()
+        if self._network.has_unowned_self_connection or has_pending_self_connect(
+            pids, self._network.diag_socket
         ):  # home cannot reopen those
             return "it does not accept, or read, a connection that it has made with itself"
         return ""
@@ -99,9 +99,9 @@ class GuestInet(GuestSide):
     async def quiesce(self, departure: Departure) -> None:
         if departure.states is None:
             self._network.stop()
-            self._network.give_up_calls(departure.pids)
+            self._network.return_unaccepted(departure.pids)
         else:
-            await self._network.said()
+            await self._network.drain()
         departure.answer.add(UnreadDatagrams(self._network.take_datagrams(departure.pids)))
 
     def dumping(self, departure: Departure) -> AbstractContextManager[None]:
@@ -112,8 +112,8 @@ class GuestInet(GuestSide):
         if departure.states is None:
             departure.answer.add(InternalConnections(self._network.inside))
             return
-        waiting = self._network.waiting_calls() + has_pending_connections(departure.pids, self._network.asking)
-        idle, options = QuietSockets(calls=waiting), SocketOptions()
+        waiting = self._network.count_unaccepted() + has_pending_connections(departure.pids, self._network.diag_socket)
+        idle, options = IdleSockets(calls=waiting), SocketOptions()
         for pid, files in departure.files.items():
             idle.sockets |= idle_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
             for link, number in socket_links(pid).items():
@@ -123,7 +123,7 @@ class GuestInet(GuestSide):
         departure.answer.add(options)
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
-        await self._network.written()
+        await self._network.flush()
 
     def close(self) -> None:
         self._network.close()

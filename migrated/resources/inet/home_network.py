@@ -31,15 +31,15 @@ from migrated.core.ip_packets import (
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.socket_state import CLOSED, LISTENING, REFUSED, OpenSocket
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.inet.accepted import Call, IncomingCalls
-from migrated.resources.inet.bound_ports import Places
-from migrated.resources.inet.closed_connections import Finished
-from migrated.resources.inet.inherited import KeptSocket
-from migrated.resources.inet.messages import Frame, InputAsked, InputThere
-from migrated.resources.inet.proxy_namespace import World, plain
-from migrated.resources.inet.splice import Stream, ends_of
-from migrated.resources.inet.unread import forget_last_words
-from migrated.resources.inet.user_sockets import calling, is_in_use
+from migrated.resources.inet.accepted import IncomingConnection, IncomingConnections
+from migrated.resources.inet.bound_ports import BoundPorts
+from migrated.resources.inet.closed_connections import ClosedConnections
+from migrated.resources.inet.inherited import InheritedSocket
+from migrated.resources.inet.messages import Frame, SocketInputReady, SocketInputWanted
+from migrated.resources.inet.proxy_namespace import ProxyNamespace, normalize_address
+from migrated.resources.inet.splice import SplicedConnection, ends_of
+from migrated.resources.inet.unread import discard_unread_after_close
+from migrated.resources.inet.user_sockets import is_in_use, start_connect
 from migrated.wire.link import Link
 from omprotocol.timeouts import scaled
 
@@ -70,18 +70,18 @@ class HomeNetwork:
     def __init__(self) -> None:
         self._user = Credentials(0, 0)
         self._link: Link | None = None
-        self._namespace: World | None = None
+        self._namespace: ProxyNamespace | None = None
         self._connecting: dict[tuple[Address, Address], socket.socket] = {}
         self._listeners: dict[Address, _ProxyListener] = {}
-        self._streams: set[Stream] = set()
-        self._incoming = IncomingCalls(
+        self._streams: set[SplicedConnection] = set()
+        self._incoming = IncomingConnections(
             self._ensure_namespace, self._arrived, lambda place: self._ports.accept_again(place)
         )
-        self._ports = Places(self._accepted, self._send_frame, lambda local: self._announce_input(local, _NO_PEER))
+        self._ports = BoundPorts(self._accepted, self._send_frame, lambda local: self._announce_input(local, _NO_PEER))
         self._unread: list[bytes] = []
-        self._closed = Finished()
-        self._inherited: list[KeptSocket] = []
-        self._inherited_by_ends: dict[tuple[int, Address, Address], list[KeptSocket]] = {}
+        self._closed = ClosedConnections()
+        self._inherited: list[InheritedSocket] = []
+        self._inherited_by_ends: dict[tuple[int, Address, Address], list[InheritedSocket]] = {}
         self._fresh: list[socket.socket] = []
         self._is_held = True
 
@@ -89,7 +89,7 @@ class HomeNetwork:
     def _loop(self) -> asyncio.AbstractEventLoop:
         return asyncio.get_running_loop()
 
-    def keep(self, sockets: list[KeptSocket]) -> None:
+    def keep(self, sockets: list[InheritedSocket]) -> None:
         """Take ownership of the sockets that were open at departure."""
         self._inherited = sockets
         self._inherited_by_ends.clear()
@@ -100,7 +100,9 @@ class HomeNetwork:
     @property
     def shared(self) -> list[tuple[int, str, int]]:
         """Protocol, host and port of the inherited sockets that processes at home share."""
-        return [(kept.found.protocol, *plain(kept.found.local)) for kept in self._inherited if kept.is_shared]
+        return [
+            (kept.found.protocol, *normalize_address(kept.found.local)) for kept in self._inherited if kept.is_shared
+        ]
 
     def attach(self, user: Credentials, link: Link) -> None:
         """Serve the body at the other end of `link` as `user`.  It gets no input before `resume`.  Raises OSError."""
@@ -110,10 +112,10 @@ class HomeNetwork:
         for kept in self._inherited:
             if kept.found.protocol == TCP and kept.found.remote[1]:
                 if kept.found.state != CLOSED and not kept.was_used:
-                    ends = plain(kept.found.local), plain(kept.found.remote)
+                    ends = normalize_address(kept.found.local), normalize_address(kept.found.remote)
                     inner = self._ensure_namespace().adopt(ends[1], ends[0])
                     tell = partial(self._announce_input, *ends) if kept.is_shared else None
-                    self._add(Stream(inner, kept.sock, self._ended, kept=kept, tell=tell))
+                    self._add(SplicedConnection(inner, kept.sock, self._ended, kept=kept, tell=tell))
                     kept.was_used = True
             elif kept.found.local[1] and (kept.found.protocol != TCP or kept.found.state == LISTENING):
                 self._ports.keep(kept)
@@ -163,7 +165,7 @@ class HomeNetwork:
             if answer := self._closed.answer(packet, frame):
                 self._send_frame(answer)
             elif answer is None and self._namespace is not None:
-                self._namespace.say(frame)
+                self._namespace.inject(frame)
         else:
             self._ports.send(packet, payload(packet, frame))
 
@@ -187,22 +189,22 @@ class HomeNetwork:
                 kept.sock.close()
         self.keep([kept for kept in self._inherited if id(kept) in streaming])
 
-    async def written(self) -> None:
+    async def flush(self) -> None:
         """Wait, with a timeout, until all output of the ended body has been forwarded to the peers."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DRAIN_TIMEOUT_S):
-                while any(not stream.has_passed_on for stream in self._streams):
+                while any(not stream.is_output_forwarded for stream in self._streams):
                     await asyncio.sleep(_POLL_S)
 
     async def settled(self) -> None:
         """Wait until the data read from the peers has reached the host.  Times out if the body's buffers are full."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_SETTLING_S):
-                while not (self._incoming.are_settled and all(stream.has_arrived for stream in self._streams)):
+                while not (self._incoming.are_settled and all(stream.is_input_delivered for stream in self._streams)):
                     await asyncio.sleep(_POLL_S)
         self._incoming.withdraw()
 
-    def wanted(self, asked: InputAsked) -> None:
+    def wanted(self, asked: SocketInputWanted) -> None:
         """Accept or read on a shared socket, because the body waits for the announced input."""
         if not asked.remote[1]:
             self._ports.accept_wanted(asked.local)
@@ -212,22 +214,24 @@ class HomeNetwork:
 
     def _announce_input(self, local: Address, remote: Address) -> None:
         if self._link is not None:
-            self._link.post(InputThere(local=local, remote=remote))
+            self._link.post(SocketInputReady(local=local, remote=remote))
 
-    def call_again(self, call: UnacceptedConnection) -> None:
+    def requeue_unaccepted(self, call: UnacceptedConnection) -> None:
         """Queue a connection that the stopped body has not accepted, to be opened again when it runs."""
         ends = call.remote, call.local
         stream = next((stream for stream in self._streams if stream.ends == ends), None)
         if stream is not None:
             self._streams.discard(stream)
-            outer, (data, has_ended) = stream.part()
-            self._incoming.wait(Call(outer, call.remote, front=(call.data + data, has_ended or call.has_ended)))
+            outer, (data, has_ended) = stream.detach_peer()
+            self._incoming.wait(
+                IncomingConnection(outer, call.remote, front=(call.data + data, has_ended or call.has_ended))
+            )
 
     def deliver_again(self, datagrams: list[bytes]) -> None:
         """Queue the body's unread datagrams, to be delivered first at the next `resume`."""
         self._unread = datagrams
 
-    def original_of(self, found: OpenSocket, pid: int, file: OpenFile) -> tuple[KeptSocket, int] | None:
+    def original_of(self, found: OpenSocket, pid: int, file: OpenFile) -> tuple[InheritedSocket, int] | None:
         """The inherited socket behind an idle socket of the body, and its descriptor in the deputy `pid`.
 
         Returns None if the body opened the socket while away, or if its output has not been forwarded yet.
@@ -237,10 +241,10 @@ class HomeNetwork:
             numbers = kept.numbers.get(pid, [])
             if numbers and (found.local[1] or file.fd in numbers):
                 stream = next((stream for stream in self._streams if stream.kept is kept), None)
-                if stream is not None and not stream.has_passed_on:
+                if stream is not None and not stream.is_output_forwarded:
                     return None
                 if found.protocol == TCP and kept.found.state == CLOSED:
-                    forget_last_words(kept.sock)
+                    discard_unread_after_close(kept.sock)
                 os.set_blocking(kept.sock.fileno(), not file.flags & os.O_NONBLOCK)
                 return kept, file.fd if file.fd in numbers else numbers[0]
         return None
@@ -250,7 +254,7 @@ class HomeNetwork:
 
         The proxy still owns and uses it until the return is complete.
         """
-        local, remote = plain(found.local), plain(found.remote)
+        local, remote = normalize_address(found.local), normalize_address(found.remote)
         sock: socket.socket | None = None
         if found.protocol not in (TCP, UDP):
             return None
@@ -262,8 +266,8 @@ class HomeNetwork:
             stream = next((one for one in self._streams if one.ends == ends and one.kept is None), None)
             if (
                 stream is not None
-                and stream.has_passed_on
-                and stream.has_arrived
+                and stream.is_output_forwarded
+                and stream.is_input_delivered
                 and ends_of(stream.outer) == ends[::-1]
             ):
                 sock = stream.outer
@@ -271,11 +275,11 @@ class HomeNetwork:
             sock = self._ports.opened(found.protocol, local)
         return sock if sock is not None and sock.family == found.family else None
 
-    def take_closed(self) -> list[KeptSocket]:
+    def take_closed(self) -> list[InheritedSocket]:
         """Remove and return the inherited sockets that the body has closed, so that the deputies can close them too."""
         in_use = {id(stream.kept) for stream in self._streams} | {id(kept) for kept in self._ports.kept}
-        stays: list[KeptSocket] = []
-        closed: list[KeptSocket] = []
+        stays: list[InheritedSocket] = []
+        closed: list[InheritedSocket] = []
         for kept in self._inherited:
             (closed if kept.was_used and id(kept) not in in_use else stays).append(kept)
         if closed:
@@ -310,12 +314,14 @@ class HomeNetwork:
             self._link.post(Frame(data=frame))
 
     def _send_proxy_frame(self, frame: bytes) -> None:
-        if not self._closed.breaks_off(frame):
+        if not self._closed.intercept_reset(frame):
             self._send_frame(frame)
 
-    def _ensure_namespace(self) -> World:
+    def _ensure_namespace(self) -> ProxyNamespace:
         if self._namespace is None:
-            self._namespace = World(self._send_proxy_frame, lambda: self._link is not None and self._link.is_full)
+            self._namespace = ProxyNamespace(
+                self._send_proxy_frame, lambda: self._link is not None and self._link.is_full
+            )
             if not self._is_held:
                 self._namespace.resume()
         return self._namespace
@@ -330,7 +336,7 @@ class HomeNetwork:
         if len(self._connecting) + len(self._streams) >= STREAMS_MAX:
             return
         try:
-            outer = calling(self._user, origin, target)
+            outer = start_connect(self._user, origin, target)
         except OSError as error:
             self._refuse(packet, frame, error.errno or 0)
             return
@@ -357,14 +363,14 @@ class HomeNetwork:
             self._loop.add_reader(proxy.listener.fileno(), self._body_connected, target, proxy)
         proxy.expected[origin] = outer
         self._loop.call_later(_HANDSHAKE_S, self._handshake_timed_out, target, origin, outer)
-        namespace.say(frame)
+        namespace.inject(frame)
 
     def _body_connected(self, target: Address, proxy: _ProxyListener) -> None:
         try:
             inner, address = proxy.listener.accept()
         except OSError:
             return  # the body has aborted the connection
-        outer = proxy.expected.pop(plain(address), None)
+        outer = proxy.expected.pop(normalize_address(address), None)
         if not proxy.expected:
             self._close_listener(target)
         if outer is None:
@@ -396,24 +402,24 @@ class HomeNetwork:
 
     def _accepted(self, place: BoundSocket, outer: socket.socket, address: Address) -> None:
         """Forward a client's connection to the body."""
-        self._incoming.make(Call(outer, address, place))
+        self._incoming.make(IncomingConnection(outer, address, place))
 
-    def _arrived(self, inner: socket.socket, call: Call) -> None:
+    def _arrived(self, inner: socket.socket, call: IncomingConnection) -> None:
         self._join(inner, call.outer, call.front)
 
     def _join(self, inner: socket.socket, outer: socket.socket, front: tuple[bytes, bool] = (b"", False)) -> None:
         inner.setblocking(False)
-        stream = Stream(inner, outer, self._ended, front=front)
+        stream = SplicedConnection(inner, outer, self._ended, front=front)
         self._add(stream)
         if not self._is_held:
             stream.resume()
 
-    def _add(self, stream: Stream) -> None:
+    def _add(self, stream: SplicedConnection) -> None:
         self._streams.add(stream)
         if stream.ends is not None:
             self._closed.forget(stream.ends)
 
-    def _ended(self, stream: Stream) -> None:
+    def _ended(self, stream: SplicedConnection) -> None:
         self._streams.discard(stream)
         if stream.is_finished and stream.ends is not None:
             self._closed.add(stream.ends)

@@ -8,15 +8,15 @@ from migrated.ptrace.freezer import Freezer
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.inherited import take_sockets
 from migrated.resources.inet.messages import (
-    Bound,
+    CheckPort,
+    ChoosePort,
     Frame,
-    InputAsked,
     InternalConnections,
     NetworkPlan,
     NotAccepted,
-    PortAsked,
-    PortFound,
-    PortTried,
+    PortReply,
+    PortsBound,
+    SocketInputWanted,
     SocketStates,
     UnreadDatagrams,
 )
@@ -29,7 +29,7 @@ from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
 
 
 class HomeInet(HomeSide):
-    handles = (Frame, Bound, InputAsked, NotAccepted, PortAsked, PortTried)
+    handles = (Frame, PortsBound, SocketInputWanted, NotAccepted, ChoosePort, CheckPort)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -63,17 +63,17 @@ class HomeInet(HomeSide):
         match message:
             case Frame(data=data):
                 self._network.frame(data)
-            case Bound(sockets=sockets):
+            case PortsBound(sockets=sockets):
                 self._network.bound(sockets)
-            case InputAsked():
+            case SocketInputWanted():
                 self._network.wanted(message)
             case NotAccepted(call=call):
-                self._network.call_again(call)
-            case PortAsked(number=number, protocol=protocol, is_6=is_6):
-                session.link.post(PortFound(number, free_port(self.home.user, protocol, is_6=is_6)))
-            case PortTried(number=number, protocol=protocol, address=address, options=options):
+                self._network.requeue_unaccepted(call)
+            case ChoosePort(number=number, protocol=protocol, is_6=is_6):
+                session.link.post(PortReply(number, free_port(self.home.user, protocol, is_6=is_6)))
+            case CheckPort(number=number, protocol=protocol, address=address, options=options):
                 is_taken = self._network.is_taken(protocol, address, options)
-                session.link.post(PortFound(number, 0 if is_taken else address[1]))
+                session.link.post(PortReply(number, 0 if is_taken else address[1]))
 
     def release_closed(self) -> None:
         for kept in self._network.take_closed():
@@ -99,7 +99,7 @@ class HomeInet(HomeSide):
             self._network.free_ports()
 
     async def flush(self) -> None:
-        await self._network.written()
+        await self._network.flush()
 
     def close(self) -> None:
         self._network.close()

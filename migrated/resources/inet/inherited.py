@@ -11,11 +11,11 @@ from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.socket_state import OpenSocket, copy_socket, describe
 from migrated.probe.tree import Survey
-from migrated.resources.inet.user_sockets import what_is_told
+from migrated.resources.inet.user_sockets import pktinfo_and_recverr
 
 
 @dataclass
-class KeptSocket:
+class InheritedSocket:
     """The shim's duplicate of one such socket.
 
     `numbers`: its descriptors in each process of the tree, by PID.  `is_shared`: processes outside the tree have it
@@ -32,16 +32,16 @@ class KeptSocket:
     told_errors: bool = False
     options: list[Option] = field(default_factory=list)
 
-    def set_like(self, options: list[Option]) -> None:
+    def apply_options(self, options: list[Option]) -> None:
         """Apply those of the body's `options` that it has changed while away.  Raises OSError."""
         set_options(self.sock, options, before=self.options)
         if self.found.protocol == UDP:
-            self.told_arrivals, self.told_errors = what_is_told(self.sock.family, options)
+            self.told_arrivals, self.told_errors = pktinfo_and_recverr(self.sock.family, options)
 
 
-def take_sockets(found: Survey) -> list[KeptSocket]:
+def take_sockets(found: Survey) -> list[InheritedSocket]:
     """Duplicate the TCP and UDP sockets of a frozen tree.  Raises OSError if a process is gone."""
-    taken: dict[int, KeptSocket] = {}
+    taken: dict[int, InheritedSocket] = {}
     others: set[int] = set()
     for one in found.all_processes:
         for entry in one.descriptors:
@@ -54,7 +54,7 @@ def take_sockets(found: Survey) -> list[KeptSocket]:
                     sock.close()
                     others.add(entry.inode)
                     continue
-                taken[entry.inode] = KeptSocket(what, sock, options=read_options(sock))
+                taken[entry.inode] = InheritedSocket(what, sock, options=read_options(sock))
             taken[entry.inode].numbers.setdefault(one.facts.pid, []).append(entry.fd)
     if taken:
         family = {one.facts.pid for one in found.all_processes} | {os.getpid()}

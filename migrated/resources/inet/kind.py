@@ -14,7 +14,7 @@ from migrated.probe.socket_state import socket_reasons
 from migrated.resources.inet.guest_side import GuestInet
 from migrated.resources.inet.home_side import HomeInet
 from migrated.resources.inet.refused_connects import refused_sockets
-from migrated.resources.inet.unread import last_words
+from migrated.resources.inet.unread import unread_after_close
 from migrated.resources.interface import Check, Resource
 
 
@@ -34,7 +34,7 @@ class InetCheck(Check):
 
 def _refresh_images(images_dir: str, pids: Sequence[int]) -> None:
     """Correct the images for connections that peers have closed, refused or accepted since the freeze."""
-    replay_closed_connections(images_dir, last_words(pids))
+    replay_closed_connections(images_dir, unread_after_close(pids))
     close_refused(images_dir, refused_sockets(pids))
     complete_connects(images_dir, connected_threads(pids))
 

@@ -9,7 +9,7 @@ from migrated.resources.inet.socket_states import SocketState
 from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare, Section
 
 
-class Bound(Message, tag="Bound"):
+class PortsBound(Message, tag="Bound"):
     """Guest to home: the complete list of the body's listening TCP sockets and UDP sockets."""
 
     sockets: list[BoundSocket]
@@ -30,7 +30,7 @@ class NotAccepted(Message, tag="NotAccepted"):
     call: UnacceptedConnection
 
 
-class InputThere(Message, tag="InputThere"):
+class SocketInputReady(Message, tag="InputThere"):
     """Home to guest: a TCP socket shared with processes at home has data, or a client if `remote` has port 0.
 
     Home reads or accepts only after a SocketInputWanted.
@@ -41,7 +41,7 @@ class InputThere(Message, tag="InputThere"):
     remote: Address
 
 
-class InputAsked(Message, tag="InputAsked"):
+class SocketInputWanted(Message, tag="InputAsked"):
     """Guest to home: the body waits for `count` bytes of the announced data, or for the announced client."""
 
     is_effect = False
@@ -50,7 +50,7 @@ class InputAsked(Message, tag="InputAsked"):
     count: int
 
 
-class PortAsked(Message, tag="PortAsked"):
+class ChoosePort(Message, tag="PortAsked"):
     """Guest to home: choose a free port for TCP (6) or UDP (17).  `number` identifies the request."""
 
     is_effect = False
@@ -59,7 +59,7 @@ class PortAsked(Message, tag="PortAsked"):
     is_6: bool
 
 
-class PortTried(Message, tag="PortTried"):
+class CheckPort(Message, tag="PortTried"):
     """Guest to home: is this address free?  `options` lists those of `user_sockets.SHARING` that the socket has."""
 
     is_effect = False
@@ -69,7 +69,7 @@ class PortTried(Message, tag="PortTried"):
     options: list[tuple[int, int]]
 
 
-class PortFound(Message, tag="PortFound"):
+class PortReply(Message, tag="PortFound"):
     """Home to guest: the answer to ChoosePort or CheckPort.  `port` is free; 0 means that none is."""
 
     delivery = Delivery.URGENT
@@ -105,7 +105,7 @@ class InternalConnections(Section):
     inside: list[tuple[bytes, int, bytes, int]] = []
 
 
-class QuietSockets(Section):
+class IdleSockets(Section):
     """A returning tree's TCP and UDP sockets that hold no bytes, by link, and how many connections wait for accept."""
 
     carriers = (Captured,)

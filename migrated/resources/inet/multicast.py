@@ -18,7 +18,7 @@ _GROUPS_MAX = 20
 """As many as one socket may join (net.ipv4.igmp_max_memberships)."""
 
 
-class Groups:
+class MulticastGroups:
     """The multicast memberships of the current namespace on one device."""
 
     def __init__(self, device: str) -> None:

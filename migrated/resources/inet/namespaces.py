@@ -23,8 +23,8 @@ from migrated.linux.netns import inside, open_current
 from migrated.probe.inet_diag import open_diag
 from migrated.probe.sockstat import SocketCounts
 from migrated.probe.unix_diag import attributes, dump
-from migrated.resources.inet.loopback import Loopback, leading_to
-from migrated.resources.inet.multicast import Groups
+from migrated.resources.inet.loopback import Loopback, redirect_commands
+from migrated.resources.inet.multicast import MulticastGroups
 from omprotocol.timeouts import scaled
 
 _INTERFACES_MAX = 16
@@ -63,7 +63,7 @@ class BodyNetwork(msgspec.Struct):
     diag: socket.socket
     counts: SocketCounts
     loopback: Loopback
-    groups: Groups
+    groups: MulticastGroups
 
 
 def home_addresses() -> Addresses:
@@ -87,7 +87,7 @@ def home_addresses() -> Addresses:
     return Addresses({name: found[name] for name in first[:_INTERFACES_MAX]}, outside)
 
 
-def furnish(namespace: int, addresses: Addresses) -> BodyNetwork:
+def configure_body_network(namespace: int, addresses: Addresses) -> BodyNetwork:
     """Configure the body's new network namespace.  Blocks for about 10 ms.  Raises OSError."""
     names = list(addresses.interfaces) or ["eth0"]
     route = f"dev {names[0]} table 10"
@@ -99,7 +99,7 @@ def furnish(namespace: int, addresses: Addresses) -> BodyNetwork:
         loopback = f"route add 127.0.0.0/8 {route} src 127.0.0.1"
         _ip("-4", ["link set lo up", *up, _OUTGOING, *_TO_KERNEL, *_address_commands(addresses, "4", route), loopback])
         _route_ipv6(names[0], [_OUTGOING, *_address_commands(addresses, "6", route), _LOOPBACK_6])
-        return BodyNetwork(devices[0], devices[1:], open_diag(), SocketCounts(), Loopback(), Groups(names[0]))
+        return BodyNetwork(devices[0], devices[1:], open_diag(), SocketCounts(), Loopback(), MulticastGroups(names[0]))
 
 
 def _make_room(names: list[str], addresses: Addresses) -> list[str]:
@@ -124,7 +124,7 @@ def _up(name: str) -> list[str]:
 def _route_ipv6(device: str, lines: list[str]) -> None:
     if has_ipv6():
         _ip("-6", lines)
-        _configure(["tc"], leading_to(device))
+        _configure(["tc"], redirect_commands(device))
 
 
 def _address_commands(addresses: Addresses, version: str, route: str) -> list[str]:
@@ -140,7 +140,7 @@ def _address_commands(addresses: Addresses, version: str, route: str) -> list[st
     return [*lines, f"route add default {route} src {source}"] if source else lines
 
 
-def make_world() -> tuple[int, int, Loopback]:
+def create_proxy_namespace() -> tuple[int, int, Loopback]:
     """Create a proxy namespace, and return its descriptor, its TUN device and its injector for ::1.
 
     Blocks for about 10 ms.  Raises OSError.

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from migrated.core.ip_packets import Address, is_loopback_6
 from migrated.images.tcp import FIRST_SEQUENCE, SEGMENT_BYTES, WINDOW_SCALE
 from migrated.linux.netns import inside
-from migrated.resources.inet.namespaces import make_world
+from migrated.resources.inet.namespaces import create_proxy_namespace
 
 _TRANSPARENT = {socket.AF_INET: (socket.SOL_IP, 19), socket.AF_INET6: (socket.IPPROTO_IPV6, 75)}
 _BATCH = 64
@@ -23,12 +23,12 @@ _BUSY_S = 0.002
 _FRAME_BYTES = 10 + 65535
 
 
-class World:
+class ProxyNamespace:
     """One proxy namespace, created when the body first needs it.  `on_frame` gets its packets for the body."""
 
     def __init__(self, on_frame: Callable[[bytes], None], is_busy: Callable[[], bool]) -> None:
         """Nothing is forwarded before `resume`, or while `is_busy`.  Blocks for about 10 ms.  Raises OSError."""
-        self._namespace, self._tunnel, self._loopback = make_world()
+        self._namespace, self._tunnel, self._loopback = create_proxy_namespace()
         self._on_frame = on_frame
         self._is_busy = is_busy
         self._timer: asyncio.TimerHandle | None = None
@@ -44,7 +44,7 @@ class World:
         if self._timer is not None:
             self._timer.cancel()
 
-    def say(self, frame: bytes) -> None:
+    def inject(self, frame: bytes) -> None:
         """Inject a frame from the body.  It is dropped if the queue is full, as on any network."""
         if is_loopback_6(frame):
             self._loopback.put(frame)
@@ -125,6 +125,6 @@ def family_of(address: Address) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
 
 
-def plain(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
+def normalize_address(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
     """Host and port, with an IPv4-mapped IPv6 address converted to IPv4."""
     return address[0].removeprefix("::ffff:") if "." in address[0] else address[0], address[1]

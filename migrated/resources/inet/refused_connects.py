@@ -38,7 +38,7 @@ def is_refused(sock: socket.socket) -> bool:
     return found is not None and found.state == REFUSED
 
 
-def call_in_vain(sock: socket.socket) -> None:
+def provoke_refusal(sock: socket.socket) -> None:
     """Give an unconnected TCP socket a pending ECONNREFUSED.  Never blocks.  Raises OSError."""
     blocks = os.get_blocking(sock.fileno())
     os.set_blocking(sock.fileno(), False)

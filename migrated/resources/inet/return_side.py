@@ -11,10 +11,10 @@ from migrated.probe.socket_state import REFUSED
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.home_network import HomeNetwork
-from migrated.resources.inet.inherited import KeptSocket
-from migrated.resources.inet.messages import QuietSockets, UnreadDatagrams
-from migrated.resources.inet.refused_connects import call_in_vain
-from migrated.resources.inet.user_sockets import bring_again
+from migrated.resources.inet.inherited import InheritedSocket
+from migrated.resources.inet.messages import IdleSockets, UnreadDatagrams
+from migrated.resources.inet.refused_connects import provoke_refusal
+from migrated.resources.inet.user_sockets import resend_datagrams
 from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide
 
 
@@ -22,9 +22,9 @@ class ReturningInet(ReturnSide):
     def __init__(self, home: Home, back: Return, network: HomeNetwork) -> None:
         super().__init__(home, back)
         self._network = network
-        self._idle = back.captured.section(QuietSockets)
+        self._idle = back.captured.section(IdleSockets)
         self._options = back.captured.section(SocketOptions).options
-        self._inherited: list[tuple[KeptSocket, OpenFile]] = []
+        self._inherited: list[tuple[InheritedSocket, OpenFile]] = []
         self._opened_away: list[tuple[socket.socket, OpenFile]] = []
 
     def reasons(self) -> list[str]:
@@ -47,18 +47,20 @@ class ReturningInet(ReturnSide):
 
     def configure(self) -> None:
         for kept, file in self._inherited:
-            kept.set_like(self._options.get(file.link, []))
+            kept.apply_options(self._options.get(file.link, []))
         for sock, file in self._opened_away:
             idle = self._idle.sockets[file.link]
             if idle.protocol == UDP and idle.remote[1]:
                 sock.connect(idle.remote)
             if idle.state == REFUSED:
-                call_in_vain(sock)
+                provoke_refusal(sock)
             set_options(sock, self._options.get(file.link, []))
             os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)
 
     def requeue(self) -> None:
-        bring_again(self.back.captured.section(UnreadDatagrams).datagrams)  # before the process can read later ones
+        resend_datagrams(
+            self.back.captured.section(UnreadDatagrams).datagrams
+        )  # before the process can read later ones
 
     def finish(self) -> None:
         self._network.close()  # or killing the body would close the connections at home

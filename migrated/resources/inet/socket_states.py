@@ -12,7 +12,7 @@ import msgspec
 from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_state import copy_socket
-from migrated.resources.inet.refused_connects import call_in_vain, is_refused
+from migrated.resources.inet.refused_connects import is_refused, provoke_refusal
 
 
 class SocketState(msgspec.Struct, array_like=True):
@@ -39,13 +39,13 @@ def socket_states(pids: Mapping[int, int]) -> list[SocketState]:
     return [one for one in states if one.is_refused or one.options or one.signals]
 
 
-def give_states(states: Iterable[SocketState], pids: Mapping[int, int]) -> None:
+def apply_socket_states(states: Iterable[SocketState], pids: Mapping[int, int]) -> None:
     """Apply the states to a restored tree that has not run yet.  Raises OSError or KeyError."""
     for state in states:
         with copy_socket(pids[state.pid], state.fd) as sock:
             set_options(sock, state.options, before=())
             if state.is_refused:
-                call_in_vain(sock)
+                provoke_refusal(sock)
             flags = fcntl.fcntl(sock, fcntl.F_GETFL)
             if state.signals is not None and not flags & os.O_ASYNC:
                 fcntl.fcntl(sock, fcntl.F_SETOWN, pids[state.signals[0]])

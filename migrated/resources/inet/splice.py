@@ -15,15 +15,15 @@ from collections.abc import Callable
 
 from migrated.core.ip_packets import Address
 from migrated.linux.queues import disconnect_socket, unread_bytes, unsent_bytes
-from migrated.resources.inet.inherited import KeptSocket
-from migrated.resources.inet.proxy_namespace import plain
+from migrated.resources.inet.inherited import InheritedSocket
+from migrated.resources.inet.proxy_namespace import normalize_address
 
 _CHUNK_BYTES = 256 << 10
 _RESETS = {errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED}
 _LINGER_ZERO = struct.pack("ii", 1, 0)
 
 
-class Half:
+class OneWaySplice:
     """Forwards one direction, from `source` to `sink`.  `changed` gets an error, or None after end of file."""
 
     def __init__(self, source: socket.socket, sink: socket.socket, changed: Callable[[OSError | None], None]) -> None:
@@ -115,7 +115,7 @@ class Half:
             self._loop.add_reader(self._source.fileno(), self._read)
 
 
-class SharedHalf(Half):
+class OnDemandSplice(OneWaySplice):
     """A direction whose source other processes also read.  It announces data through `tell`, and reads on request."""
 
     tell: Callable[[], None]
@@ -136,7 +136,7 @@ class SharedHalf(Half):
         return self._source.recv(count, socket.MSG_DONTWAIT)
 
 
-class Stream:
+class SplicedConnection:
     """One TCP connection of the body: `inner` is connected to the body, `outer` to the real peer.  Owns both.
 
     `kept` is set if `outer` is inherited, and `outer` is then not closed.  `front` holds data that was already read
@@ -148,9 +148,9 @@ class Stream:
         self,
         inner: socket.socket,
         outer: socket.socket,
-        on_end: Callable[[Stream], None],
+        on_end: Callable[[SplicedConnection], None],
         *,
-        kept: KeptSocket | None = None,
+        kept: InheritedSocket | None = None,
         front: tuple[bytes, bool] = (b"", False),
         tell: Callable[[], None] | None = None,
     ) -> None:
@@ -159,10 +159,10 @@ class Stream:
         self.ends = ends_of(inner)
         self.kept = kept
         self._on_end = on_end
-        self._outward = Half(inner, outer, self._changed)
-        self._inward = Half(outer, inner, self._changed)
+        self._outward = OneWaySplice(inner, outer, self._changed)
+        self._inward = OneWaySplice(outer, inner, self._changed)
         if tell is not None:
-            self._inward = SharedHalf(outer, inner, self._changed)
+            self._inward = OnDemandSplice(outer, inner, self._changed)
             self._inward.tell = tell
         self._inward.put_in_front(front[0], has_ended=front[1])
         self.ended = False
@@ -173,18 +173,18 @@ class Stream:
         return self._outward.finished and self._inward.finished
 
     @property
-    def has_passed_on(self) -> bool:
+    def is_output_forwarded(self) -> bool:
         """Whether all data received from the body has been written to the real socket."""
         return self.ended or (self._outward.is_empty and not unread_bytes(self.inner))
 
     @property
-    def has_arrived(self) -> bool:
+    def is_input_delivered(self) -> bool:
         """Whether all data read from the peer has reached the host."""
         return self.ended or (self._inward.is_empty and not unsent_bytes(self.inner))
 
     def want(self, count: int) -> None:
         """Read up to `count` bytes from a shared socket, because the body waits for them."""
-        if isinstance(self._inward, SharedHalf) and not self.ended:
+        if isinstance(self._inward, OnDemandSplice) and not self.ended:
             self._inward.want(count)
 
     def resume(self) -> None:
@@ -197,12 +197,12 @@ class Stream:
         self._inward.pause()
         self._outward.read_all()
 
-    def part(self) -> tuple[socket.socket, tuple[bytes, bool]]:
+    def detach_peer(self) -> tuple[socket.socket, tuple[bytes, bool]]:
         """Reset only the connection to the body.  Returns the real socket and the `front` for a new splice."""
         self.ended = True
         self._outward.stop()
         self._inward.stop()
-        break_off(self.inner)
+        reset_on_close(self.inner)
         self.inner.close()
         return self.outer, self._inward.rest
 
@@ -214,9 +214,9 @@ class Stream:
         self._outward.stop()
         self._inward.stop()
         if reset:
-            break_off(self.inner)
+            reset_on_close(self.inner)
             if self.kept is None:
-                break_off(self.outer)
+                reset_on_close(self.outer)
             else:
                 disconnect(self.outer, is_shared=self.kept.is_shared)
         self.inner.close()
@@ -235,11 +235,11 @@ class Stream:
 def ends_of(sock: socket.socket) -> tuple[Address, Address] | None:
     """The socket's local and peer addresses, or None if it is no longer connected."""
     with contextlib.suppress(OSError):
-        return plain(sock.getsockname()), plain(sock.getpeername())
+        return normalize_address(sock.getsockname()), normalize_address(sock.getpeername())
     return None
 
 
-def break_off(sock: socket.socket) -> None:
+def reset_on_close(sock: socket.socket) -> None:
     """Have close() reset the connection."""
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_ZERO)

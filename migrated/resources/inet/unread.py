@@ -17,8 +17,8 @@ from migrated.core.ip_packets import TCP, UDP, datagram
 from migrated.linux.poll import readable
 from migrated.linux.queues import unread_bytes
 from migrated.probe.socket_state import CLOSED, polled, sockets_of, tcp_state, was_connected
-from migrated.resources.inet.proxy_namespace import TCP_REPAIR, plain
-from migrated.resources.inet.user_sockets import arrived_at, tell_arrivals
+from migrated.resources.inet.proxy_namespace import TCP_REPAIR, normalize_address
+from migrated.resources.inet.user_sockets import destination_host, set_pktinfo
 
 _DATAGRAM_BYTES = 65535
 _ANCILLARY_BYTES = 256
@@ -29,25 +29,29 @@ def take_datagrams(family: Iterable[int]) -> list[bytes]:
     """Remove the unread datagrams of these processes, and return them as frames that can be delivered again."""
     frames: list[bytes] = []
     for sock in sockets_of(family, UDP):
-        was_enabled = tell_arrivals(sock, wanted=True)
+        was_enabled = set_pktinfo(sock, wanted=True)
         frames += _datagrams_in(sock)
-        tell_arrivals(sock, wanted=was_enabled)
+        set_pktinfo(sock, wanted=was_enabled)
     return frames
 
 
-def take_calls(family: Iterable[int]) -> list[UnacceptedConnection]:
+def take_unaccepted(family: Iterable[int]) -> list[UnacceptedConnection]:
     """Remove and return the connections that these processes have not accepted.  No packet is sent to the peers."""
     taken = []
     for listener in sockets_of(family, TCP):
         while listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and readable([listener], 0):
             end, remote = listener.accept()
             with end:
-                taken.append(UnacceptedConnection(plain(end.getsockname()), plain(remote), *_read_available(end)))
+                taken.append(
+                    UnacceptedConnection(
+                        normalize_address(end.getsockname()), normalize_address(remote), *_read_available(end)
+                    )
+                )
                 end.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
     return taken
 
 
-def last_words(family: Iterable[int]) -> dict[int, bytes]:
+def unread_after_close(family: Iterable[int]) -> dict[int, bytes]:
     """The unread data of TCP sockets whose connections were closed in order, by inode.  It is not consumed."""
     found = {}
     for sock in sockets_of(family, TCP):
@@ -58,7 +62,7 @@ def last_words(family: Iterable[int]) -> dict[int, bytes]:
     return found
 
 
-def forget_last_words(sock: socket.socket) -> None:
+def discard_unread_after_close(sock: socket.socket) -> None:
     """Discard the data left in a closed inherited socket, since the body has read its copy.  Raises OSError."""
     if _has_ended_in_order(sock):
         _read_available(sock)
@@ -78,7 +82,9 @@ def _datagrams_in(sock: socket.socket) -> Iterator[bytes]:
         except OSError:
             continue  # an error report for a datagram sent earlier
         with contextlib.suppress(ValueError):
-            yield datagram(plain(source), plain((arrived_at(ancillary) or host, port)), data)
+            yield datagram(
+                normalize_address(source), normalize_address((destination_host(ancillary) or host, port)), data
+            )
 
 
 def _read_available(end: socket.socket) -> tuple[bytes, bool]:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from migrated.core.ip_packets import TCP, Address, finish_checksum, parse
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.socket_options import Option
-from migrated.resources.inet.proxy_namespace import family_of, plain
+from migrated.resources.inet.proxy_namespace import family_of, normalize_address
 
 _PACKET_INFO: dict[int, tuple[int, int]] = {
     socket.AF_INET: (socket.SOL_IP, 8),
@@ -35,7 +35,7 @@ _QUOTED_BYTES = 512
 _ANCILLARY_BYTES = 256
 
 
-def calling(user: Credentials, source: Address, target: Address) -> socket.socket:
+def start_connect(user: Credentials, source: Address, target: Address) -> socket.socket:
     """Start a non-blocking connect to `target`, from `source` or, if that is taken, another port.  Raises OSError."""
     with acting_as(user):
         sock = _socket(family_of(target), socket.SOCK_STREAM)
@@ -55,18 +55,18 @@ def calling(user: Credentials, source: Address, target: Address) -> socket.socke
         return sock
 
 
-def listening(user: Credentials, address: Address, backlog: int) -> socket.socket:
+def open_listener(user: Credentials, address: Address, backlog: int) -> socket.socket:
     """A listening TCP socket.  Raises OSError if the port is taken, or not permitted to this user."""
     sock = _bound(user, address, socket.SOCK_STREAM)
     sock.listen(backlog)
     return sock
 
 
-def receiving(user: Credentials, address: Address, _backlog: int = 0) -> socket.socket:
+def open_udp(user: Credentials, address: Address, _backlog: int = 0) -> socket.socket:
     """A bound UDP socket that reports destination addresses and errors.  Raises OSError as `open_listener` does."""
     sock = _bound(user, address, socket.SOCK_DGRAM)
-    tell_arrivals(sock, wanted=True)
-    tell_errors(sock, wanted=True)
+    set_pktinfo(sock, wanted=True)
+    set_recverr(sock, wanted=True)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
     return sock
 
@@ -95,7 +95,7 @@ def is_in_use(user: Credentials, protocol: int, address: Address, options: Colle
     return False
 
 
-def tell_arrivals(sock: socket.socket, *, wanted: bool) -> bool:
+def set_pktinfo(sock: socket.socket, *, wanted: bool) -> bool:
     """Set whether recvmsg reports each datagram's destination address (IP_PKTINFO).  Returns the old setting."""
     option = _PACKET_INFO[sock.family]
     before = bool(sock.getsockopt(*option))
@@ -103,7 +103,7 @@ def tell_arrivals(sock: socket.socket, *, wanted: bool) -> bool:
     return before
 
 
-def tell_errors(sock: socket.socket, *, wanted: bool) -> bool:
+def set_recverr(sock: socket.socket, *, wanted: bool) -> bool:
     """Set whether errors are queued for `failed_datagrams` (IP_RECVERR).  Returns the old setting."""
     option = _ERRORS[sock.family]
     before = bool(sock.getsockopt(*option))
@@ -111,7 +111,7 @@ def tell_errors(sock: socket.socket, *, wanted: bool) -> bool:
     return before
 
 
-def what_is_told(family: int, options: Collection[Option]) -> tuple[bool, bool]:
+def pktinfo_and_recverr(family: int, options: Collection[Option]) -> tuple[bool, bool]:
     """Whether these non-default socket options include IP_PKTINFO, and whether they include IP_RECVERR."""
     names = {(level, number) for level, number, _ in options}
     return _PACKET_INFO[family] in names, _ERRORS[family] in names
@@ -126,10 +126,10 @@ def failed_datagrams(sock: socket.socket) -> Iterator[tuple[Address, bytes, int]
             return
         for level, kind, report in ancillary:
             if (level, kind) in _ERRORS.values():
-                yield plain(target), data, struct.unpack_from("=I", report)[0]
+                yield normalize_address(target), data, struct.unpack_from("=I", report)[0]
 
 
-def arrived_at(ancillary: list[tuple[int, int, bytes]]) -> str | None:
+def destination_host(ancillary: list[tuple[int, int, bytes]]) -> str | None:
     """A datagram's destination host, from the ancillary data of recvmsg."""
     for level, kind, data in ancillary:
         if (level, kind) == (socket.SOL_IP, 8):
@@ -139,7 +139,7 @@ def arrived_at(ancillary: list[tuple[int, int, bytes]]) -> str | None:
     return None
 
 
-def bring_again(frames: list[bytes]) -> None:
+def resend_datagrams(frames: list[bytes]) -> None:
     """Resend datagrams to local sockets with their original source addresses.  A full queue drops them."""
     for frame in frames:
         packet = parse(frame)

@@ -56,7 +56,7 @@ _DirEntry = tuple[int, bytes]
 """Descriptor of a directory, and a name in it."""
 
 
-class Teller:
+class EventReplayer:
     """Replays events for one guest.
 
     It needs root, and changes the calling process's file system IDs to mark its requests.  All methods raise OSError if
@@ -91,10 +91,10 @@ class Teller:
             kind, handle = fs_syscalls.handle_of(fd)
             self._expected_until_s[_node_of(handle)] = time.monotonic() + _EXPECTED_S
             if _node_of(handle) in self._handles:
-                self.tell()
+                self.replay()
             self._watch(kind, handle, is_late=False)
 
-    def tell(self, unread_bytes: int = _ALL_BYTES) -> bool:
+    def replay(self, unread_bytes: int = _ALL_BYTES) -> bool:
         """Replay the next batch of events, and return whether there were any.
 
         `unread_bytes` is the current size of the guest's event queue.

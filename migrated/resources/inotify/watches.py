@@ -20,19 +20,19 @@ from migrated.linux.fs_syscalls import waiting_bytes
 from migrated.linux.poll import readable
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
-from migrated.relay.emulated_syscalls import ToldCalls, read_path
-from migrated.resources.inotify.replay import Teller
+from migrated.relay.emulated_syscalls import EmulatedSyscalls, read_path
+from migrated.resources.inotify.replay import EventReplayer
 from omprotocol.timeouts import scaled
 
 _SEARCH_S = 1.0
 _POLL_S, _SOON_S = 0.1, 0.01
 _REPLY_TIMEOUT_S = scaled(2.0)
 _GUEST_GONE = (errno.ENOTCONN, errno.ECONNABORTED, errno.ENOENT)
-Family = Callable[[], list[int]]
+TreePids = Callable[[], list[int]]
 """Returns the PIDs, on this machine, of all processes of the guest."""
 
 
-class GuestWatches(ToldCalls):
+class GuestWatches(EmulatedSyscalls):
     """Handles inotify_add_watch(2) for one guest that uses MFS."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class GuestWatches(ToldCalls):
         self._is_needed = asyncio.Event()
         self._replayer: Child | None = None
 
-    async def run(self, root_of: int, family: Family) -> None:
+    async def run(self, root_of: int, family: TreePids) -> None:
         """Wait until the guest uses inotify, then start the replayer.  `root_of` is a process with the guest's root."""
         # Poll too: calls of a process with its own seccomp filters are not intercepted.
         while not (self._is_needed.is_set() or _watchers(family)):
@@ -84,16 +84,16 @@ class GuestWatches(ToldCalls):
             readable([asking], _REPLY_TIMEOUT_S)
 
 
-def _replayer_main(root_of: int, family: Family, requests: socket.socket) -> int:
+def _replayer_main(root_of: int, family: TreePids, requests: socket.socket) -> int:
     try:
         os.chdir(f"/proc/{root_of}/root")
-        replayer = Teller()
+        replayer = EventReplayer()
         while True:
             watchers = _watchers(family)
             replayer.follow({mark for pid, number in watchers for mark in read_marks(pid, number)})
             search_again_s = time.monotonic() + _SEARCH_S
             while time.monotonic() < search_again_s:
-                has_replayed = replayer.tell(_unread_bytes(watchers))
+                has_replayed = replayer.replay(_unread_bytes(watchers))
                 if readable([requests], _SOON_S if has_replayed else _POLL_S):
                     _serve_request(replayer, requests, watchers)
     except OSError as error:
@@ -102,14 +102,14 @@ def _replayer_main(root_of: int, family: Family, requests: socket.socket) -> int
         return 0
 
 
-def _serve_request(replayer: Teller, requests: socket.socket, watchers: list[tuple[int, int]]) -> None:
+def _serve_request(replayer: EventReplayer, requests: socket.socket, watchers: list[tuple[int, int]]) -> None:
     """Serve one request of the shim.  Closing the request's first descriptor signals completion."""
     fds = socket.recv_fds(requests, 1, 2)[1]
     try:
         for watched in fds[1:]:
             replayer.expect(watched)
         for _ in range(0 if fds[1:] else 2):  # each fetch acknowledges the previous batch
-            replayer.tell(_unread_bytes(watchers))
+            replayer.replay(_unread_bytes(watchers))
     finally:
         for fd in reversed(fds):
             os.close(fd)
@@ -125,5 +125,5 @@ def _unread_bytes(watchers: list[tuple[int, int]]) -> int:
     return most
 
 
-def _watchers(family: Family) -> list[tuple[int, int]]:
+def _watchers(family: TreePids) -> list[tuple[int, int]]:
     return [(pid, number) for pid in family() for number in inotify_descriptors(pid)]

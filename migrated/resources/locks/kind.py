@@ -27,7 +27,7 @@ from migrated.resources.interface import (
     ReturnSide,
     Session,
 )
-from migrated.resources.locks.session_locks import HomeLocks, Phase
+from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded
 from omprotocol.timeouts import scaled
 
@@ -50,13 +50,13 @@ class HoldsLock(Pinned):
 class HomeFileLocks(HomeSide):
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self.sessions: dict[Session | None, HomeLocks] = {}
+        self.sessions: dict[Session | None, SessionLocks] = {}
         """The lock state of each session that has a file server."""
 
     def open_session(self, session: Session) -> list[socket.socket]:
         if not session.has_file_server:
             return []
-        self.sessions[session] = locks = HomeLocks(lambda: self.home.deputies, self.home.mark_effect)
+        self.sessions[session] = locks = SessionLocks(lambda: self.home.deputies, self.home.mark_effect)
         return [locks.server_end]
 
     def file_server_arguments(self, session: Session) -> dict[str, Any]:
@@ -100,7 +100,7 @@ class HomeFileLocks(HomeSide):
     async def before_exit(self, ended: BodyEnded) -> None:
         """The parent may want the locks as soon as its wait(2) returns."""
         if not ended.orphans and (locks := self.sessions.get(self.home.session)) is not None:
-            await locks.none_taken_away(_RELEASE_TIMEOUT_S)
+            await locks.until_remote_locks_released(_RELEASE_TIMEOUT_S)
 
     def enter(self, session: Session | None, phase: Phase) -> None:
         """Move the locks of this session, if it has a file server, to `phase`."""
@@ -114,7 +114,7 @@ class HomeFileLocks(HomeSide):
     async def until_unlocked(self, timeout_s: float) -> bool:
         """Wait until the body holds no lock that it has taken since it left; False if that takes too long."""
         if (locks := self.sessions.get(self.home.session)) is not None:
-            return await locks.none_taken_away(timeout_s)
+            return await locks.until_remote_locks_released(timeout_s)
         deadline = time.monotonic() + timeout_s
         while self.has_local_lock():
             if time.monotonic() > deadline:

@@ -59,7 +59,7 @@ class Phase(enum.Enum):
     OVER = enum.auto()
 
 
-class HomeLocks:
+class SessionLocks:
     """The lock service for one session that has a file server.  Needs a running event loop.
 
     `deputies` returns the tree's deputies by PID.  `before_change` is called before any change to a deputy.
@@ -96,21 +96,21 @@ class HomeLocks:
 
         They go to `bring` of the next session, or to the returning process.  See `copy_taken_locks`.
         """
-        return copy_taken_locks(server, self._shared_page.holders(), opened) if self.taken_away else []
+        return copy_taken_locks(server, self._shared_page.holders(), opened) if self.has_remote_locks else []
 
     def bring(self, taken: list[TakenLock]) -> None:
         """Offer these locks to the copy that is being restored.  Takes ownership of their descriptors."""
         self._offered = taken
 
     @property
-    def taken_away(self) -> bool:
+    def has_remote_locks(self) -> bool:
         """Whether the body holds a lock that its deputy does not."""
         return self._shared_page.taken > 0
 
-    async def none_taken_away(self, timeout_s: float) -> bool:
+    async def until_remote_locks_released(self, timeout_s: float) -> bool:
         """Wait until the body holds no lock that it took while away; False on timeout."""
         deadline = time.monotonic() + timeout_s
-        while self.taken_away:
+        while self.has_remote_locks:
             if time.monotonic() > deadline:
                 return False
             await asyncio.sleep(_POLL_S)

@@ -21,7 +21,7 @@ _ARGUMENTS = slice(45, 49)
 """The addresses of the arguments and the environment, among the fields of /proc/PID/stat after the name."""
 
 
-class Named(Message, tag="Named"):
+class NamesChanged(Message, tag="Named"):
     """Guest to home: the current name and command line of the body of `pid`.  Also sent after arrival."""
 
     is_effect = False
@@ -54,21 +54,21 @@ class GuestNames(GuestSide):
                         reported.get(pid) != fingerprint and host_pid in self.guest.jail.pids()
                     ):  # the PID may have been reused
                         # In a thread: the body may hold its mmap lock while it waits for home's files.
-                        self.guest.link.post(Named(pid=pid, names=await asyncio.to_thread(read_names, host_pid)))
+                        self.guest.link.post(NamesChanged(pid=pid, names=await asyncio.to_thread(read_names, host_pid)))
                         reported[pid] = fingerprint
 
 
 class HomeNames(HomeSide):
     """Makes the deputies show the names of their bodies."""
 
-    handles = (Named,)
+    handles = (NamesChanged,)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self._wanted: dict[int, Names] = {}
 
     def handle(self, message: Message, session: Session) -> None:
-        assert isinstance(message, Named)
+        assert isinstance(message, NamesChanged)
         if message.pid in self.home.pids:
             self._wanted[message.pid] = message.names.cut()
         if self.home.is_away:

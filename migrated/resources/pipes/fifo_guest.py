@@ -22,7 +22,7 @@ from migrated.probe.thread_activity import Activity
 from migrated.relay.ends import Post, Sink, hung_up
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.packet_ends import PacketSource
-from migrated.relay.pending_syscalls import OpenAnswers
+from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.relay.reopen import size_of
 from migrated.resources.pipes.fifo_open_waiters import (
     FifoOpening,
@@ -32,7 +32,7 @@ from migrated.resources.pipes.fifo_open_waiters import (
     opening_in,
     opening_of,
 )
-from migrated.resources.pipes.messages import FifoFound, FifoLeft, FifoTaken, FifoWanted
+from migrated.resources.pipes.messages import FifoFound, FifoOpened, FifoWaitEnded, FifoWanted
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
@@ -66,11 +66,11 @@ class FifoSink(Sink):
 
     def __init__(self, relay: int, fd: int, post: Post) -> None:
         super().__init__(relay, fd, post)
-        self.heed_readers()
+        self.watch_readers()
 
-    def break_off(self) -> None:
+    def mark_broken(self) -> None:
         """The body has closed its end."""
-        super().break_off()
+        super().mark_broken()
         self.close()
 
 
@@ -82,7 +82,7 @@ class FifoSource(PacketSource):
         self.close()
 
 
-class GuestFifos(OpenAnswers):
+class GuestFifos(PendingSyscalls):
     """The FIFOs of one guest.  `relays`: all of its relays, by number."""
 
     def __init__(self, relays: dict[int, GuestRelay]) -> None:
@@ -136,7 +136,7 @@ class GuestFifos(OpenAnswers):
             post(FifoWanted(number, opening.path, opening.inode, opening.flags))
             await asyncio.wait({asked}, timeout=_ANSWER_S)
             if not (asked.done() and asked.result() and self._join(waiting, post)):
-                post(FifoLeft(number))
+                post(FifoWaitEnded(number))
         finally:
             del self._asked[number]
             os.close(opening.fd)
@@ -160,7 +160,7 @@ class GuestFifos(OpenAnswers):
         if self._post is None:
             return
         for relay in self._relays.values():
-            relay.tell_size(self._post)
+            relay.report_size(self._post)
         for inode, fifo in held.items():
             is_homes = (fifo.is_below_root or self._is_at_home) and self._relay_of(inode) is None
             if not is_homes or (fifo.is_read and (fifo.is_written or _is_at_end(fifo))):
@@ -172,7 +172,7 @@ class GuestFifos(OpenAnswers):
             self._found.append(number)
             self._post(FifoFound(FifoWanted(number, os.readlink(fifo.link), inode, fifo.wanted_flags)))
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Undo `stop`: the body stays on this host.  Idempotent."""
         for number in self._found or ():
             del self._relays[number]
@@ -224,14 +224,14 @@ class GuestFifos(OpenAnswers):
                 continue
             is_read = relay.inode in held and held[relay.inode].is_read
             if relay.sink is not None and relay.sink.fd < 0 and not is_read and number not in awaited:
-                relay.sink.break_off()
+                relay.sink.mark_broken()
             end = relay.sink or relay.source
             if end is not None and (end.broken if isinstance(end, Sink) else end.ended):
                 end.close()
                 del self._relays[number]
 
     def _forget(self, wait: _Wait, post: Post) -> None:
-        post(FifoLeft(self._end_wait(wait)))
+        post(FifoWaitEnded(self._end_wait(wait)))
 
     def _end_wait(self, wait: _Wait) -> int:
         waiting = self._waiting.pop(wait)
@@ -248,7 +248,7 @@ class GuestFifos(OpenAnswers):
             await asyncio.to_thread(os.stat, waiting.link)  # so that the open below does not block the loop on home
         if self._found is None and wait in self._waiting:
             if not self._join(waiting, post):
-                post(FifoLeft(waiting.relay))
+                post(FifoWaitEnded(waiting.relay))
             self._end_wait(wait)
 
     def _join(self, waiting: _Waiting, post: Post) -> bool:
@@ -262,7 +262,7 @@ class GuestFifos(OpenAnswers):
             return False
         relay = self._add(number, inode, is_read=waiting.is_read)
         relay.size_bytes = relay.size_bytes or size_of(ours)
-        post(FifoTaken(number))
+        post(FifoOpened(number))
         if waiting.is_read:
             relay.sink = FifoSink(number, ours, post)
         else:

@@ -28,10 +28,10 @@ from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, PipeResized
 from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import is_written_to
-from migrated.relay.reopen import own_description, resize
+from migrated.relay.reopen import reopen_nonblocking, resize
 from migrated.resources.pipes.fifo_open_waiters import held_fifos
-from migrated.resources.pipes.fifo_substitutes import PrivateFifos
-from migrated.resources.pipes.messages import FifoFound, FifoLeft, FifoReady, FifoTaken, FifoWanted
+from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
+from migrated.resources.pipes.messages import FifoFound, FifoOpened, FifoReady, FifoWaitEnded, FifoWanted
 from migrated.wire.messages import Message
 
 WAITING_MAX = 1000
@@ -69,7 +69,7 @@ class HomeFifos:
         self,
         relays: HomeRelays,
         user: Credentials,
-        substitutes: PrivateFifos,
+        substitutes: FifoSubstitutes,
         deputies: Callable[[], Mapping[int, Deputy]],
     ) -> None:
         self._relays = relays
@@ -111,9 +111,9 @@ class HomeFifos:
             case FifoFound(end=wanted):
                 if (end := self._open(wanted, wanted.path)) is not None:
                     self._relays.relays.append(_relay(wanted.relay, end))
-            case FifoTaken(relay=number) if number in self._waiting:
+            case FifoOpened(relay=number) if number in self._waiting:
                 self._begin(number, self._end_wait(number))
-            case FifoLeft(relay=number):
+            case FifoWaitEnded(relay=number):
                 self._give_up(number)
             case PipeResized(relay=number, size_bytes=size_bytes):
                 relay = self._relays.find(number)
@@ -181,7 +181,7 @@ class HomeFifos:
     def _end_for(self, wanted: FifoWanted) -> _End | None:
         if (relay := self._read_relay(wanted.relay)) is not None:
             # A new description reports no hang-up for writers that closed before it was opened.
-            return _End(own_description(relay.fd, os.O_RDONLY), relay.descriptor.inode, wanted.flags)
+            return _End(reopen_nonblocking(relay.fd, os.O_RDONLY), relay.descriptor.inode, wanted.flags)
         if not self._is_at_home:
             return self._open(wanted, wanted.path)
         path = self._substitutes.real_name(wanted.path)
@@ -231,7 +231,7 @@ class HomeFifos:
         """Relay a FIFO whose other end has been opened, for the first time or again."""
         table = self._relays
         if relay.outward:
-            relay.sink = PacketSink(relay.number, own_description(relay.fd, os.O_WRONLY), table.post)
+            relay.sink = PacketSink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), table.post)
             return
         if relay.source is not None:
             relay.source.close()
@@ -275,7 +275,7 @@ class HomeFifos:
             self._lingering.append((end, now_s + _LINGER_S if end.is_still_relayed else until_s))
             if self._is_at_home and unread_bytes(end.fd):
                 # The writer did not block, as the shim was a reader, and may be gone: wake any blocked open(2).
-                os.close(own_description(end.fd, os.O_WRONLY))
+                os.close(reopen_nonblocking(end.fd, os.O_WRONLY))
         self._timer = self._loop.call_later(_POLL_S, self._poll) if self._lingering else None
 
 

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from migrated.linux.credentials import acting_as
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import HomeRelay
-from migrated.relay.reopen import own_description
+from migrated.relay.reopen import reopen_nonblocking
 from migrated.resources.interface import Home
-from migrated.resources.pipes.fifo_substitutes import PrivateFifos
+from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.wire.messages import Captured
 
@@ -22,7 +22,7 @@ _AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 class FifoEnds:
     """The FIFO descriptors to inject.  `files`: the tree's open files.  Close it once the tree has them."""
 
-    def __init__(self, home: Home, captured: Captured, files: Iterable[OpenFile], substitutes: PrivateFifos) -> None:
+    def __init__(self, home: Home, captured: Captured, files: Iterable[OpenFile], substitutes: FifoSubstitutes) -> None:
         self._user = home.user
         self._substitutes = substitutes
         self._captured = captured
@@ -53,7 +53,7 @@ class FifoEnds:
             return relay.fd if not relay.numbers else None
         key = file.link, file.flags & (os.O_ACCMODE | os.O_NONBLOCK)
         if key not in self._made:
-            fd = own_description(relay.fd, _access(file)) if relay is not None else self._opened(file)
+            fd = reopen_nonblocking(relay.fd, _access(file)) if relay is not None else self._opened(file)
             if fd is None:
                 return None
             self._made[key] = fd

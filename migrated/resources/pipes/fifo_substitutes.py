@@ -16,7 +16,7 @@ from pathlib import Path
 from migrated.images.image import FILES, decode, encode, files_of_type
 
 
-class PrivateFifos:
+class FifoSubstitutes:
     """The substitute FIFOs of one tree.  `directory` is created on demand; the caller removes it."""
 
     def __init__(self, directory: Path) -> None:

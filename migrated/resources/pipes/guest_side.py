@@ -16,7 +16,7 @@ from migrated.probe.tree import PIPES
 from migrated.relay.ends import Post, Sink
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.packet_ends import PacketSink, PacketSource
-from migrated.relay.packet_pipes import packet_pipes_of, plain, restore_packets
+from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, without_packet_mode
 from migrated.relay.reopen import read_back
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.resources.pipes.fifo_guest import FifoSink, FifoSource, GuestFifos
@@ -67,7 +67,7 @@ class GuestPipes(GuestSide):
 
     def dumping(self, departure: Departure) -> AbstractContextManager[None]:
         departure.answer.add(section := PacketPipes(packet_pipes_of(departure.host_pids)))
-        return plain(section.packet_pipes, departure.host_pids)
+        return without_packet_mode(section.packet_pipes, departure.host_pids)
 
     async def save(self, departure: Departure) -> None:
         if not isinstance(departure.answer, Captured):
@@ -78,7 +78,7 @@ class GuestPipes(GuestSide):
         departure.answer.add(InternalPipes(pipes if fits else [], sorted(filled)))
 
     def cancel(self) -> None:
-        self._fifos.go_on()
+        self._fifos.resume()
 
 
 def _pipe_relay(spec: RelaySpec, post: Post) -> GuestRelay:

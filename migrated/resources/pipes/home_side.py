@@ -12,23 +12,23 @@ from migrated.probe.tree import PIPES
 from migrated.ptrace.freezer import Freezer
 from migrated.relay.messages import Broken, PipeResized
 from migrated.relay.packet_ends import PacketSink
-from migrated.relay.packet_pipes import packet_pipes_at_home, plain
-from migrated.relay.reopen import own_description
+from migrated.relay.packet_pipes import packet_pipes_at_home, without_packet_mode
+from migrated.relay.reopen import reopen_nonblocking
 from migrated.resources.interface import Home, HomeSide, Images, Move, Return, ReturnSide, Session
 from migrated.resources.pipes.fifo_home import HomeFifos
-from migrated.resources.pipes.fifo_substitutes import PrivateFifos
-from migrated.resources.pipes.internal import copied_fifos, throw_away
-from migrated.resources.pipes.messages import FifoFound, FifoLeft, FifoTaken, FifoWanted, PacketPipes
+from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
+from migrated.resources.pipes.internal import copied_fifos, discard_contents
+from migrated.resources.pipes.messages import FifoFound, FifoOpened, FifoWaitEnded, FifoWanted, PacketPipes
 from migrated.resources.pipes.return_side import ReturningPipes
 from migrated.wire.messages import Message, Prepare
 
 
 class HomePipes(HomeSide):
-    handles = (FifoWanted, FifoFound, FifoTaken, FifoLeft, PipeResized, Broken)
+    handles = (FifoWanted, FifoFound, FifoOpened, FifoWaitEnded, PipeResized, Broken)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._substitutes = PrivateFifos(home.work_dir / "images")
+        self._substitutes = FifoSubstitutes(home.work_dir / "images")
         self._packet_pipes = PacketPipes()
         self._copied_fifos: list[tuple[int, int, int]] = []
         self._fifos: HomeFifos | None = None
@@ -38,12 +38,12 @@ class HomePipes(HomeSide):
     def take(self, freezer: Freezer) -> None:
         relays = self.home.relays
         for relay in relays.of(*PIPES):
-            relay.know_pipe(relays.other_ends.get(relay.descriptor.key, []))
+            relay.inspect_pipe(relays.other_ends.get(relay.descriptor.key, []))
         self._packet_pipes = PacketPipes(packet_pipes_at_home(self.home.tree))
 
     def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
         request.parted_pipes = self.home.tree.parted_pipes
-        return plain(self._packet_pipes.packet_pipes, {pid: pid for pid in self.home.pids})
+        return without_packet_mode(self._packet_pipes.packet_pipes, {pid: pid for pid in self.home.pids})
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(self._packet_pipes if move.dumped is None else move.dumped.section(PacketPipes))
@@ -59,7 +59,7 @@ class HomePipes(HomeSide):
         home, post = self.home, session.link.post
         for relay in home.relays.of(*PIPES):
             if relay.outward:
-                relay.attach_sink(PacketSink(relay.number, own_description(relay.fd, os.O_WRONLY), post))
+                relay.attach_sink(PacketSink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), post))
             if relay.inward:
                 relay.source = relay.pipe_source(post, home.relays.call_home)
         self._fifos = self._fifos or HomeFifos(home.relays, home.user, self._substitutes, lambda: home.deputies)
@@ -69,7 +69,7 @@ class HomePipes(HomeSide):
         """What the images have of a FIFO is taken out of home's, where others may write more."""
         while self._copied_fifos:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed just now
-                throw_away(*self._copied_fifos.pop())
+                discard_contents(*self._copied_fifos.pop())
 
     def handle(self, message: Message, session: Session) -> None:
         if self._fifos is not None:

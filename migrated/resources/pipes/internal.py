@@ -24,7 +24,7 @@ from migrated.probe.tree import Survey
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.reopen import resize
-from migrated.resources.pipes.messages import OwnPipe
+from migrated.resources.pipes.messages import InternalPipe
 
 End = tuple[str, int]
 """Key of a pipe, and the access mode of a descriptor for it."""
@@ -75,7 +75,7 @@ def copied_fifos(found: Survey, images: Mapping[str, bytes]) -> list[tuple[int, 
     return [(*place, count) for inode, place in fifos.items() if (count := copied_bytes(images, inode))]
 
 
-def throw_away(pid: int, number: int, count: int = sys.maxsize) -> None:
+def discard_contents(pid: int, number: int, count: int = sys.maxsize) -> None:
     """Empty the pipe behind a descriptor of `pid`, or take `count` bytes out of it.  Raises OSError."""
     descriptor = os.open(f"/proc/{pid}/fd/{number}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
@@ -103,7 +103,7 @@ def _waiting_bytes(path: str) -> int:
         os.close(descriptor)
 
 
-def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[OwnPipe]:
+def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[InternalPipe]:
     """The state of a stopped tree's anonymous pipes, except the links in `others`.  `files`: by PID."""
     ends: dict[str, list[tuple[int, OpenFile]]] = {}
     for pid, entries in files.items():
@@ -117,14 +117,14 @@ def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) 
         pid, file = holders[0]
         with contextlib.suppress(OSError):
             size_bytes, parts = packets_in(f"/proc/{pid}/fd/{file.fd}")
-            found.append(OwnPipe(link, size_bytes, any(one.flags & os.O_DIRECT for _, one in holders), parts))
+            found.append(InternalPipe(link, size_bytes, any(one.flags & os.O_DIRECT for _, one in holders), parts))
     return found
 
 
 class RecreatedPipes:
     """New pipes with the contents of these, created in the name of `user`.  Close them once the tree has them."""
 
-    def __init__(self, pipes: Iterable[OwnPipe], user: Credentials) -> None:
+    def __init__(self, pipes: Iterable[InternalPipe], user: Credentials) -> None:
         self._held = contextlib.ExitStack()
         self._pipes: dict[str, int] = {}
         self._ends: dict[tuple[str, int], int] = {}
@@ -148,7 +148,7 @@ class RecreatedPipes:
         """Drop our own descriptors."""
         self._held.close()
 
-    def _made_pipe(self, pipe: OwnPipe, user: Credentials) -> int:
+    def _made_pipe(self, pipe: InternalPipe, user: Credentials) -> int:
         with acting_as(user):  # the owner can reopen it through /proc
             reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK | (os.O_DIRECT if pipe.has_packets else 0))
         self._held.callback(os.close, reader)

@@ -11,7 +11,7 @@ from migrated.probe.tree import Survey, internal_pipes
 from migrated.resources.interface import Check, Resource, Tables
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.home_side import HomePipes
-from migrated.resources.pipes.shared import with_parted_pipes
+from migrated.resources.pipes.shared import with_split_pipes
 
 
 class PipesCheck(Check):
@@ -23,7 +23,7 @@ class PipesCheck(Check):
     def classify(self, tables: Tables) -> Tables:
         internal = internal_pipes([entry for table in tables.values() for entry in table])
         self._shared = held_elsewhere(self.pids, internal) if internal else set()
-        return with_parted_pipes(tables, self._shared)
+        return with_split_pipes(tables, self._shared)
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
         if entry.kind in ("pipe", "fifo") and entry.flags & os.O_PATH:  # CRIU takes it for a reading end, and fails

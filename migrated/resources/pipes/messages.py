@@ -35,19 +35,19 @@ class FifoReady(Message, tag="FifoReady"):
     is_there: bool = True
 
 
-class FifoTaken(Message, tag="FifoTaken"):
+class FifoOpened(Message, tag="FifoTaken"):
     """From the host: the body has opened the FIFO, and the relay starts."""
 
     relay: int
 
 
-class FifoLeft(Message, tag="FifoLeft"):
+class FifoWaitEnded(Message, tag="FifoLeft"):
     """From the host: the body no longer waits at the FIFO."""
 
     relay: int
 
 
-class OwnPipe(msgspec.Struct):
+class InternalPipe(msgspec.Struct):
     """An internal pipe and its unread chunks or packets."""
 
     link: str
@@ -67,5 +67,5 @@ class InternalPipes(Section):
     """The internal pipes of a returning tree, and the links of all pipes and FIFOs that hold data."""
 
     carriers = (Captured,)
-    own_pipes: list[OwnPipe] = []
+    own_pipes: list[InternalPipe] = []
     filled_pipes: list[str] = []

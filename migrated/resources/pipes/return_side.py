@@ -10,8 +10,8 @@ from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide, Tables
 from migrated.resources.pipes.fifo_return import FifoEnds
-from migrated.resources.pipes.fifo_substitutes import PrivateFifos
-from migrated.resources.pipes.internal import End, RecreatedPipes, kept_pipes, resize_at, throw_away
+from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
+from migrated.resources.pipes.internal import End, RecreatedPipes, discard_contents, kept_pipes, resize_at
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.resources.pipes.unread_input import Feed
 
@@ -19,7 +19,7 @@ from migrated.resources.pipes.unread_input import Feed
 class ReturningPipes(ReturnSide):
     """The pipes of one restore in place.  Once it `is_finished`, the `feeds` must be run."""
 
-    def __init__(self, home: Home, back: Return, substitutes: PrivateFifos) -> None:
+    def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
         super().__init__(home, back)
         self._internal = back.captured.section(InternalPipes)
         self._substitutes = substitutes
@@ -57,7 +57,7 @@ class ReturningPipes(ReturnSide):
             if file.link in self._kept and file.link not in process.kept:
                 process.kept[file.link] = file.fd
                 if file.link.startswith("pipe:"):
-                    throw_away(process.state.pid, file.fd)
+                    discard_contents(process.state.pid, file.fd)
                 if file.link in sizes:
                     resize_at(process.state.pid, file.fd, sizes[file.link])
         for file in process.files:  # the deputy has this FIFO, but for another kind of access

@@ -18,7 +18,7 @@ _JOBSERVER = re.compile(rb"--jobserver-(?:auth|fds)=(\d+),")
 """In MAKEFLAGS: the pipe from which make, cargo and compilers take a byte for each job (GNU make manual, 13.1)."""
 
 
-def with_parted_pipes(tables: dict[int, list[Descriptor]], common: set[str]) -> dict[int, list[Descriptor]]:
+def with_split_pipes(tables: dict[int, list[Descriptor]], common: set[str]) -> dict[int, list[Descriptor]]:
     """The tree's descriptors by PID, with those marked whose pipe is in `common` (by key) and can be split."""
     ends = [(pid, entry) for pid, table in tables.items() for entry in table if entry.key in common]
     jobservers = {pid: _jobservers(pid) for pid in dict(ends)}

@@ -41,7 +41,7 @@ class Feed:
     async def run(self) -> None:
         """Copy until the old pipe reaches end of file or the process closes the new one."""
         try:
-            self._sink.heed_readers()
+            self._sink.watch_readers()
             if not self._is_over.is_set():
                 self._source.resume()
             await self._is_over.wait()

@@ -20,10 +20,10 @@ from migrated.probe.maps import own_id, read_status
 from migrated.probe.status import children_or_empty
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface import Guest, GuestSide
-from migrated.resources.signals.messages import SignalAnswered, SignalSent
+from migrated.resources.signals.messages import SendSignal, SignalResult
 from migrated.wire.messages import Message
 
-EVERYBODY = -1
+ALL_PROCESSES = -1
 _SIGINFO_BYTES = 128
 _SIGNALS_MAX = 64
 
@@ -44,7 +44,7 @@ class _Request(NamedTuple):
 class GuestSignals(GuestSide):
     """Carries out kill(2) and sigqueue(3)."""
 
-    handles = (SignalAnswered,)
+    handles = (SignalResult,)
     syscalls = (KILL, QUEUE)
 
     def __init__(self, guest: Guest) -> None:
@@ -59,7 +59,7 @@ class GuestSignals(GuestSide):
         return bool(self._pending)
 
     def handle(self, message: Message) -> None:
-        assert isinstance(message, SignalAnswered)
+        assert isinstance(message, SignalResult)
         request = self._pending.pop(message.number, None)
         if request is not None:
             here = request.target < 0 and any(_is_target(one, request) for one in self._processes())
@@ -84,7 +84,7 @@ class GuestSignals(GuestSide):
         if request.target > 0 and any(one.pid == request.target for one in self._processes()):
             answer(self._listener, call, None)
             return
-        if request.target == EVERYBODY and not effective:
+        if request.target == ALL_PROCESSES and not effective:
             answer(self._listener, call, errno.EPERM)  # it would hit the shims too
             return
         info = b""
@@ -98,7 +98,7 @@ class GuestSignals(GuestSide):
                 return
         self._number += 1
         self._pending[self._number] = request
-        self.guest.link.post(SignalSent(self._number, request.sender, (real, effective), request.target, signo, info))
+        self.guest.link.post(SendSignal(self._number, request.sender, (real, effective), request.target, signo, info))
 
     def _handle_during_restore(self, call: InterceptedCall, sender: int) -> None:
         """Handle a call made during CRIU's restore.  `sender` is the caller's PID in the jail.
@@ -128,7 +128,7 @@ class GuestSignals(GuestSide):
 
 
 def _is_target(one: _Process, request: _Request) -> bool:
-    if request.target == EVERYBODY:
+    if request.target == ALL_PROCESSES:
         return one.pid != request.sender
     return one.group == -request.target
 

@@ -19,7 +19,7 @@ from migrated.probe.maps import read_status
 from migrated.probe.status import ProcessVanished, read_facts
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface import Home, HomeSide, Session
-from migrated.resources.signals.messages import SignalAnswered, SignalSent
+from migrated.resources.signals.messages import SendSignal, SignalResult
 from migrated.wire.messages import Message
 from omprotocol.errors import MosixError
 
@@ -32,15 +32,15 @@ _ALL_PROCESSES, _INIT = -1, 1
 class HomeSignals(HomeSide):
     """Makes the deputies send the signals."""
 
-    handles = (SignalSent,)
+    handles = (SendSignal,)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._waiting: list[tuple[SignalSent, Session]] = []
+        self._waiting: list[tuple[SendSignal, Session]] = []
 
     def handle(self, message: Message, session: Session) -> None:
         """Blocks for a millisecond.  Until there are deputies, the request waits for `resume`."""
-        assert isinstance(message, SignalSent)
+        assert isinstance(message, SendSignal)
         if not self.home.deputies:
             if len(self._waiting) < _WAITING_MAX:
                 self._waiting.append((message, session))
@@ -49,14 +49,14 @@ class HomeSignals(HomeSide):
             error = self._send(message)
         except (OSError, MosixError, TimeoutError) as failure:
             error = getattr(failure, "errno", None) or errno.EPERM  # the deputy is being traced, or has ended
-        session.link.post(SignalAnswered(message.number, error))
+        session.link.post(SignalResult(message.number, error))
 
     def resume(self) -> None:
         waiting, self._waiting = self._waiting, []
         for message, session in waiting:
             self.handle(message, session)
 
-    def _send(self, sent: SignalSent) -> int:
+    def _send(self, sent: SendSignal) -> int:
         if not 0 <= sent.signo <= _SIGNALS_MAX or len(sent.info) not in (0, _SIGINFO_BYTES) or not sent.target:
             return errno.EINVAL
         if abs(sent.target) in self.home.remote_pids:
@@ -77,7 +77,7 @@ class HomeSignals(HomeSide):
         return next((code for code in (0, errno.EPERM, *results) if code in results), errno.ESRCH)
 
 
-def _send_one(tracee: Tracee, deputy: Deputy, sent: SignalSent, pid: int) -> int:
+def _send_one(tracee: Tracee, deputy: Deputy, sent: SendSignal, pid: int) -> int:
     try:
         if sent.info:
             tracee.call(Call.RT_SIGQUEUEINFO, pid, sent.signo, deputy.stack)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from migrated.wire.messages import Delivery, Message
 
 
-class SignalSent(Message, tag="SignalSent"):
+class SendSignal(Message, tag="SignalSent"):
     """Guest to home: `sender`, with these real and effective user IDs, has called kill(2) or sigqueue(3).
 
     `target` is as for kill(2), with 0 replaced by the negated process group.  `info` holds the 128 bytes of the siginfo
@@ -21,7 +21,7 @@ class SignalSent(Message, tag="SignalSent"):
     info: bytes = b""
 
 
-class SignalAnswered(Message, tag="SignalAnswered"):
+class SignalResult(Message, tag="SignalAnswered"):
     """Home to guest: the result of request `number`, as an errno or 0."""
 
     delivery = Delivery.URGENT

@@ -29,7 +29,7 @@ from migrated.resources.interface import (
     ReturnSide,
 )
 from migrated.resources.sysv.objects import PrivateObjects
-from migrated.resources.sysv.sem_undo import Undo, family_undo, give_undo
+from migrated.resources.sysv.sem_undo import Undo, read_undo, restore_undo
 from migrated.wire.messages import Captured, Dumped, Prepare, Section
 from omprotocol.timeouts import scaled
 
@@ -64,7 +64,7 @@ class HomeSystemV(HomeSide):
 
     def take(self, freezer: Freezer) -> None:
         self._objects = PrivateObjects.of([one.facts for one in self.home.tree.all_processes])
-        self._undo = SemaphoreUndo(family_undo(self.home.pids, freezer, self._objects.semaphores.all))
+        self._undo = SemaphoreUndo(read_undo(self.home.pids, freezer, self._objects.semaphores.all))
         if self._objects.semaphores.all:
             freezer.freeze(_FREEZE_TIMEOUT_S)
             until_asleep(freezer.family)
@@ -79,7 +79,7 @@ class HomeSystemV(HomeSide):
 
     def taken_over(self, move: Move) -> None:
         if move.source is None:
-            self._objects.give_up()
+            self._objects.remove()
 
     def returning(self, back: Return) -> ReturnSide:
         return ReturningSystemV(self.home, back)
@@ -98,12 +98,12 @@ class GuestSystemV(GuestSide):
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
         for pid, changes in arrival.prepare.section(SemaphoreUndo).undo.items():
             if arrival.host_pids.get(pid) in held:
-                give_undo(held[arrival.host_pids[pid]][0], changes)
+                restore_undo(held[arrival.host_pids[pid]][0], changes)
 
     def dumping(self, departure: Departure) -> AbstractContextManager[None]:
         jail = self.guest.jail
         if sets := objects("sem", self.guest.body):
-            found = family_undo(departure.pids, jail, sets)
+            found = read_undo(departure.pids, jail, sets)
             jail.freeze(_FREEZE_TIMEOUT_S)
             undo = {pid: found[host_pid] for pid, host_pid in departure.host_pids.items() if host_pid in found}
             departure.answer.add(SemaphoreUndo(undo))

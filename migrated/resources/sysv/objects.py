@@ -36,7 +36,7 @@ class PrivateObjects:
         """The IDs by type, for `DumpRequest.system_v_shown`."""
         return {"shm": self.segments, "msg": self.queues.all, "sem": self.semaphores.all}
 
-    def give_up(self) -> None:
+    def remove(self) -> None:
         """Remove home's objects after the move.  A segment disappears when its last attachment does."""
         for number in self.segments:
             libc.shmctl(number, _IPC_RMID, None)  # fails harmlessly if it is gone

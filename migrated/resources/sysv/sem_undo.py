@@ -29,7 +29,7 @@ _VALUES_BYTES = 32000 * 2  # of the largest set
 _SCRATCH_BYTES = -(-_VALUES_BYTES // PAGE_BYTES) * PAGE_BYTES
 
 
-def family_undo(pids: Sequence[int], freezer: Freezable, sets: Collection[int]) -> dict[int, Undo]:
+def read_undo(pids: Sequence[int], freezer: Freezable, sets: Collection[int]) -> dict[int, Undo]:
     """Read the adjustments of each process of a frozen tree on these sets, which nothing else may use meanwhile.
 
     The only lasting change is that each thread has its own undo list.  The tree is being frozen again on return, and
@@ -51,7 +51,7 @@ def family_undo(pids: Sequence[int], freezer: Freezable, sets: Collection[int]) 
         release_all(threads)
 
 
-def give_undo(main: Tracee, undo: Undo) -> None:
+def restore_undo(main: Tracee, undo: Undo) -> None:
     """Give these adjustments to a stopped process that has none, leaving the values unchanged.  Raises OSError."""
     main.prepare()
     try:

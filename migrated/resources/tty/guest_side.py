@@ -16,8 +16,8 @@ from migrated.relay.messages import Broken, EndOfInput
 from migrated.relay.termios import open_relay, packet_mode, peer_of, write_size
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.resources.tty.controlling import take_terminal
-from migrated.resources.tty.internal_ptys import MASTERS, fill_own_terminals, take_own_terminals
-from migrated.resources.tty.messages import InternalTerminals, OwnTerminal, RelayedTerminal, TerminalSet
+from migrated.resources.tty.internal_ptys import MASTERS, fill_internal_terminals, take_internal_terminals
+from migrated.resources.tty.messages import InternalTerminal, InternalTerminals, RelayedTerminal, TerminalSet
 from migrated.resources.tty.relay_terminal import RelayTerminal
 from migrated.wire.messages import Message
 from omprotocol.errors import MosixError
@@ -31,7 +31,7 @@ class GuestTerminal(GuestSide):
         super().__init__(guest)
         self._relays = guest.relays
         self._terminal: RelayTerminal | None = None
-        self._emptied: dict[str, OwnTerminal] = {}
+        self._emptied: dict[str, InternalTerminal] = {}
         self._emptied_of: list[int] = []
 
     def prepare(self, arrival: Arrival) -> None:
@@ -78,7 +78,7 @@ class GuestTerminal(GuestSide):
             return
         groups = {os.getpgid(pid): own_id(read_status(pid), "NSpgid") for pid in departure.pids}
         holders = [pid for pid, files in departure.files.items() if any(file.link in MASTERS for file in files)]
-        self._emptied, self._emptied_of = take_own_terminals(holders, groups), departure.pids
+        self._emptied, self._emptied_of = take_internal_terminals(holders, groups), departure.pids
         master = self._relays.master
         departure.answer.add(
             InternalTerminals(self._emptied, groups.get(os.tcgetpgrp(master), 0) if master >= 0 else 0)
@@ -88,7 +88,7 @@ class GuestTerminal(GuestSide):
         emptied, self._emptied = self._emptied, {}
         for pid in self._emptied_of if emptied else ():
             with contextlib.suppress(MosixError, OSError):  # it loses the terminal's contents, but runs on
-                fill_own_terminals(pid, emptied)
+                fill_internal_terminals(pid, emptied)
 
     def _adopt(self, arrival: Arrival, master: int, slave: int) -> None:
         """Relay home's terminal through this one, which is in packet mode.  Owns both descriptors."""

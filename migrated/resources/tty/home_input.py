@@ -11,7 +11,7 @@ import termios
 from collections.abc import Callable, Collection
 
 from migrated.relay.ends import WINDOW_BYTES, Post, hung_up
-from migrated.relay.messages import InputAnswer, KeysFlushed, KeysLeft
+from migrated.relay.messages import InputAnswer, TerminalInputFlushed, TerminalInputUnread
 from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.termios import type_in_front
 from migrated.resources.tty.other_readers import has_pager
@@ -35,14 +35,14 @@ class HomeTerminalSource(OnDemand):
         self._sent = bytearray()
         super().__init__(relay, fd, post, terminal=True, paused=True)
 
-    def hear(self, answer: InputAnswer) -> None:
+    def handle_reply(self, answer: InputAnswer) -> None:
         """Also flush or put back input.  The host sends only a count, so that it cannot inject keystrokes."""
-        super().hear(answer)
+        super().handle_reply(answer)
         with contextlib.suppress(OSError, termios.error):  # it is hung up
-            if isinstance(answer, KeysFlushed) and not self.ended and self._in_foreground():
+            if isinstance(answer, TerminalInputFlushed) and not self.ended and self._in_foreground():
                 termios.tcflush(self.fd, termios.TCIFLUSH)
-                self._tell_anew()
-            elif isinstance(answer, KeysLeft) and not self.ended:
+                self._announce_again()
+            elif isinstance(answer, TerminalInputUnread) and not self.ended:
                 with contextlib.closing(self):
                     if (count := answer.count + self._in_flight) > 0 and self._sent and self._in_foreground():
                         type_in_front(self.fd, bytes(self._sent[-count:]))
@@ -69,12 +69,12 @@ class HomeTerminalSource(OnDemand):
         self._later(_UNREAD_S, self._send_unrequested)
 
     def _send_unrequested(self) -> None:
-        if not self._is_told:
+        if not self._is_announced:
             return
         if self._paused or not self._in_foreground():
-            self._tell_anew()
+            self._announce_again()
         elif has_pager(self.fd, self._pids):
-            self._later(_PAGER_S, self._tell_anew)
+            self._later(_PAGER_S, self._announce_again)
         else:
             self._send_all()
 

@@ -18,7 +18,7 @@ from migrated.probe.fds import kernel_device
 from migrated.ptrace.freezer import Freezer
 from migrated.relay.ends import Sink, hung_up
 from migrated.relay.messages import EndOfInput
-from migrated.relay.reopen import own_description
+from migrated.relay.reopen import reopen_nonblocking
 from migrated.relay.termios import TerminalState, are_alike, pseudo_terminal_index, read_size, read_state, write_modes
 from migrated.resources.interface import CannotMove, Home, HomeSide, Move, Return, ReturnSide, Session
 from migrated.resources.tty.home_input import HomeTerminalSource
@@ -68,8 +68,8 @@ class HomeTerminal(HomeSide):
         post = session.link.post
         for relay in self.home.relays.of("tty"):
             if not hung_up(relay.fd):
-                relay.attach_sink(Sink(relay.number, own_description(relay.fd, os.O_WRONLY), post))
-                fd = own_description(relay.fd, os.O_RDONLY)
+                relay.attach_sink(Sink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), post))
+                fd = reopen_nonblocking(relay.fd, os.O_RDONLY)
                 relay.source = HomeTerminalSource(relay.number, fd, post, self.home.is_in_foreground, relay.numbers)
 
     def resume(self) -> None:

@@ -17,7 +17,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.termios import peer_of, push_input, read_state, take_input, write_modes, write_size
-from migrated.resources.tty.messages import OwnTerminal
+from migrated.resources.tty.messages import InternalTerminal
 
 MASTERS = ("/dev/ptmx", "/dev/pts/ptmx")
 _TIOCPKT, _TIOCGPKT = 0x5420, 0x80045438
@@ -25,22 +25,22 @@ _OFLAG = 1
 _READ_BYTES = 65536
 
 
-def take_own_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> dict[str, OwnTerminal]:
+def take_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> dict[str, InternalTerminal]:
     """Empty the terminals whose masters the stopped `pids` hold, and return their states by slave path.
 
     `groups`: process group ID on this machine -> ID in the jail.  Raises ProcessVanished, OSError.
     """
-    found: dict[str, OwnTerminal] = {}
+    found: dict[str, InternalTerminal] = {}
     for pid in pids:
         for entry in read_descriptors(pid):
             if entry.kind == "master" and entry.terminal not in found:
                 with _ends(pid, entry.fd) as (master, slave):
                     state, group = read_state(slave), groups.get(os.tcgetpgrp(master), 0)
-                    found[entry.terminal] = OwnTerminal(state, group, _take_output(master), take_input(slave))
+                    found[entry.terminal] = InternalTerminal(state, group, _take_output(master), take_input(slave))
     return found
 
 
-def fill_own_terminals(pid: int, terminals: Mapping[str, OwnTerminal]) -> None:
+def fill_internal_terminals(pid: int, terminals: Mapping[str, InternalTerminal]) -> None:
     """Write saved states into the terminals whose masters `pid` holds.  Raises MosixError, OSError."""
     for entry in read_descriptors(pid):
         own = terminals.get(entry.terminal) if entry.kind == "master" else None
@@ -57,7 +57,7 @@ def fill_own_terminals(pid: int, terminals: Mapping[str, OwnTerminal]) -> None:
             write_modes(slave, own.state)
 
 
-def pair_own_terminals(at_home: Iterable[Descriptor], body: list[OpenFile], own: Iterable[str]) -> dict[str, int]:
+def pair_internal_terminals(at_home: Iterable[Descriptor], body: list[OpenFile], own: Iterable[str]) -> dict[str, int]:
     """The body's link of each end of an internal terminal -> the deputy's descriptor for that end."""
     ours, slaves = {entry.fd: entry for entry in at_home}, set(own)
     pairs: dict[str, int] = {}

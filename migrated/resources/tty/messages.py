@@ -8,7 +8,7 @@ from migrated.relay.termios import TerminalState
 from migrated.wire.messages import Captured, Message, Prepare, Section
 
 
-class OwnTerminal(msgspec.Struct):
+class InternalTerminal(msgspec.Struct):
     """The state of an internal pseudo terminal.
 
     `foreground`: its foreground process group, 0 if unknown.  `output`, `input`: unread data at master and slave.
@@ -45,5 +45,5 @@ class InternalTerminals(Section):
     """A returning tree's own pseudo terminals by path, and the foreground group of its relayed one, 0 if unknown."""
 
     carriers = (Captured,)
-    terminals: dict[str, OwnTerminal] = {}
+    terminals: dict[str, InternalTerminal] = {}
     foreground: int = 0

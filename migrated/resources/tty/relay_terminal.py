@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from migrated.linux.poll import readable
 from migrated.relay.ends import Post, Sink, Source
-from migrated.relay.messages import KeysFlushed
+from migrated.relay.messages import TerminalInputFlushed
 from migrated.relay.termios import (
     TerminalState,
     adds_returns,
@@ -54,7 +54,7 @@ class RelayTerminal:
             return
         if status & termios.TIOCPKT_FLUSHREAD:
             self.sink.unwritten()
-            self._post(KeysFlushed(self.sink.relay))
+            self._post(TerminalInputFlushed(self.sink.relay))
         state = read_state(self._slave)
         self.source.adds_returns = adds_returns(state.modes)
         before, self._home_state = self._home_state, home_state(state, self._home_state.modes)
@@ -62,7 +62,7 @@ class RelayTerminal:
             self.set_modes(self._home_state)
         if not are_alike(before, self._home_state):
             self._post(ModesChanged(terminal=self._home_state))
-        self.sink.go_on()
+        self.sink.resume()
 
 
 class GuestTerminalSink(Sink):
@@ -78,7 +78,7 @@ class GuestTerminalSink(Sink):
         self._reads = select.epoll()  # every read of the slave wakes the master's writers (n_tty_check_unthrottle)
         self._reads.register(fd, select.EPOLLOUT | select.EPOLLET)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Continue writing: the body has read input or changed the modes."""
         if self.fd >= 0:
             self._reads.poll(0)
@@ -102,7 +102,7 @@ class GuestTerminalSink(Sink):
 
     def _watch(self, wanted: bool) -> None:
         if wanted and not self._watched:
-            self._loop.add_reader(self._reads.fileno(), self.go_on)
+            self._loop.add_reader(self._reads.fileno(), self.resume)
         elif self._watched and not wanted:
             self._loop.remove_reader(self._reads.fileno())
         self._watched = wanted

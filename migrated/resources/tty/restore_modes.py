@@ -21,7 +21,7 @@ _PLAIN = [0, termios.OPOST | termios.ONLCR, 0, 0]
 _LOCAL = 3
 
 
-class TerminalCare:
+class TerminalModeRepair:
     """Polls the terminals of processes that have returned.  One per daemon."""
 
     def __init__(self) -> None:

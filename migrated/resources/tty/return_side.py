@@ -11,7 +11,7 @@ from migrated.probe.tree import Survey
 from migrated.relay.ends import hung_up
 from migrated.relay.termios import type_in_front
 from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide
-from migrated.resources.tty.internal_ptys import fill_own_terminals, pair_own_terminals
+from migrated.resources.tty.internal_ptys import fill_internal_terminals, pair_internal_terminals
 from migrated.resources.tty.messages import InternalTerminals
 
 
@@ -21,7 +21,9 @@ class ReturningTerminals(ReturnSide):
         self._internal = back.captured.section(InternalTerminals)
 
     def match(self, process: ProcessReturn) -> None:
-        process.kept |= pair_own_terminals(process.original.descriptors, process.state.files, self._internal.terminals)
+        process.kept |= pair_internal_terminals(
+            process.original.descriptors, process.state.files, self._internal.terminals
+        )
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         if (relay := self.home.relays.terminal) is not None:
@@ -31,7 +33,7 @@ class ReturningTerminals(ReturnSide):
                 type_in_front(relay.fd, unread)
         for one in self.home.tree.all_processes:
             if self._internal.terminals:
-                fill_own_terminals(one.facts.pid, self._internal.terminals)
+                fill_internal_terminals(one.facts.pid, self._internal.terminals)
             if one.facts.sid == one.facts.pid:
                 self._set_foreground(restore, one, groups)
 

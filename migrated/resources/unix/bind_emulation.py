@@ -21,7 +21,7 @@ from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.mfs.server.socket_files import FOR_DATAGRAMS
 from migrated.probe.maps import read_status
 from migrated.probe.status import read_facts
-from migrated.relay.pending_syscalls import OpenAnswers, socket_of_call
+from migrated.relay.pending_syscalls import PendingSyscalls, socket_of_call
 from migrated.resources.unix.datagram_guest import GuestDatagrams
 from omprotocol.errors import MosixError
 
@@ -29,7 +29,7 @@ _FAMILY: Final = struct.Struct("=H")
 _ADDRESS_BYTES: Final = 110
 
 
-class ToldBindings(OpenAnswers):
+class BindEmulation(PendingSyscalls):
     """The emulated bind(2) calls of one guest."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class ToldBindings(OpenAnswers):
                 elif name and self.is_at_home:
                     return  # a plain bind(2) is enough: other processes see the same file
                 await asyncio.get_running_loop().run_in_executor(thread, _bind_as, pid, sock, name)
-                datagrams.begins(sock)
+                datagrams.register(sock)
                 error = 0
         except OSError as failure:
             error = failure.errno

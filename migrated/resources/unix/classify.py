@@ -27,7 +27,7 @@ def known_sockets(descriptors: list[Descriptor]) -> dict[int, UnixSocket]:
     return {}
 
 
-def inner_sockets(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> set[int]:
+def internal_sockets(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> set[int]:
     """Inodes of the connected unix sockets of which the table holds both ends.  They move with the tree.
 
     Named datagram sockets and their peers are excluded, because other processes may send to them too.
@@ -37,7 +37,7 @@ def inner_sockets(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -
     return {inode for inode in pairs if not _is_named(known[inode]) and not _is_named(known[known[inode].peer])}
 
 
-def with_outer_sockets(table: list[Descriptor], known: dict[int, UnixSocket], pairs: set[int]) -> list[Descriptor]:
+def with_external_sockets(table: list[Descriptor], known: dict[int, UnixSocket], pairs: set[int]) -> list[Descriptor]:
     """The table, with kind "unix" for sockets that are connected to, or reachable by, other processes at home."""
     external = {
         inode

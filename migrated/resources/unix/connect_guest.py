@@ -23,10 +23,16 @@ from migrated.relay.datagram_ends import AddressedSource
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Closed
-from migrated.relay.socket_ends import refuse_descriptors, room_to_send
+from migrated.relay.socket_ends import enlarge_send_buffer, refuse_descriptors
 from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.unix.local_connection import OuterSocket
-from migrated.resources.unix.messages import Called, CalledByName, Door, DoorMade, Found
+from migrated.resources.unix.local_connection import ExternalSocket
+from migrated.resources.unix.messages import (
+    AbstractNameConnected,
+    CreateProxy,
+    LocalSocketFound,
+    ProxyConnected,
+    ProxyCreated,
+)
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 
 _BACKLOG = 128
@@ -36,7 +42,7 @@ Key = int | bytes
 """Identifies a proxy: its number, or the abstract name that it represents."""
 
 
-class GuestDoors:
+class GuestProxies:
     """The proxies of one guest.  `jail_pid`: a process with the body's root.  `relays`: all its relays, by number."""
 
     def __init__(
@@ -49,11 +55,11 @@ class GuestDoors:
         self._is_at_home = is_at_home
         self._proxies: dict[Key, socket.socket] = {}
         self._datagrams: dict[Key, int] = {}
-        self._external: dict[int, OuterSocket] = {}
+        self._external: dict[int, ExternalSocket] = {}
         self._tasks: set[asyncio.Task[object]] = set()
         self._loop = asyncio.get_running_loop()
 
-    def make(self, request: Door) -> None:
+    def make(self, request: CreateProxy) -> None:
         """Start creating or removing a proxy, as home requests."""
         self._begin(self._make(request), f"door {request.number}")
 
@@ -61,7 +67,7 @@ class GuestDoors:
         """Look up a renamed directory by its new path, which makes the kernel drop the cached old name."""
         self._begin(asyncio.to_thread(os.path.exists, self._root.encode() + path), "renamed directory")
 
-    def look(self) -> None:
+    def collect_connections(self) -> None:
         """Accept the pending connections of the stopped body."""
         for number, sock in self._proxies.items():
             while sock.type != socket.SOCK_DGRAM and self._accept(number, sock):
@@ -89,7 +95,7 @@ class GuestDoors:
         if name not in self._proxies:
             sock = self._sockets.one(socket.SOCK_DGRAM)
             try:
-                room_to_send(sock)
+                enlarge_send_buffer(sock)
                 sock.bind(name)
             except OSError:
                 sock.close()
@@ -105,7 +111,7 @@ class GuestDoors:
         """Remove the proxy for an abstract name that no socket at home has any more."""
         self._drop(name)
 
-    def adopt_outer(self, pids: list[int]) -> None:
+    def adopt_external(self, pids: list[int]) -> None:
         """Give a relay to each external socket that a stopped local guest has connected or bound at home itself."""
         held = {entry.inode: (pid, entry) for pid in pids for entry in read_descriptors(pid) if entry.kind == "socket"}
         relayed = {relay.identity for relay in self._relays.values()}
@@ -114,13 +120,13 @@ class GuestDoors:
             is_external = found.listens or is_named or (found.is_connected and found.peer not in held)
             if inode in held and is_external and held[inode][1].target not in relayed:
                 pid, entry = held[inode]
-                external = OuterSocket.take(pid, entry.fd)
+                external = ExternalSocket.take(pid, entry.fd)
                 if external is not None:
                     relay = self._new_relay(found.type, entry.target)
                     self._external[relay.spec.relay] = external
-                    self._post(Found(relay=relay.spec.relay, pid=os.getpid(), fd=external.copy.fileno()))
+                    self._post(LocalSocketFound(relay=relay.spec.relay, pid=os.getpid(), fd=external.copy.fileno()))
 
-    def forget_outer(self) -> None:
+    def release_external(self) -> None:
         """Undo `adopt_external`: the body stays here and keeps its sockets."""
         for number, external in self._external.items():
             del self._relays[number]
@@ -143,7 +149,7 @@ class GuestDoors:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _make(self, request: Door) -> None:
+    async def _make(self, request: CreateProxy) -> None:
         self._drop(request.number)
         kind = request.type
         if kind:
@@ -153,7 +159,7 @@ class GuestDoors:
                 kind = 0  # the body's connection is refused
             else:
                 self._watch(request.number, sock)
-        self._post(DoorMade(number=request.number, type=kind))
+        self._post(ProxyCreated(number=request.number, type=kind))
 
     def _bound(self, number: int, kind: int) -> socket.socket:
         """Create and bind the proxy's socket.  Accesses home's files, and so may block."""
@@ -185,9 +191,9 @@ class GuestDoors:
     def _request_connection(self, key: Key, relay: int, *, with_sender: bool = False) -> None:
         """Ask home to connect the new relay to the socket that the proxy represents."""
         if isinstance(key, bytes):
-            self._post(CalledByName(name=key, relay=relay, with_sender=with_sender))
+            self._post(AbstractNameConnected(name=key, relay=relay, with_sender=with_sender))
         else:
-            self._post(Called(door=key, relay=relay, with_sender=with_sender))
+            self._post(ProxyConnected(door=key, relay=relay, with_sender=with_sender))
 
     def _accept(self, key: Key, proxy: socket.socket) -> bool:
         try:

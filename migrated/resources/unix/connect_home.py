@@ -20,16 +20,25 @@ from migrated.relay.ends import Post
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, EndOfInput
 from migrated.resources.unix.home_sockets import HomeSockets
-from migrated.resources.unix.messages import Answered, Called, Claim, Claimed, Door, DoorMade, Listens, Renamed
+from migrated.resources.unix.messages import (
+    BindReply,
+    BindRequest,
+    ConnectionAccepted,
+    CreateProxy,
+    DirectoryRenamed,
+    Listening,
+    ProxyConnected,
+    ProxyCreated,
+)
 from omprotocol.timeouts import scaled
 
-DOORS_MAX = 1000
+PROXIES_MAX = 1000
 _WAIT_S = scaled(5.0)
 """How long to wait for a proxy.  A body that is being frozen cannot be held up for longer."""
 _BUSY_S = 0.01
 
 
-class HomeDoors:
+class HomeProxies:
     """The proxies of one session.  Owns `channel`, which leads to the file server; `post` sends to the guest shim.
 
     A local guest has no file server, and only its abstract names are handled here.
@@ -44,7 +53,7 @@ class HomeDoors:
         self._post = post
         self._is_awaited = self._is_open = False
         self._claimed: dict[bytes, socket.socket] = {}
-        self._early: list[Called | Listens | Claim] = []
+        self._early: list[ProxyConnected | Listening | BindRequest] = []
         self._user = Credentials(0, 0)
         self._sockets = HomeSockets(HomeRelays(), (0, 0, 0))
         self._loop = asyncio.get_running_loop()
@@ -62,23 +71,23 @@ class HomeDoors:
         if not self._is_open:
             self._is_open = True
             for number in self._waiting:
-                self._post(Door(number=number, type=self._kinds[number]))
+                self._post(CreateProxy(number=number, type=self._kinds[number]))
             early, self._early = self._early, []
             for message in early:
                 self.handle(message)
 
-    def handle(self, message: DoorMade | Called | Listens | Claim) -> None:
+    def handle(self, message: ProxyCreated | ProxyConnected | Listening | BindRequest) -> None:
         """Act on a message from the host."""
-        if isinstance(message, DoorMade):
+        if isinstance(message, ProxyCreated):
             self._made(message.number, message.type)
         elif not self._is_open:
             self._early.append(message)  # the body runs, but `open` has not been called yet
-        elif isinstance(message, Listens):
+        elif isinstance(message, Listening):
             try:
                 self._listen(message)
             except OSError:  # the name is in use at home: only the tree itself can connect
                 self._post(Broken(relay=message.relay))
-        elif isinstance(message, Claim):
+        elif isinstance(message, BindRequest):
             self._claim(message.name)
         elif message.door in self._files:
             self._connect(message)
@@ -114,18 +123,18 @@ class HomeDoors:
         number, kind = REQUEST.unpack(request)
         if kind == BOUND:
             self._bound[number] = socket.socket(fileno=files[0])
-            if len(self._bound) > DOORS_MAX:
+            if len(self._bound) > PROXIES_MAX:
                 self._bound.pop(next(iter(self._bound))).close()
             return
         if kind == RENAMED:
-            self._post(Renamed(path=os.readlink(b"/proc/self/fd/%d" % files[0])))
+            self._post(DirectoryRenamed(path=os.readlink(b"/proc/self/fd/%d" % files[0])))
             os.close(files[0])
             return
         if not self._is_awaited:
             os.close(files[0])
             self._channel.send(ANSWER.pack(number, 0))
             return
-        if number not in self._files and len(self._files) >= DOORS_MAX:
+        if number not in self._files and len(self._files) >= PROXIES_MAX:
             kind = 0
         if number in self._files:
             os.close(self._files[number])
@@ -133,9 +142,9 @@ class HomeDoors:
         self._kinds[number] = kind
         self._waiting[number] = self._loop.call_later(_WAIT_S, self._made, number, 0)
         if self._is_open:
-            self._post(Door(number=number, type=kind))
+            self._post(CreateProxy(number=number, type=kind))
 
-    def _listen(self, message: Listens) -> None:
+    def _listen(self, message: Listening) -> None:
         if message.file:
             while message.file not in self._bound and self._channel is not None and readable([self._channel], 0):
                 self._read_request()  # the file server has already sent the socket
@@ -150,12 +159,12 @@ class HomeDoors:
 
     def _claim(self, name: bytes) -> None:
         error = 0
-        if name not in self._claimed and len(self._claimed) < DOORS_MAX:
+        if name not in self._claimed and len(self._claimed) < PROXIES_MAX:
             try:
                 self._claimed[name] = self._named(name, socket.SOCK_DGRAM)
             except OSError as failure:
                 error = failure.errno or errno.EINVAL
-        self._post(Claimed(name=name, error=error))
+        self._post(BindReply(name=name, error=error))
 
     def _named(self, name: bytes, kind: int) -> socket.socket:
         sock = socket.socket(socket.AF_UNIX, kind)
@@ -177,7 +186,7 @@ class HomeDoors:
         with contextlib.suppress(OSError):  # the file server has ended, which is handled elsewhere
             self._channel.send(ANSWER.pack(number, kind))
 
-    def _connect(self, message: Called) -> None:
+    def _connect(self, message: ProxyConnected) -> None:
         file, relay = self._files.get(message.door, -1), message.relay
         if file < 0:
             return
@@ -201,4 +210,4 @@ class HomeDoors:
             self._post(Broken(relay=relay))
         else:
             self._sockets.add(relay, sock, address=os.dup(file) if message.with_sender else b"")
-            self._post(Answered(relay=relay))
+            self._post(ConnectionAccepted(relay=relay))

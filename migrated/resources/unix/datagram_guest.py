@@ -24,11 +24,11 @@ from migrated.relay.datagram_ends import AddressedSink, address_of
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Closed
-from migrated.relay.socket_ends import room_to_send
+from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.unix.connect_guest import GuestDoors
-from migrated.resources.unix.messages import Claim, Listens
-from migrated.resources.unix.unreachable_names import HiddenNames
+from migrated.resources.unix.connect_guest import GuestProxies
+from migrated.resources.unix.messages import BindRequest, Listening
+from migrated.resources.unix.unreachable_names import UnreachableNames
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.timeouts import scaled
 
@@ -51,13 +51,13 @@ class GuestDatagrams:
         relays: dict[int, GuestRelay],
         directory: Path,
         post: Post,
-        proxies: GuestDoors,
+        proxies: GuestProxies,
     ) -> None:
         self._sockets = sockets
         self._relays = relays
         self._post = post
         self._proxies = proxies
-        self.hidden = HiddenNames(directory)
+        self.hidden = UnreachableNames(directory)
         self._senders: OrderedDict[bytes, socket.socket] = OrderedDict()
         self._inodes: dict[int, int] = {}
         self._claims: dict[bytes, asyncio.Future[int]] = {}
@@ -89,7 +89,7 @@ class GuestDatagrams:
         """Bind this abstract name at home, before the body gets it.  Raises the OSError of home's bind(2)."""
         if name not in self._claims:
             self._claims[name] = asyncio.get_running_loop().create_future()
-            self._post(Claim(name=name))
+            self._post(BindRequest(name=name))
         error = errno.EADDRNOTAVAIL
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CLAIM_S):
@@ -104,7 +104,7 @@ class GuestDatagrams:
         if claim is not None:
             claim.set_result(error)
 
-    def begins(self, sock: socket.socket) -> None:
+    def register(self, sock: socket.socket) -> None:
         """The body has just bound `sock`: start a relay, and have home bind the same name.  Raises OSError."""
         name, inode = os.fsencode(sock.getsockname()), 0
         if not name.startswith(b"\0"):
@@ -116,7 +116,7 @@ class GuestDatagrams:
         spec = RelaySpec(number, link, "unix", inward=True, outward=True, socket_type=sock.type, name=name)
         self._relays[number] = relay = GuestRelay(spec, -1, link)
         self.connect(relay, sock)
-        self._post(Listens(relay=number, file=inode, backlog=0, directory="", name=name, type=sock.type))
+        self._post(Listening(relay=number, file=inode, backlog=0, directory="", name=name, type=sock.type))
 
     def connected(self) -> dict[int, int]:
         """The sockets that the body has connected on this host: relay number -> inode of the peer."""
@@ -143,7 +143,7 @@ class GuestDatagrams:
             for relay in relays
         )
 
-    def tend(self) -> None:
+    def report_closed(self) -> None:
         """Tell home which of these sockets the body has closed."""
         known = self._sockets.known() if self._inodes else {}
         for relay in [relay for relay, inode in self._inodes.items() if inode not in known]:
@@ -183,7 +183,7 @@ class GuestDatagrams:
 
     def _sender(self) -> socket.socket:
         sock = self._sockets.one(socket.SOCK_DGRAM)
-        room_to_send(sock)
+        enlarge_send_buffer(sock)
         return sock
 
     def _bind(self, sock: socket.socket, name: bytes) -> None:

@@ -14,11 +14,11 @@ from pathlib import Path
 
 from migrated.probe.socket_state import find_socket
 from migrated.probe.unix_diag import unix_sockets
-from migrated.relay.datagram_ends import address_of, reach, split_sender
+from migrated.relay.datagram_ends import address_of, sendto_address, split_sender
 from migrated.relay.home_end import HomeRelay, socket_of
 from migrated.relay.packet_framing import framed, unframed
-from migrated.relay.socket_ends import DescriptorsPassed, room_to_send, unread_in
-from migrated.resources.unix.unreachable_names import HiddenNames
+from migrated.relay.socket_ends import DescriptorsPassed, enlarge_send_buffer, unread_in
+from migrated.resources.unix.unreachable_names import UnreachableNames
 
 _MOST_WAITING = Path("/proc/sys/net/unix/max_dgram_qlen")
 _TRIES = 10
@@ -44,7 +44,7 @@ def put_back(relays: Iterable[HomeRelay], unread: Mapping[int, bytes], directory
     Returns False if a socket cannot take them because more have arrived.  Everything except `unread` is then in the
     relays' `front`.  `directory`: a private directory to create.
     """
-    names = HiddenNames(directory)
+    names = UnreachableNames(directory)
     filled: list[tuple[HomeRelay, list[bytes]]] = []
     try:
         for relay in relays:
@@ -71,7 +71,7 @@ def _take_out(filled: Iterable[tuple[HomeRelay, list[bytes]]]) -> None:
         relay.front = b"".join(map(framed, rest))
 
 
-def _put_in_front(sock: socket.socket, packets: list[bytes], names: HiddenNames) -> list[bytes]:
+def _put_in_front(sock: socket.socket, packets: list[bytes], names: UnreachableNames) -> list[bytes]:
     """Queue `packets` before all others and return [].  On failure, empty the socket and return all packets."""
     wanted, sent = packets, 0
     address = address_of(sock)
@@ -103,13 +103,13 @@ def _without(packets: list[bytes], known: list[bytes]) -> list[bytes]:
     return others
 
 
-def _send(packet: bytes, address: int | bytes, names: HiddenNames) -> None:
+def _send(packet: bytes, address: int | bytes, names: UnreachableNames) -> None:
     name, datagram = split_sender(packet)
     with _sender(name, names) as sock:
-        sock.sendmsg([datagram], [], socket.MSG_DONTWAIT, reach(address))
+        sock.sendmsg([datagram], [], socket.MSG_DONTWAIT, sendto_address(address))
 
 
-def _sender(name: bytes, names: HiddenNames) -> socket.socket:
+def _sender(name: bytes, names: UnreachableNames) -> socket.socket:
     """A socket with this name.  An abstract name is unique, so the socket that has it is borrowed if there is one."""
     if name.startswith(b"\0"):
         for one in unix_sockets().values():
@@ -117,7 +117,7 @@ def _sender(name: bytes, names: HiddenNames) -> socket.socket:
                 return found
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
-        room_to_send(sock)
+        enlarge_send_buffer(sock)
         if name.startswith(b"\0"):
             sock.bind(name)
         elif name:

@@ -17,12 +17,19 @@ from migrated.relay.pending_syscalls import socket_of_call
 from migrated.relay.socket_ends import SocketSink, SocketSource
 from migrated.relay.socket_pairs import JailSockets
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
-from migrated.resources.unix.bind_emulation import ToldBindings
-from migrated.resources.unix.connect_guest import GuestDoors
+from migrated.resources.unix.bind_emulation import BindEmulation
+from migrated.resources.unix.connect_guest import GuestProxies
 from migrated.resources.unix.datagram_guest import GuestDatagrams
 from migrated.resources.unix.internal import read_sockets
 from migrated.resources.unix.listen_guest import GuestListeners
-from migrated.resources.unix.messages import Answered, Claimed, Door, Incoming, InternalSockets, Renamed
+from migrated.resources.unix.messages import (
+    BindReply,
+    ConnectionAccepted,
+    CreateProxy,
+    DirectoryRenamed,
+    IncomingConnection,
+    InternalSockets,
+)
 from migrated.wire.messages import Captured, Message
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.timeouts import scaled
@@ -38,7 +45,7 @@ class _Namespace:
         self._relays, self._post = guest.relays.by_number, guest.post_output
         jail_pid, is_at_home = guest.jail.init_pid, guest.spec.root == "local"
         self.sockets = JailSockets(jail_pid)
-        self.proxies = GuestDoors(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
+        self.proxies = GuestProxies(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
         self.listeners = GuestListeners(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
         names = Path(images_dir).with_name("names")
         self.datagrams = GuestDatagrams(self.sockets, self._relays, names, self._post, self.proxies)
@@ -70,14 +77,14 @@ class _Namespace:
 
 
 class GuestUnix(GuestSide):
-    handles = (Answered, Incoming, Door, Renamed, Claimed, Broken)
+    handles = (ConnectionAccepted, IncomingConnection, CreateProxy, DirectoryRenamed, BindReply, Broken)
     relayed = ("unix",)
     syscalls = (BIND, LISTEN)
 
     def __init__(self, guest: Guest) -> None:
         super().__init__(guest)
         self._made: _Namespace | None = None
-        self._bindings = ToldBindings()
+        self._bindings = BindEmulation()
         self._bindings.is_at_home = guest.spec.root == "local"
 
     @property
@@ -95,17 +102,17 @@ class GuestUnix(GuestSide):
     def handle(self, message: Message) -> None:
         relays = self.guest.relays.by_number
         match message:
-            case Answered(relay=number) if number in relays and (source := relays[number].source) is not None:
+            case ConnectionAccepted(relay=number) if number in relays and (source := relays[number].source) is not None:
                 source.resume()
             case Broken(relay=number) if number not in relays or relays[number].source is None:
                 self._namespace.datagrams.unknown.add(number)
-            case Incoming():
+            case IncomingConnection():
                 self._namespace.listeners.call(message)
-            case Door():
+            case CreateProxy():
                 self._namespace.proxies.make(message)
-            case Renamed(path=path):
+            case DirectoryRenamed(path=path):
                 self._namespace.proxies.find(path)
-            case Claimed(name=name, error=error):
+            case BindReply(name=name, error=error):
                 self._namespace.datagrams.claimed(name, error)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
@@ -117,7 +124,7 @@ class GuestUnix(GuestSide):
         if (found := socket_of_call(call, self.guest.jail.pids())) is not None:
             with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
                 if sock.family == socket.AF_UNIX:
-                    self._made.listeners.begins(found[0], sock, call.integer(1))
+                    self._made.listeners.register(found[0], sock, call.integer(1))
         return False
 
     @property
@@ -125,20 +132,20 @@ class GuestUnix(GuestSide):
         return self._bindings.is_busy
 
     def drain(self) -> None:
-        self._namespace.proxies.look()
-        self._namespace.listeners.look()
+        self._namespace.proxies.collect_connections()
+        self._namespace.listeners.collect_connections()
 
     def poll(self) -> None:
         """Tell home which listeners, datagram sockets and shut-down connections the body has closed."""
-        self._namespace.listeners.tend()
-        self._namespace.datagrams.tend()
+        self._namespace.listeners.report_closed()
+        self._namespace.datagrams.report_closed()
         for relay in self.guest.relays:
             source, sink = relay.source, relay.sink
             if (
                 isinstance(source, SocketSource)
                 and isinstance(sink, SocketSink)
                 and source.ended
-                and source.tell_gone()
+                and source.report_if_closed()
             ):
                 source.close()
                 sink.close()
@@ -155,7 +162,7 @@ class GuestUnix(GuestSide):
 
     def detach(self, departure: Departure) -> None:
         self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
-        self._namespace.proxies.adopt_outer(departure.pids)
+        self._namespace.proxies.adopt_external(departure.pids)
 
     async def save(self, departure: Departure) -> None:
         if isinstance(departure.answer, Captured):
@@ -164,7 +171,7 @@ class GuestUnix(GuestSide):
                 departure.answer.add(InternalSockets(sockets))
 
     def cancel(self) -> None:
-        self._namespace.proxies.forget_outer()
+        self._namespace.proxies.release_external()
 
     def close(self) -> None:
         if self._made is not None:

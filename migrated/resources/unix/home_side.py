@@ -12,21 +12,38 @@ from migrated.ptrace.freezer import Freezer
 from migrated.relay.home_end import listens
 from migrated.relay.messages import Closed
 from migrated.resources.interface import Home, HomeSide, Return, ReturnSide, Session
-from migrated.resources.unix.connect_home import HomeDoors
+from migrated.resources.unix.connect_home import HomeProxies
 from migrated.resources.unix.home_sockets import HomeSockets
-from migrated.resources.unix.messages import Answered, Called, CalledByName, Claim, DoorMade, Found, Listens
+from migrated.resources.unix.messages import (
+    AbstractNameConnected,
+    BindRequest,
+    ConnectionAccepted,
+    Listening,
+    LocalSocketFound,
+    ProxyConnected,
+    ProxyCreated,
+)
 from migrated.resources.unix.return_side import ReturningUnix
 from migrated.wire.messages import Message
 
 
 class HomeUnix(HomeSide):
-    handles = (CalledByName, Answered, Closed, DoorMade, Called, Listens, Claim, Found)
+    handles = (
+        AbstractNameConnected,
+        ConnectionAccepted,
+        Closed,
+        ProxyCreated,
+        ProxyConnected,
+        Listening,
+        BindRequest,
+        LocalSocketFound,
+    )
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._proxies: dict[Session, HomeDoors] = {}
+        self._proxies: dict[Session, HomeProxies] = {}
         self._server_ends: dict[Session, socket.socket] = {}
-        self._attached: HomeDoors | None = None
+        self._attached: HomeProxies | None = None
 
     @property
     def _sockets(self) -> HomeSockets:
@@ -44,7 +61,7 @@ class HomeUnix(HomeSide):
         ours = None
         if session.has_file_server:
             ours, self._server_ends[session] = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._proxies[session] = HomeDoors(ours, session.link.post)
+        self._proxies[session] = HomeProxies(ours, session.link.post)
         return [self._server_ends[session]] if ours is not None else []
 
     def file_server_arguments(self, session: Session) -> dict[str, Any]:
@@ -67,11 +84,13 @@ class HomeUnix(HomeSide):
 
     def handle(self, message: Message, session: Session) -> None:
         match message:
-            case CalledByName() | Answered() | Closed():
+            case AbstractNameConnected() | ConnectionAccepted() | Closed():
                 self._sockets.handle(message)
-            case DoorMade() | Called() | Listens() | Claim() if self._attached is not None:
+            case ProxyCreated() | ProxyConnected() | Listening() | BindRequest() if self._attached is not None:
                 self._attached.handle(message)
-            case Found() if session is self.home.session and session.is_local:  # no other may name a process here
+            case LocalSocketFound() if (
+                session is self.home.session and session.is_local
+            ):  # no other may name a process here
                 with contextlib.suppress(OSError):  # then the body has a socket without a peer
                     self._sockets.keep(message.relay, copy_socket(message.pid, message.fd))
 

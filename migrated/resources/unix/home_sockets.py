@@ -15,7 +15,7 @@ from migrated.relay.messages import Closed
 from migrated.relay.read_on_demand import SharedSocketSource
 from migrated.relay.socket_ends import SocketSink, SocketSource
 from migrated.resources.unix.listen_home import HomeListener, SharedListener
-from migrated.resources.unix.messages import Answered, CalledByName, Incoming
+from migrated.resources.unix.messages import AbstractNameConnected, ConnectionAccepted, IncomingConnection
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW
 
 
@@ -37,13 +37,13 @@ class HomeSockets:
             if relay.is_waiting:
                 self._announce(relay)
 
-    def handle(self, message: CalledByName | Answered | Closed) -> None:
+    def handle(self, message: AbstractNameConnected | ConnectionAccepted | Closed) -> None:
         """Act on a message of the guest.  One about an unknown relay is ignored."""
         relay = self._table.find(message.relay)
         match message:
-            case CalledByName(relay=number, name=name):
+            case AbstractNameConnected(relay=number, name=name):
                 self._connect_abstract(number, name, name if message.with_sender else b"")
-            case Answered() if relay is not None and relay.is_waiting:
+            case ConnectionAccepted() if relay is not None and relay.is_waiting:
                 relay.listener = -1
                 self._begin(relay)
             case Closed() if relay is not None and relay.is_waiting:
@@ -92,7 +92,7 @@ class HomeSockets:
         self._announce(relay)
 
     def _announce(self, relay: HomeRelay) -> None:
-        self._table.post(Incoming(relay=relay.number, listener=relay.listener, peer=peer_of(relay.fd)))
+        self._table.post(IncomingConnection(relay=relay.number, listener=relay.listener, peer=peer_of(relay.fd)))
 
     def keep(self, number: int, sock: socket.socket) -> HomeRelay:
         """Take over `sock`, to be relayed from the next `attach` on.  It is dropped if the body resumes before that."""
@@ -124,7 +124,7 @@ class HomeSockets:
             with contextlib.suppress(OSError):
                 sock.connect(name)
             self.add(number, sock, address=address)
-            self._table.post(Answered(relay=number))
+            self._table.post(ConnectionAccepted(relay=number))
 
     def connect(self, number: int, to: str | bytes) -> bool:
         """Connect a relay's socket, as the body has connected its own.  False if there is no such relay."""

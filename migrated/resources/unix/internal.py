@@ -18,8 +18,8 @@ from migrated.probe.socket_peek import peek_queue
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
-from migrated.relay.socket_ends import room_to_send
-from migrated.resources.unix.messages import OwnSocket
+from migrated.relay.socket_ends import enlarge_send_buffer
+from migrated.resources.unix.messages import InternalSocket
 
 _ENDS_RECEIVING, _ENDS_SENDING = 1, 2
 _ENDED = _ENDS_RECEIVING | _ENDS_SENDING
@@ -27,7 +27,7 @@ _ENDED = _ENDS_RECEIVING | _ENDS_SENDING
 
 def read_sockets(
     files: Mapping[int, Iterable[OpenFile]], others: Container[str], known: Mapping[int, UnixSocket]
-) -> list[OwnSocket]:
+) -> list[InternalSocket]:
     """The state of a stopped tree's internal sockets, except the links in `others`.
 
     `files`: by PID.  `known`: all sockets of its namespace, by inode.
@@ -47,14 +47,14 @@ def read_sockets(
             parts, has_descriptors = peek_queue(sock)
             if not has_descriptors:
                 peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
-                found.append(OwnSocket(file.link, peer, sock.type, parts, one.shutdown, read_options(sock)))
+                found.append(InternalSocket(file.link, peer, sock.type, parts, one.shutdown, read_options(sock)))
     return found
 
 
 class RecreatedSockets:
     """New sockets like these, created in the name of `user`.  Close them once the tree has them."""
 
-    def __init__(self, sockets: Iterable[OwnSocket], user: Credentials) -> None:
+    def __init__(self, sockets: Iterable[InternalSocket], user: Credentials) -> None:
         self._held = contextlib.ExitStack()
         self._sockets: dict[str, socket.socket] = {}
         waiting = {one.link: one for one in sockets}
@@ -76,7 +76,7 @@ class RecreatedSockets:
         """Drop our own descriptors."""
         self._held.close()
 
-    def _make_sockets(self, one: OwnSocket, other: OwnSocket | None, user: Credentials) -> None:
+    def _make_sockets(self, one: InternalSocket, other: InternalSocket | None, user: Credentials) -> None:
         with acting_as(user):
             if one.peer is None:
                 first = self._held.enter_context(socket.socket(socket.AF_UNIX, one.type))
@@ -99,14 +99,14 @@ class RecreatedSockets:
 def _fill(sender: socket.socket, parts: Iterable[bytes]) -> None:
     """Send the data that the other end had not read."""
     usual_bytes = sender.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-    room_to_send(sender)
+    enlarge_send_buffer(sender)
     for part in parts:
         if sender.send(part, socket.MSG_DONTWAIT) != len(part):
             raise BlockingIOError("a socket does not take what was in it")
     sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, usual_bytes // 2)  # the kernel doubles what it is given
 
 
-def _set(sock: socket.socket, spec: OwnSocket) -> None:
+def _set(sock: socket.socket, spec: InternalSocket) -> None:
     set_options(sock, spec.options)
     if spec.peer and spec.shutdown & _ENDS_SENDING:
         sock.shutdown(socket.SHUT_WR)

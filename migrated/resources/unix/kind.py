@@ -9,11 +9,11 @@ from migrated.probe.tree import Survey
 from migrated.probe.unix_diag import UnixSocket
 from migrated.resources.interface import Check, Resource, Tables
 from migrated.resources.unix.classify import (
-    inner_sockets,
+    internal_sockets,
     known_sockets,
     lost_name_reasons,
     name_reasons,
-    with_outer_sockets,
+    with_external_sockets,
 )
 from migrated.resources.unix.guest_side import GuestUnix
 from migrated.resources.unix.home_side import HomeUnix
@@ -29,11 +29,11 @@ class UnixCheck(Check):
     def classify(self, tables: Tables) -> Tables:
         everything = [entry for table in tables.values() for entry in table]
         self._known = known = known_sockets(everything)
-        pairs = inner_sockets(everything, known)
+        pairs = internal_sockets(everything, known)
         shared = held_elsewhere(self.pids, {f"socket:[{inode}]" for inode in pairs}) if pairs else set()
         staying = {inode for inode in pairs if f"socket:[{inode}]" in shared}  # a fork has inherited an end
         self._pairs = pairs - staying - {known[inode].peer for inode in staying}
-        return {pid: with_outer_sockets(table, known, self._pairs) for pid, table in tables.items()}
+        return {pid: with_external_sockets(table, known, self._pairs) for pid, table in tables.items()}
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
         if entry.kind == "unix":

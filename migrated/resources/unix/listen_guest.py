@@ -22,8 +22,8 @@ from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Closed
 from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.unix.messages import Answered, Incoming, Listens
-from migrated.resources.unix.unreachable_names import HiddenNames
+from migrated.resources.unix.messages import ConnectionAccepted, IncomingConnection, Listening
+from migrated.resources.unix.unreachable_names import UnreachableNames
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.timeouts import scaled
 
@@ -45,9 +45,9 @@ class GuestListeners:
         self._files: list[int] = []
         self._names: dict[int, str | bytes] = {}
         self._connections: dict[int, asyncio.Task[None]] = {}
-        self._waiting: dict[int, tuple[Incoming, socket.socket]] = {}
+        self._waiting: dict[int, tuple[IncomingConnection, socket.socket]] = {}
 
-    async def make(self, spec: RelaySpec, backlog: int, hidden: HiddenNames) -> socket.socket:
+    async def make(self, spec: RelaySpec, backlog: int, hidden: UnreachableNames) -> socket.socket:
         """Create the body's listening socket, at the same path as at home if possible.  Raises OSError."""
         sock = self._sockets.one(spec.socket_type)
         file = -1
@@ -65,7 +65,7 @@ class GuestListeners:
         self._names[spec.relay] = f"/proc/self/fd/{file}" if file >= 0 else sock.getsockname()
         return sock
 
-    def begins(self, pid: int, sock: socket.socket, backlog: int) -> None:
+    def register(self, pid: int, sock: socket.socket, backlog: int) -> None:
         """Process `pid` is about to listen on `sock`: have home listen too.  Raises OSError."""
         link = f"socket:[{os.fstat(sock.fileno()).st_ino}]"
         name = os.fsencode(sock.getsockname())
@@ -82,16 +82,16 @@ class GuestListeners:
             self._names[number] = f"/proc/self/fd/{file}"
         spec = RelaySpec(number, link, "unix", inward=True, outward=True, socket_type=sock.type, listens=True)
         self._relays[number] = GuestRelay(spec, -1, link)
-        self._post(Listens(relay=number, file=inode, backlog=backlog, directory=directory, name=name))
+        self._post(Listening(relay=number, file=inode, backlog=backlog, directory=directory, name=name))
 
-    def call(self, incoming: Incoming) -> None:
+    def call(self, incoming: IncomingConnection) -> None:
         """Connect to the body's listener for a client at home.  A repeated announcement is ignored."""
         if incoming.relay not in self._connections:
             self._connections[incoming.relay] = asyncio.create_task(
                 self._connect(incoming), name=f"call {incoming.relay}"
             )
 
-    def look(self) -> None:
+    def collect_connections(self) -> None:
         """Start a relay for each connection that the body has accepted, and tell home."""
         for incoming, sock in list(self._waiting.values()):
             peer = self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)
@@ -102,11 +102,11 @@ class GuestListeners:
                 spec.peer = incoming.peer
                 self._relays[incoming.relay] = relay = GuestRelay(spec, -1, link)
                 relay.connect(sock, self._sockets, self._post)
-                self._post(Answered(relay=incoming.relay))
+                self._post(ConnectionAccepted(relay=incoming.relay))
                 assert relay.source is not None
                 relay.source.resume()
 
-    def tend(self) -> None:
+    def report_closed(self) -> None:
         """Tell home which listeners the body has closed."""
         known = {f"socket:[{inode}]" for inode in self._sockets.known()} if self._names else set()
         for number in [one for one in self._names if self._relays[one].identity not in known]:
@@ -122,7 +122,7 @@ class GuestListeners:
         while self._files:
             os.close(self._files.pop())
 
-    async def _connect(self, incoming: Incoming) -> None:
+    async def _connect(self, incoming: IncomingConnection) -> None:
         pause_s = _FIRST_PAUSE_S
         while incoming.relay not in self._waiting:
             try:
@@ -133,13 +133,13 @@ class GuestListeners:
                 self._post(Closed(relay=incoming.relay))
                 return
         while incoming.relay in self._waiting:
-            self.look()
+            self.collect_connections()
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
-    def _connected(self, incoming: Incoming) -> socket.socket:
+    def _connected(self, incoming: IncomingConnection) -> socket.socket:
         kind = self._relays[incoming.listener].spec.socket_type
-        return self._sockets.calling(kind, self._names[incoming.listener], Credentials(*incoming.peer))
+        return self._sockets.connect_as(kind, self._names[incoming.listener], Credentials(*incoming.peer))
 
 
 async def bind_at_home(sock: socket.socket, root: str, directory: str, name: bytes) -> int:

@@ -18,7 +18,7 @@ from migrated.probe.socket_state import copy_socket
 from migrated.relay.datagram_ends import name_if_addressed
 
 
-class OuterSocket:
+class ExternalSocket:
     """`copy` is the socket for home to relay; `disconnected` is the body's own, if it had to be disconnected."""
 
     def __init__(self, copy: socket.socket, disconnected: socket.socket | None = None, peer: str = "") -> None:
@@ -27,7 +27,7 @@ class OuterSocket:
         self._peer = peer
 
     @classmethod
-    def take(cls, pid: int, fd: int) -> OuterSocket | None:
+    def take(cls, pid: int, fd: int) -> ExternalSocket | None:
         """Take the socket at descriptor `fd` of `pid`; None if it cannot be handed over."""
         try:
             own = copy_socket(pid, fd)

@@ -10,7 +10,7 @@ from migrated.linux.socket_options import Option
 from migrated.wire.messages import Captured, Delivery, Message, Section
 
 
-class Door(Message, tag="Door"):
+class CreateProxy(Message, tag="Door"):
     """From home: create a proxy of this socket type for socket file `number`.  Type 0 removes it."""
 
     delivery = Delivery.URGENT
@@ -18,14 +18,14 @@ class Door(Message, tag="Door"):
     type: int
 
 
-class DoorMade(Message, tag="DoorMade"):
+class ProxyCreated(Message, tag="DoorMade"):
     """From the host: the answer to CreateProxy.  `type` is 0 if the proxy was removed or could not be created."""
 
     number: int
     type: int
 
 
-class Called(Message, tag="Called"):
+class ProxyConnected(Message, tag="Called"):
     """From the host: the body has connected to proxy number `door`.  The new relay waits for ConnectionAccepted.
 
     `with_sender`: the relay carries all datagrams sent to that proxy, each with its sender's name.
@@ -36,7 +36,7 @@ class Called(Message, tag="Called"):
     with_sender: bool = False
 
 
-class CalledByName(Message, tag="CalledByName"):
+class AbstractNameConnected(Message, tag="CalledByName"):
     """From the host: like ProxyConnected, for an abstract name at home."""
 
     name: bytes
@@ -44,14 +44,14 @@ class CalledByName(Message, tag="CalledByName"):
     with_sender: bool = False
 
 
-class Answered(Message, tag="Answered"):
+class ConnectionAccepted(Message, tag="Answered"):
     """From either side: the connection is established.  Home reports a refusal with EndOfInput and Broken."""
 
     delivery = Delivery.STREAM
     relay: int
 
 
-class Found(Message, tag="Found"):
+class LocalSocketFound(Message, tag="Found"):
     """From a local guest: the body has connected a socket itself, and process `pid` has a copy at `fd`."""
 
     is_effect = False
@@ -60,7 +60,7 @@ class Found(Message, tag="Found"):
     fd: int
 
 
-class Incoming(Message, tag="Incoming"):
+class IncomingConnection(Message, tag="Incoming"):
     """From home: a client with the user and group `peer` has connected to the body's listener.
 
     The host answers ConnectionAccepted once the body has accepted it, which starts the relay, or refuses with Closed.
@@ -72,7 +72,7 @@ class Incoming(Message, tag="Incoming"):
     peer: tuple[int, int]
 
 
-class Listens(Message, tag="Listens"):
+class Listening(Message, tag="Listens"):
     """From the host: the body listens on a stream socket that it bound while away, or has bound a datagram socket.
 
     The socket is bound to `name` in `directory`.  `file`: the inode of its file, 0 for an abstract name.  A relay
@@ -87,13 +87,13 @@ class Listens(Message, tag="Listens"):
     type: int = socket.SOCK_STREAM
 
 
-class Claim(Message, tag="Claim"):
+class BindRequest(Message, tag="Claim"):
     """From the host: the body is binding a datagram socket to this abstract name, and waits for BindReply."""
 
     name: bytes
 
 
-class Claimed(Message, tag="Claimed"):
+class BindReply(Message, tag="Claimed"):
     """From home: the answer to BindRequest.  `error` is 0 or an errno."""
 
     delivery = Delivery.URGENT
@@ -101,14 +101,14 @@ class Claimed(Message, tag="Claimed"):
     error: int
 
 
-class Renamed(Message, tag="Renamed"):
+class DirectoryRenamed(Message, tag="Renamed"):
     """From home: a directory that the body has looked up was renamed to this path."""
 
     delivery = Delivery.URGENT
     path: bytes
 
 
-class OwnSocket(msgspec.Struct):
+class InternalSocket(msgspec.Struct):
     """One end of an internal socket: its unread data and its settings.
 
     `peer`: the link of the other end; "" if that is closed, None if it was never connected.  `shutdown`: see
@@ -127,4 +127,4 @@ class InternalSockets(Section):
     """The internal unix sockets of a returning tree."""
 
     carriers = (Captured,)
-    own_sockets: list[OwnSocket] = []
+    own_sockets: list[InternalSocket] = []

@@ -13,7 +13,7 @@ from migrated.linux import syscalls
 _ROOT = "root"
 
 
-class HiddenNames:
+class UnreachableNames:
     """Binds sockets in a temporary root below `directory`, which it creates, and deletes their files at once."""
 
     def __init__(self, directory: Path) -> None:

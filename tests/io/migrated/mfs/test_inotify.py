@@ -20,7 +20,7 @@ from migrated.mfs.server.inotify_log import (
     MOVED_TO,
 )
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
-from migrated.resources.inotify.replay import Teller
+from migrated.resources.inotify.replay import EventReplayer
 from tests.support.mfs_lab import AWAY, HOME, in_child, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -34,12 +34,12 @@ class Watcher:
         fs_syscalls.inotify_add_watch(self.fd, str(path), mask)
         assert inotify_descriptors(os.getpid()) == [self.fd]
         os.chdir(AWAY)
-        self.teller = Teller()
+        self.teller = EventReplayer()
         self.teller.follow(read_marks(os.getpid(), self.fd))
         self.events()
 
     def events(self) -> list[tuple[int, bytes]]:
-        self.teller.tell()
+        self.teller.replay()
         fs_syscalls.set_fs_ids(0, 0)  # as the guest
         return [(mask, name) for _, mask, _, name in fs_syscalls.waiting_inotify_events(self.fd)]
 

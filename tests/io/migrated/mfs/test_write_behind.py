@@ -17,7 +17,7 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import ANSWERED, CREDIT, SMALL_BYTES, WriteBehind, done
 from migrated.mfs.server.dispatch import Connection
 from migrated.mfs.server.session import ServerOptions, Session
-from migrated.wire.write_barrier import BehindFiles
+from migrated.wire.write_barrier import WriteBarrier
 from tests.support.mfs_lab import AWAY, HOME, Lab, in_child, in_lab, mounted
 
 HANDLE = 7
@@ -134,7 +134,7 @@ def test_a_failure_is_reported_later(tmp_path: Path) -> None:
 async def test_the_guests_messages_wait_for_its_writes() -> None:
     order = Order()
     said: list[bytes] = []
-    behind = BehindFiles(order, said.append)
+    behind = WriteBarrier(order, said.append)
     behind.post(b"before")
     order.begins(10)
     behind.post(b"behind 10")
@@ -159,7 +159,7 @@ async def test_the_guests_messages_wait_for_its_writes() -> None:
 async def test_a_silent_file_server_holds_nothing_up_for_long() -> None:
     order = Order(patience_s=0.01)
     said: list[bytes] = []
-    behind = BehindFiles(order, said.append)
+    behind = WriteBarrier(order, said.append)
     for word in (b"first", b"second"):
         order.begins(1)
         behind.post(word)

@@ -11,7 +11,7 @@ import pytest
 
 from migrated.relay.datagram_ends import AddressedSink, AddressedSource, address_of, name_if_addressed
 from migrated.relay.messages import Closed, Data, Taken
-from migrated.resources.unix.unreachable_names import HiddenNames
+from migrated.resources.unix.unreachable_names import UnreachableNames
 from migrated.wire.messages import Message
 
 pytestmark = pytest.mark.root
@@ -26,7 +26,7 @@ def datagram_socket(timeout_s: float | None = TIMEOUT_S) -> socket.socket:
 
 
 def test_a_name_is_unreachable_and_can_be_bound_again(tmp_path: Path) -> None:
-    names = HiddenNames(tmp_path / "names")
+    names = UnreachableNames(tmp_path / "names")
     before = os.getcwd()
     for name in (*NAMES, *NAMES, b"client/below", b"client"):
         with datagram_socket() as sock:
@@ -38,7 +38,7 @@ def test_a_name_is_unreachable_and_can_be_bound_again(tmp_path: Path) -> None:
 
 async def test_senders_keep_their_names(tmp_path: Path) -> None:
     """More datagrams than a socket can queue, so that the relay has to wait for the reader."""
-    names = HiddenNames(tmp_path / "names")
+    names = UnreachableNames(tmp_path / "names")
     told: list[Message] = []
 
     def take(message: Message) -> None:

@@ -13,7 +13,7 @@ from migrated.core.cpu_time import Account, Times
 from migrated.probe.maps import read_layout
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
-from migrated.resources.cputime.counters import used_by
+from migrated.resources.cputime.counters import tree_usage
 from migrated.resources.cputime.home_side import HomeCpuTime
 from migrated.resources.cputime.hooks import find_account
 
@@ -76,7 +76,7 @@ def test_a_corrupted_account_is_ignored(asker: Process) -> None:
     with stopped_transparently(asker.pid) as tracee:
         write_account(tracee, asker.pid, ACCOUNT, may_hook=True)
         tracee.write(find_account(read_layout(asker.pid), tracee.read) + 16, b"\xff" * 64)
-    assert used_by(asker.pid, {})[asker.pid].own.clock_ns < HOUR_NS
+    assert tree_usage(asker.pid, {})[asker.pid].own.clock_ns < HOUR_NS
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ import pytest
 
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.probe.maps import SHARED_ANONYMOUS, Mapping
-from migrated.resources.files.deleted_return import NamelessFiles
-from migrated.resources.files.memfd import read_memories
+from migrated.resources.files.deleted_return import DeletedFiles
+from migrated.resources.files.memfd import read_memfds
 
 pytestmark = pytest.mark.root
 PROGRAM = """
@@ -41,10 +41,10 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
         snapshot = BodySnapshot(process.pid)
         try:
             state = snapshot.state
-            memories = read_memories({process.pid: state}, 1 << 20)
-            assert read_memories({process.pid: state}, 10) == []
-            with closing(NamelessFiles(process.pid, process.pid, [state], memories)) as files:
-                ends = {file.link.split("/")[-1]: files.end_of(file) for file in state.files}
+            memories = read_memfds({process.pid: state}, 1 << 20)
+            assert read_memfds({process.pid: state}, 10) == []
+            with closing(DeletedFiles(process.pid, process.pid, [state], memories)) as files:
+                ends = {file.link.split("/")[-1]: files.descriptor_for(file) for file in state.files}
                 deleted, memory = ends["doomed (deleted)"], ends["memfd:named (deleted)"]
                 assert deleted is not None
                 assert memory is not None
@@ -61,7 +61,7 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
                 assert [one.start for one in mappings] == [one.start for one in state.mappings]
                 # A file on another file system may have the same inode number.
                 doomed = next(file for file in state.files if file.link.endswith("doomed (deleted)"))
-                assert files.end_of(msgspec.structs.replace(doomed, link="/dev/shm/doomed (deleted)")) is None
+                assert files.descriptor_for(msgspec.structs.replace(doomed, link="/dev/shm/doomed (deleted)")) is None
                 anonymous = Mapping(0, 4096, "rw-s", 0, doomed.inode, SHARED_ANONYMOUS)
                 assert files.rename(msgspec.structs.replace(state, mappings=[anonymous])) == ([anonymous], {})
         finally:

@@ -15,7 +15,7 @@ import pytest
 from migrated.core.addresses import Addresses
 from migrated.linux import syscalls
 from migrated.linux.ipv6 import WITHOUT_IPV6, has_ipv6
-from migrated.resources.inet.namespaces import furnish, home_addresses, make_world
+from migrated.resources.inet.namespaces import configure_body_network, create_proxy_namespace, home_addresses
 
 pytestmark = pytest.mark.root
 HOME = Addresses(
@@ -43,8 +43,8 @@ def in_new_namespace(action: Callable[[], object]) -> str:
 
 def configured_addresses() -> dict[str, list[str]]:
     """Set up both namespaces, and return the addresses that the body sees."""
-    make_world()
-    furnish(os.open("/proc/self/ns/net", os.O_RDONLY), HOME)
+    create_proxy_namespace()
+    configure_body_network(os.open("/proc/self/ns/net", os.O_RDONLY), HOME)
     return {name: addresses for name, addresses in home_addresses().interfaces.items() if name in HOME.interfaces}
 
 

@@ -15,7 +15,7 @@ import pytest
 from migrated.core.ip_packets import TCP, UDP
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials
-from migrated.resources.inet.user_sockets import calling, free_port
+from migrated.resources.inet.user_sockets import free_port, start_connect
 
 pytestmark = pytest.mark.root
 
@@ -51,7 +51,7 @@ def test_a_free_port_is_unused_and_not_reserved(protocol: int, kind: int, is_6: 
 def test_a_client_whose_port_is_taken_does_not_connect_to_itself() -> None:
     def check() -> None:
         with socket.create_server(("127.0.0.1", 30000)) as other:
-            with calling(ROOT, other.getsockname(), ("127.0.0.1", ODD)) as call:
+            with start_connect(ROOT, other.getsockname(), ("127.0.0.1", ODD)) as call:
                 select.select([], [call], [], 20)
                 assert call.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
 

@@ -15,7 +15,7 @@ import pytest
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.ptrace.short_transfers import thaw_and_resume
-from migrated.resources.sysv.sem_undo import family_undo, give_undo
+from migrated.resources.sysv.sem_undo import read_undo, restore_undo
 
 pytestmark = pytest.mark.root
 
@@ -74,7 +74,7 @@ def test_adjustments_are_read_preserved_and_copied(semaphores: int) -> None:
         freezer = Freezer.create(first.pid, f"undo-{first.pid}")
         try:
             freezer.freeze()
-            undo = family_undo([first.pid], freezer, [semaphores])
+            undo = read_undo([first.pid], freezer, [semaphores])
             freezer.freeze()
         finally:
             freezer.release()
@@ -83,7 +83,7 @@ def test_adjustments_are_read_preserved_and_copied(semaphores: int) -> None:
         held = seize_all(second.pid)
         for tracee in held:
             tracee.interrupt()
-        give_undo(held[0], undo[first.pid])
+        restore_undo(held[0], undo[first.pid])
         release_all(held)
         assert values(semaphores) == [3, 5, 9]
         first.kill()

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from migrated.survey import root_access
-from migrated.survey.retry import survey_patiently
+from migrated.survey.retry import survey_with_retries
 
 pytestmark = pytest.mark.root
 OWNER, SQUASHED = 12345, 65534
@@ -44,7 +44,7 @@ def test_it_stays_only_if_root_cannot_reach_its_files(nfs_home: Path, mode: int)
     with (nfs_home / "out").open("w") as out:
         job = subprocess.Popen(["sleep", "600"], stdin=quiet, stdout=out, stderr=quiet, cwd="/")
     try:
-        reasons = asyncio.run(survey_patiently(job.pid)).reasons
+        reasons = asyncio.run(survey_with_retries(job.pid)).reasons
     finally:
         job.kill()
         job.wait()

@@ -9,7 +9,7 @@ from pathlib import Path
 from migrated.images.messages import (
     FileEntry,
 )
-from migrated.resources.pipes.fifo_substitutes import PrivateFifos
+from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from tests.support.images import image_bytes
 
 
@@ -25,7 +25,7 @@ def test_only_a_fifo_is_renamed_and_renamed_back(tmp_path: Path) -> None:
     images = _images(
         (str(fifo), fifo.stat().st_mode), (str(file), file.stat().st_mode), (str(tmp_path / "gone"), stat.S_IFIFO)
     )
-    fifos = PrivateFifos(tmp_path / "own")
+    fifos = FifoSubstitutes(tmp_path / "own")
     concealed = fifos.conceal(images)
     (twin,) = (tmp_path / "own").iterdir()
     assert twin.stat().st_mode == fifo.stat().st_mode
@@ -39,7 +39,7 @@ def test_both_ends_of_a_fifo_stay_together(tmp_path: Path) -> None:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     entry = (str(fifo), fifo.stat().st_mode)
-    fifos = PrivateFifos(tmp_path / "own")
+    fifos = FifoSubstitutes(tmp_path / "own")
     concealed = fifos.conceal(_images(entry, entry))
     (twin,) = (tmp_path / "own").iterdir()
     assert concealed == _images((str(twin), entry[1]), (str(twin), entry[1]))
@@ -47,4 +47,4 @@ def test_both_ends_of_a_fifo_stay_together(tmp_path: Path) -> None:
 
 
 def test_images_without_files_are_left_alone(tmp_path: Path) -> None:
-    assert PrivateFifos(tmp_path / "own").conceal({"pstree.img": b""}) == {"pstree.img": b""}
+    assert FifoSubstitutes(tmp_path / "own").conceal({"pstree.img": b""}) == {"pstree.img": b""}

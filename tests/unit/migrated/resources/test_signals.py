@@ -11,7 +11,7 @@ import pytest
 
 from migrated.deputy.create import Deputy
 from migrated.resources.signals.home_side import HomeSignals, may_signal
-from migrated.resources.signals.messages import SignalAnswered, SignalSent
+from migrated.resources.signals.messages import SendSignal, SignalResult
 from migrated.wire.messages import Message
 
 ROOT, USER, OTHER = (0, 0, 0), (1000, 1000, 1000), (1001, 1001, 1001)
@@ -43,7 +43,7 @@ def test_a_signal_for_an_ended_remote_child_does_not_hit_a_process_at_home(sign:
     with subprocess.Popen(["sleep", "60"], process_group=0) as bystander:
         deputies = {1: cast(Deputy, object())}
         signals = HomeSignals(lambda: deputies, range(bystander.pid, bystander.pid + 10))
-        signals.handle(SignalSent(1, 1, (0, 0), sign * bystander.pid, signal.SIGTERM), answers.append)
-        assert answers == [SignalAnswered(1, errno.ESRCH)]
+        signals.handle(SendSignal(1, 1, (0, 0), sign * bystander.pid, signal.SIGTERM), answers.append)
+        assert answers == [SignalResult(1, errno.ESRCH)]
         assert bystander.poll() is None
         bystander.kill()
