@@ -94,6 +94,9 @@ class HomeShim:
             self._shim.journal.remove(self._shim.pid)
         clear_directory(self._shim.work_dir / "images")
         self._shim.lock.release()
+        if self._shim.state is State.HOME:
+            for descendant in self._shim.descendants.members.values():
+                descendant.close()
         session = self._shim.session
         if self._shim.state is State.DEAD:
             for kind in self._shim.kinds:

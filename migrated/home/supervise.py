@@ -236,6 +236,8 @@ class Supervisor:
             kind.exited(event)
         self._shim.record.ending = Ending(event.how == "exit", event.status)
         self._shim.settle(State.DEAD)
+        for kind in self._shim.kinds:
+            kind.before_deputy_exit(event)
         channel = self._shim.channel
         assert channel is not None
         if not event.orphans:

@@ -295,7 +295,10 @@ class HomeSide:
         """The root has ended on its host: wait, not for ever, until home has released what it held."""
 
     def exited(self, ended: BodyEnded) -> None:
-        """The deputy is about to end in the same way."""
+        """The exit is about to be journaled, after which a recovery would end the deputy.  Must be quick."""
+
+    def before_deputy_exit(self, ended: BodyEnded) -> None:
+        """The exit is journaled, and the deputy is about to end in the same way."""
 
     async def flush(self) -> None:
         """The process has ended: wait, not for ever, until its last output is delivered."""

@@ -62,7 +62,7 @@ class HomeCpuTime(HomeSide):
             write_account(restore.held[pid], pid, accounts[pid], may_hook=pid in restore.other_programs)
         self._credit_ancestors(accounts.get(self._pid, Account()).total)
 
-    def exited(self, ended: BodyEnded) -> None:
+    def before_deputy_exit(self, ended: BodyEnded) -> None:
         if self._is_carried and (counted := tree_usage(self._pid, {}).get(self._pid)) is not None:
             self._credit_ancestors(ended.section(TotalTime).used - counted.own - counted.children)
 

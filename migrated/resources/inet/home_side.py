@@ -94,7 +94,7 @@ class HomeInet(HomeSide):
     def killed(self) -> None:
         self._network.free_ports()
 
-    def exited(self, ended: BodyEnded) -> None:
+    def before_deputy_exit(self, ended: BodyEnded) -> None:
         if not ended.orphans:
             self._network.free_ports()
 

@@ -26,16 +26,18 @@ class ReturningTerminals(ReturnSide):
         )
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
-        if (relay := self.home.relays.terminal) is not None:
-            self.back.terminal = relay.descriptor.target
-            unread = self.back.captured.unread.get(relay.number, b"") + relay.front
-            if unread and not hung_up(relay.fd):
-                type_in_front(relay.fd, unread)
         for one in self.home.tree.all_processes:
             if self._internal.terminals:
                 fill_internal_terminals(one.facts.pid, self._internal.terminals)
             if one.facts.sid == one.facts.pid:
                 self._set_foreground(restore, one, groups)
+
+    def requeue(self) -> None:
+        if (relay := self.home.relays.terminal) is not None:
+            self.back.terminal = relay.descriptor.target
+            unread = self.back.captured.unread.get(relay.number, b"") + relay.front
+            if unread and not hung_up(relay.fd):
+                type_in_front(relay.fd, unread)
 
     def _set_foreground(self, restore: TreeRestore, leader: Survey, groups: Collection[int]) -> None:
         for entry in leader.descriptors:

@@ -6,6 +6,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,8 @@ from migrated.resources.cputime.account import read_account, write_account
 from migrated.resources.cputime.counters import tree_usage
 from migrated.resources.cputime.home_side import HomeCpuTime
 from migrated.resources.cputime.hooks import find_account
+from migrated.resources.cputime.messages import TotalTime
+from migrated.wire.messages import BodyEnded
 
 pytestmark = pytest.mark.root
 
@@ -95,7 +98,9 @@ def test_which_ancestors_are_credited(
 ) -> None:
     with start("bash") as shell:
         child = int(ask(shell, f"{prefix} sh -c 'echo $$; exec sleep 100' &"))
-        HomeCpuTime(child, tmp_path, is_carried=is_carried).ends(Times(used_ns))
+        ended = BodyEnded("exit", 0, {})
+        ended.add(TotalTime(Times(used_ns)))
+        HomeCpuTime(Mock(pid=child, work_dir=tmp_path / "own", carries_cpu_time=is_carried)).before_deputy_exit(ended)
         assert (read_account(shell.pid, shell.pid) is not None) == is_told
         said, _ = shell.communicate("times; kill $!; wait; times", timeout=60)
     before, after = (int(line.partition("m")[0]) for line in said.splitlines()[1::2])

@@ -5,11 +5,10 @@ from __future__ import annotations
 import errno
 import signal
 import subprocess
-from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
-from migrated.deputy.create import Deputy
 from migrated.resources.signals.home_side import HomeSignals, may_signal
 from migrated.resources.signals.messages import SendSignal, SignalResult
 from migrated.wire.messages import Message
@@ -41,9 +40,9 @@ def test_a_body_does_not_regain_dropped_privileges_through_its_deputy(
 def test_a_signal_for_an_ended_remote_child_does_not_hit_a_process_at_home(sign: int) -> None:
     answers: list[Message] = []
     with subprocess.Popen(["sleep", "60"], process_group=0) as bystander:
-        deputies = {1: cast(Deputy, object())}
-        signals = HomeSignals(lambda: deputies, range(bystander.pid, bystander.pid + 10))
-        signals.handle(SendSignal(1, 1, (0, 0), sign * bystander.pid, signal.SIGTERM), answers.append)
+        home = Mock(deputies={1: object()}, remote_pids=range(bystander.pid, bystander.pid + 10))
+        session = Mock(link=Mock(post=answers.append))
+        HomeSignals(home).handle(SendSignal(1, 1, (0, 0), sign * bystander.pid, signal.SIGTERM), session)
         assert answers == [SignalResult(1, errno.ESRCH)]
         assert bystander.poll() is None
         bystander.kill()
