@@ -31,6 +31,7 @@ from migrated.guest.reconnect import until_given_up
 from migrated.guest.root import GuestRoot
 from migrated.guest.signal_delivery import pass_signal
 from migrated.guest.spec import jail_spec
+from migrated.guest.stall import unless_stalled
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.guest.usage import usage_of
@@ -73,6 +74,7 @@ from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
+TOO_SLOW = "it took too long"
 PAGES_TIMEOUT_S = scaled(120.0)
 BARRIER_TIMEOUT_S = scaled(30.0)
 _CLOSE_TIMEOUT_S = scaled(3.0)
@@ -138,7 +140,7 @@ class GuestShim:
             for pid in self._guest.jail.pids():
                 complete_proxy(pid)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
-            why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {error}"
+            why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {str(error) or TOO_SLOW}"
             await self._link.send(Failed(why=why))
             await until_hung_up(self._link, _CLOSE_TIMEOUT_S)
             return False
@@ -199,6 +201,18 @@ class GuestShim:
 
     async def _restore(self, arrival: Arrival, built: asyncio.Task[None]) -> None:
         guest, jail = self._guest, self._guest.jail
+        await unless_stalled(self._run_criu(arrival, built))
+        await self._at("guest-made")
+        check_files(self._images, arrival.host_pids, jail.init_pid if self._spec.root == "mfs" else None)
+        for kind in guest.kinds:
+            await kind.at_barrier(arrival)
+        self._link.updates = lambda: (
+            *(one for kind in guest.kinds for one in kind.updates()),
+            *self._descendants.new_child_reports(),
+        )
+
+    async def _run_criu(self, arrival: Arrival, built: asyncio.Task[None]) -> None:
+        guest, jail = self._guest, self._guest.jail
         await self._memory.before_restore(PAGES_TIMEOUT_S)
         await built
         await self._calls.cover_hpc(jail, Paths(run_dir=Path(self._spec.run_dir)).hpc_dir)
@@ -216,16 +230,7 @@ class GuestShim:
             kind.restored(arrival)
         for relay in guest.relays:
             relay.begin()
-        # The overall deadline is home's.
         await asyncio.gather(self._expect("gate"), self._memory.at_barrier(guest.body), arrival.configured)
-        await self._at("guest-made")
-        check_files(self._images, arrival.host_pids, jail.init_pid if self._spec.root == "mfs" else None)
-        for kind in guest.kinds:
-            await kind.at_barrier(arrival)
-        self._link.updates = lambda: (
-            *(one for kind in guest.kinds for one in kind.updates()),
-            *self._descendants.new_child_reports(),
-        )
 
     async def _expect(self, wanted: str) -> None:
         assert self._events is not None
