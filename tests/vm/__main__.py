@@ -1,4 +1,4 @@
-"""Keep a pair of virtual machines running, and work with it by hand. See docs/VM-TESTS.md."""
+"""Keep a pair of virtual machines running, and work with it by hand. See docs/dev/vm-tests.md."""
 
 import argparse
 import contextlib

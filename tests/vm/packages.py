@@ -11,7 +11,7 @@ from tests.vm.debian import SUITES, in_chroot, tree
 PREVIOUS = "d6686b3"
 """The commit of the last release, from which an upgrade must work."""
 # Left out, so that work on these does not build a new package.
-_NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/VM-TESTS.md")
+_NOT_PACKAGED = ("tests/", "bench/", "docs/screenshots/", "docs/dev/vm-tests.md")
 # What the chroot needs to reach the mirrors as this machine does.
 _NETWORK_FILES = ("/etc/resolv.conf", "/etc/hosts", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
 # Each leaves one file in dist. Uncompressed, because an emulated machine has to unpack it.

@@ -1,4 +1,4 @@
-"""Stock kernels: conformance rows on 6.1, and what takes a fallback on 6.1 or 6.12 (docs/KERNELS.md)."""
+"""Stock kernels: conformance rows on 6.1, and what takes a fallback on 6.1 or 6.12 (docs/admin/requirements.md)."""
 
 import functools
 import shlex
