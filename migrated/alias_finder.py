@@ -63,7 +63,7 @@ def _add_aliases(module: ModuleType) -> None:
 
 
 def _resolve(old_module: str, old_name: str) -> object:
-    """Raises AttributeError for a name that the module never had."""
+    """The object that an old name refers to now, with a warning.  Raises AttributeError if there is none."""
     place = NAMES.get(old_module, {}).get(old_name, old_name)
     module, _, name = place.rpartition(".")
     module = module or MODULES.get(old_module, old_module)

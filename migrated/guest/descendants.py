@@ -59,7 +59,7 @@ class GuestDescendants:
             await asyncio.sleep(_POLL_S)
 
     def new_child_reports(self) -> list[ChildForked]:
-        """One ChildBorn message when a process without a deputy is first found; otherwise nothing."""
+        """One ChildForked message when a process without a deputy is first found; otherwise nothing."""
         if self._check_at_s is None or time.monotonic() < self._check_at_s:
             return []
         self._check_at_s = None if self._new_children() else time.monotonic() + _NEW_CHILD_POLL_S

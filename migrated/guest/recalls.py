@@ -3,7 +3,7 @@
 Home either declines or moves the process.  A thread in a held call cannot be frozen, so once the freezer has signalled
 it, `restart` ends the call with ERESTARTNOINTR.  The thread freezes before its next instruction and repeats the call
 wherever it resumes; no signal handler can turn that into EINTR.  FUSE cannot return this errno, so a call into the hpc
-tree ends with EINTR, and is restarted like the other calls in ENDED_BY_STOPS.
+tree ends with EINTR, and is restarted like the other calls in INTERRUPTED_BY_STOPS.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class GuestRecalls(PendingSyscalls):
         """End the held calls so that they restart.  Only while a freeze is pending, or the program would see the errno.
 
         `for_a_move`: the freeze is certain to complete, and the code that thaws will restart the calls in
-        ENDED_BY_STOPS.
+        INTERRUPTED_BY_STOPS.
         """
         for wanted in list(self._held):
             if wanted.cause is not Cause.HPC_TREE:

@@ -22,7 +22,7 @@ _TABLES = (FILES, "ids-", "fdinfo-")
 
 
 def use_hard_links(images_dir: str) -> None:
-    """Give such files their other name.  For those with none in the same directory see resources/files/home.py.
+    """Give such files their other name.  For those with none in the same directory see the kind `files`.
 
     The dumped processes must still exist, frozen, under the PIDs in the images.  Raises ValueError, OSError.
     """

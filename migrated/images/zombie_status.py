@@ -1,7 +1,7 @@
 """Preserve the exit statuses above 127 of zombies.
 
 CRIU makes a restored zombie exit with only the lower seven bits of its status.  One that was killed sends itself the
-signal instead, and the jail intercepts that call (resources/tasks/kill_emulation.py).  So the images say that these
+signal instead, and the jail intercepts that call (resources/signals/guest_side.py).  So the images say that these
 zombies were killed, and the handler of the call makes them exit with the full status.
 Source: restore_one_zombie in CRIU's criu/cr-restore.c.
 """

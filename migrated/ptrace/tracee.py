@@ -413,7 +413,7 @@ class Tracee:
             elif event == _EVENT_STOP:
                 self.stop_signal = _stop_signal(status)
             elif event == 0 and received == signal.SIGSTOP != delivered and not self.stop_signal:
-                # SIGSTOP cannot be blocked: keep it for the caller, who sends it again after the detach.
+                # SIGSTOP cannot be blocked: keep it for the caller, which sends it again after the detach.
                 self.swallowed.append(received)
             _ptrace(_SYSCALL, self.tid, 0, delivered if event == 0 and received == delivered else 0)
 

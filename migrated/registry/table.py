@@ -4,6 +4,7 @@ Where the order matters:
 
 * `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
   back can still fail a return, after which UDP datagrams would have been delivered twice.
+* `anonfd` after any kind for one sort of anonymous descriptor: it judges all that are left.
 * `files` before `locks`: locks are matched to descriptors by the paths that `files` has corrected.
 * `files` before `inet`: dirty pages reach home before the network stops.
 * `sysv` after the kinds that hold descriptors: it thaws the tree for a moment to inject system calls.
