@@ -10,7 +10,7 @@ class Addresses(msgspec.Struct):
 
     `interfaces`: addresses with their prefix ("10.0.0.7/24") by interface; the interface that leads outside is first.
     `outside`: the source address of packets to the outside, by address family ("4", "6").
-    `shared`: bound ports (protocol, host, port) that other processes at home hold too; these answer there.
+    `shared`: bound ports (protocol, host, port) that other processes at home hold too; their traffic goes to home.
     `inside`: connections that the process made to itself while away, as (source, port, target, port).
     """
 

@@ -95,7 +95,7 @@ class IllegalStep(MosixError):
 
 
 def advance(now: State, wanted: State) -> State:
-    """Return `wanted` if the protocol allows it after `now`.  Raises IllegalStep."""
+    """Check a state transition: return `wanted` if it may follow `now`, else raise IllegalStep."""
     if wanted not in _TABLE[now]:
         raise IllegalStep(now, wanted)
     return wanted

@@ -62,7 +62,7 @@ class Account(CpuUsage, frozen=True):
 
     @classmethod
     def between(cls, used: CpuUsage, counted: CpuUsage, owed: dict[int, Times]) -> Account:
-        """The account of a process that has `used` this much in total, of which the kernel has `counted` this much."""
+        """Build an account: the total time `used`, minus the time that the local kernel has `counted`."""
         threads = {tid: used.threads.get(tid, NO_TIME) - times for tid, times in counted.threads.items()}
         return cls(used.own - counted.own, used.children - counted.children, threads, owed)
 
@@ -77,7 +77,10 @@ class Account(CpuUsage, frozen=True):
         return CpuUsage(counted.own + self.own, counted.children + self.children, threads)
 
     def settled(self, children: Container[int]) -> Account:
-        """A copy in which the time owed for reaped children is booked.  `children`: those not yet reaped."""
+        """A copy in which the time `owed` for children reaped since is added to the children's total.
+
+        `children`: the PIDs of those not yet reaped.
+        """
         paid = sum((times for pid, times in self.owed.items() if pid not in children), self.children)
         return Account(self.own, paid, self.threads, {pid: t for pid, t in self.owed.items() if pid in children})
 

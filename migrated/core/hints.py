@@ -15,9 +15,9 @@ Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 class Hints(msgspec.Struct, frozen=True):
     """The balancing history of a process.  All fields have their defaults if no balancer sent the process.
 
-    `ask_id`: the balancer's lease under which it is sent.  `cpu_s`, `age_s`: its CPU time, scaled to the standard
-    processor, and its age.  `left`: the nodes it has left, and how many seconds ago.  `locked` and the decay of its
-    statistics are set by its user.
+    `ask_id`: the id of the balancer's request that the target node has granted.  `cpu_s`, `age_s`: the process's CPU
+    time, scaled to the standard processor, and its age.  `left`: the nodes it has left, and how many seconds ago.
+    `locked` and the decay of its statistics are set by its user.
     """
 
     ask_id: Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)] = 0

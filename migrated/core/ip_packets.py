@@ -130,7 +130,10 @@ def reset_for(packet: Packet, frame: bytes) -> bytes:
 
 
 def is_for_closed_peer(packet: Packet) -> bool:
-    """Whether the packet may be addressed to a dummy peer on one of CLOSED_PEER_PORTS."""
+    """Whether the packet may be for a dummy peer, which answers the FIN of a connection that closed before the move.
+
+    Such a peer has the sender's own address and one of CLOSED_PEER_PORTS; see images/tcp.py.
+    """
     return packet.protocol == TCP and packet.target_port in CLOSED_PEER_PORTS and packet.target == packet.source
 
 

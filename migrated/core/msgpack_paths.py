@@ -29,7 +29,10 @@ def encode(record: object) -> bytes:
 
 
 def decode(data: bytes | memoryview, decoder: msgspec.msgpack.Decoder[_Record]) -> _Record:
-    """Reverse `encode`, giving the type of `decoder`.  Raises msgspec.MsgspecError, ValueError, RecursionError."""
+    """Decode the result of `encode` into the record type of `decoder`.
+
+    Raises msgspec.MsgspecError, ValueError, RecursionError.
+    """
     if data[:1] != _MARK:
         return decoder.decode(data)
     plain = _map_strings(msgspec.msgpack.decode(data[1:]), lambda text: text.encode("latin-1").decode(*_NAME_CODEC))

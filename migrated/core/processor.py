@@ -88,7 +88,7 @@ class Processor(msgspec.Struct, frozen=True):
 
     @property
     def features(self) -> list[str]:
-        """The names of its instruction sets."""
+        """The names of the processor's instruction sets."""
         bits = int(self.bitmap, 16)
         return [feature.name for at, feature in enumerate(FEATURES) if bits >> at & 1]
 

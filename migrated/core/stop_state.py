@@ -22,7 +22,7 @@ class StopState:
         return must_stop
 
     def seen(self, *, stopped: bool) -> int:
-        """Take note of whether the deputy is stopped, and return the signal that this calls for, or 0.
+        """Record whether the deputy is stopped, and return the signal needed to match deputy and body, or 0.
 
         SIGSTOP: stop the body.  SIGCONT: continue the deputy.  SIGTSTP: the deputy has missed the stop that it was
         sent.

@@ -24,9 +24,9 @@ _CLEANUP_TIMEOUT_S = scaled(2.0)
 
 @contextlib.contextmanager
 def channels_kept_open(criu: int) -> Iterator[None]:
-    """Keep the sockets and pipes of process `criu` open while this block lets it exit with an error.
+    """Keep the sockets and pipes of the CRIU process `criu` open during a block in which it may abort.
 
-    Leaving the block waits until the parasite has left the dumped processes, for two seconds at most.
+    Leaving the block waits until CRIU's parasite code has left the dumped processes, for two seconds at most.
     """
     with contextlib.ExitStack() as kept:
         command_sockets = []
@@ -53,7 +53,7 @@ def _channels(criu: int) -> Iterator[int]:
 
 
 def _is_command_socket(sock: socket.socket) -> bool:
-    """Whether it leads to a parasite, and is neither CRIU's listener nor a copy of a socket of the dumped process."""
+    """Whether `sock` connects CRIU to its parasite code, unlike CRIU's listener or a dumped process's socket."""
     name = sock.getsockname()
     is_parasite = isinstance(name, bytes) and name.startswith(b"\0/crtools-pr-")
     return is_parasite and not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)

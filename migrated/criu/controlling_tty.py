@@ -22,7 +22,10 @@ _LIBRARY = re.compile(r"/libc[.-]")
 
 
 def patch_setsid(worker: int, terminal_fd: int) -> None:
-    """Patch the worker, which must be waiting in a notification and have `terminal_fd` open.  Raises OSError."""
+    """Patch setsid(3) in the CRIU process `worker` so that it also acquires the terminal `terminal_fd`.
+
+    The worker must have that descriptor open, and be waiting in a notification.  Raises OSError.
+    """
     code = [line for line in maps_lines(worker, "/libc") if line.permissions == "r-xp" and _LIBRARY.search(line.name)]
     with open(f"/proc/{worker}/mem", "r+b", buffering=0) as memory:
         for start, end in (line.bounds for line in code):

@@ -123,7 +123,10 @@ class RunningDump:
 
 
 def dump_helper(place: CriuInstallation, fork: Callable[[], int] = os.fork) -> PreforkedHelper:
-    """Fork the helper for one dump; use it or dismiss it.  The kernel feature cache (kdat.py) must exist."""
+    """Fork the helper process for one dump.  The caller must send it a request or call its `dismiss`.
+
+    The kernel feature cache (kdat.py) must exist.
+    """
     libcriu.load(place.library)
 
     def dump(order: bytes, fds: list[int]) -> bytes:
@@ -206,9 +209,10 @@ def _run_worker(request: DumpRequest, place: CriuInstallation, images_fd: int) -
 
 @contextlib.contextmanager
 def _criu_access(request: DumpRequest) -> Iterator[None]:
-    """Let CRIU read the target's limits and seccomp state, and hide the System V objects that stay.
+    """Let CRIU read the target's limits and seccomp state, and hide the System V objects that do not move.
 
-    That takes syscall_overrides.py or, for a target with seccomp filters of its own, its real user and group ids.
+    Uses syscall_overrides.py.  If the target has seccomp filters of its own, this process takes on the target's real
+    user and group ids instead, where needed.
     """
     ids = restricted_ids((request.pid, *descendants(request.pid)))
     if ids is None:

@@ -44,7 +44,10 @@ class CriuError(MosixError):
 
 
 def failure(what: str, function: str, ret: int, number: int, log_tail: list[str]) -> CriuError:
-    """The error for `what` ("dump process 7").  Its reason comes from the log or, failing that, from the errno."""
+    """Build the CriuError for a failed action `what`, such as "dump process 7".
+
+    The reason comes from the log or, failing that, from the errno `number`.
+    """
     if log_tail:
         reason = plain_reason(log_tail)
     elif number:
@@ -55,7 +58,10 @@ def failure(what: str, function: str, ret: int, number: int, log_tail: list[str]
 
 
 def plain_reason(log_tail: list[str]) -> str:
-    """The reason for a user: a known error reworded, else the first line without time and source position, or ""."""
+    """Explain a failure to the user, from the error lines of CRIU's log; "" if there are none.
+
+    A known error is reworded.  Otherwise the result is the first line, without its time and source position.
+    """
     if any("unsupported stop signal" in line for line in log_tail):
         return WANTS_TERMINAL
     for line in log_tail:

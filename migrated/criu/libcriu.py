@@ -67,7 +67,10 @@ NETWORK_LOCK_SKIP = 3
 
 
 def _check_negative(result: int, function: Callable[..., Any], _arguments: tuple[Any, ...]) -> int:
-    """libcriu's convention: a negative errno, and errno itself set to what the worker reported (often 0)."""
+    """Raise CriuError if a libcriu function returned a negative errno.
+
+    libcriu also sets errno itself, to what the worker reported (often 0).
+    """
     if result < 0:
         name = str(getattr(function, "__name__", "libcriu"))
         raise failure(f"do {name}", name, result, ctypes.get_errno(), [])
@@ -97,7 +100,10 @@ class Request:
     """One set of options and the call made with it; a context manager.  Every failing call raises CriuError."""
 
     def __init__(self, library: ctypes.CDLL, service_fd: int) -> None:
-        """`service_fd`: this end of the socketpair whose other end a `criu swrk` has. The call closes it."""
+        """Create an empty set of options.
+
+        `service_fd`: our end of the socket pair to a `criu swrk` worker.  libcriu closes it during `perform`.
+        """
         self._library = library
         self._handle = _options_p()
         self._callback: Any = None
@@ -111,7 +117,7 @@ class Request:
         self._library.criu_local_free_opts(self._handle)
 
     def call(self, name: str, *arguments: int | bool | str) -> int:
-        """criu_local_<name> with these options in front; strings are passed as UTF-8."""
+        """Call criu_local_<name> with this request's options, then `arguments`.  Strings are passed as UTF-8."""
         function = getattr(self._library, f"criu_local_{name}")
         raw = [value.encode() if isinstance(value, str) else value for value in arguments]
         result = function(self._handle, *raw)

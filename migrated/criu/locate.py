@@ -34,7 +34,7 @@ _SYSTEM_LIBRARIES = (
 
 @dataclass(frozen=True)
 class CriuInstallation:
-    """A usable CRIU.  `loader` precedes the binary on a command line (the jail's own ld.so)."""
+    """The paths and version of a usable CRIU.  `loader`: the ld.so command that runs it in a jail, if any."""
 
     binary: str
     library: str

@@ -25,11 +25,11 @@ class RunningPageServer:
 
     @property
     def pid(self) -> int:
-        """Its PID, for a pidfd."""
+        """The page server's PID, from which the caller can open a pidfd."""
         return self._process.pid
 
     def wait(self, timeout_s: float) -> None:
-        """Wait until all pages are in the images directory.  Raises CriuError otherwise; a timeout kills it."""
+        """Wait until all pages are in the images directory, else raise CriuError.  A timeout kills the server."""
         try:
             status = self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
@@ -40,14 +40,14 @@ class RunningPageServer:
             raise failure("receive the memory of a process", "page-server", status, 0, tail)
 
     def stop(self) -> None:
-        """Kill it; no user's process depends on it.  Idempotent."""
+        """Kill the page server, which harms no user's process.  Idempotent."""
         if self._process.poll() is None:
             self._process.kill()
             self._process.wait()
 
 
 def start_page_server(images_dir: str, stream_fd: int, place: CriuInstallation | None = None) -> RunningPageServer:
-    """Start one on `stream_fd`, a connected AF_UNIX stream socket, which the caller closes afterwards."""
+    """Start a page server on `stream_fd`, a connected AF_UNIX stream socket, which the caller closes afterwards."""
     place = place or find_criu()
     argv = place.command("page-server", "--ps-socket", str(stream_fd), "-D", images_dir, "-o", _LOG_FILE, "-v2")
     process = subprocess.Popen(

@@ -22,7 +22,10 @@ _MORE, _LAST = b"+", b"."
 
 
 class PreforkedHelper:
-    """The helper calls `job` with the request and its descriptors; the result is the answer.  Raises OSError."""
+    """A child process, forked in advance, that serves one request.  The constructor raises OSError.
+
+    The child calls `job` with the request and its descriptors, and sends back the result as its answer.
+    """
 
     def __init__(self, job: Callable[[bytes, list[int]], bytes], fork: Callable[[], int] = os.fork) -> None:
         self._sock, theirs = socket.socketpair()
@@ -38,11 +41,11 @@ class PreforkedHelper:
         self._has_request = False
 
     def fileno(self) -> int:
-        """Becomes readable when the helper has answered or died."""
+        """The descriptor that becomes readable when the helper has answered or died."""
         return self._sock.fileno()
 
     def order(self, order: bytes, fds: Sequence[int]) -> None:
-        """Send the one request.  The caller keeps its descriptors.  A dead helper shows in `answer`."""
+        """Send the helper its only request, with copies of `fds`.  If it has died, `answer` reports that."""
         self._has_request = True
         with contextlib.suppress(ConnectionError):
             for start in range(0, len(fds), DESCRIPTOR_LIMIT):

@@ -55,8 +55,9 @@ _COUNTS_BYTES = 32  # the part that struct shm_info, seminfo and msginfo have in
 
 @contextlib.contextmanager
 def overridden_syscalls(shown: Mapping[str, Collection[int]] | None) -> Iterator[None]:
-    """Answer, in a thread, the calls of processes that the caller starts in this block.  They must exit before it ends.
+    """Intercept some system calls of the processes started in this block, and answer them in a thread.
 
+    Those processes must exit before the block ends.
     `shown`: the ids of the System V objects that CRIU sees, by kind ("shm", "sem", "msg"); None for all.
     The calling thread keeps the filter afterwards.  Raises OSError.
     """
@@ -164,7 +165,10 @@ def _answer_prlimit(
 
 
 def _answer_ipc(caller: int, call: int, arguments: list[int], shown: Mapping[str, Collection[int]]) -> _Answer:
-    """CRIU asks for the number of objects, then for the object in each slot of the table."""
+    """Answer a shmctl, semctl or msgctl call so that CRIU sees only the System V objects in `shown`.
+
+    CRIU asks for the number of objects, then for the object in each slot of the kernel's table.
+    """
     kind, at, stat_command, count_offset = _IPC_CALLS[call]
     command, status = arguments[at], ctypes.create_string_buffer(_STATUS_BYTES)
     if command not in (stat_command, stat_command + 1):

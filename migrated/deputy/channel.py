@@ -50,7 +50,7 @@ class ForwardedSignal(msgspec.Struct, frozen=True):
 
     @property
     def is_from_key(self) -> bool:
-        """Whether a key of the terminal has sent it, to a whole process group."""
+        """Whether the signal came from a terminal key such as Ctrl-C, and so went to a whole process group."""
         return self.code == _SI_KERNEL and self.signo in KEYS
 
 
@@ -67,7 +67,7 @@ def parse_signal(message: bytes) -> ForwardedSignal | None:
 
 
 class DeputyChannel:
-    """One open channel; close() when done (the deputy does not notice)."""
+    """The shim's end of the socket pair to one deputy.  Call `close` when done; the deputy does not notice that."""
 
     def __init__(self, sock: socket.socket, pid: int) -> None:
         self._socket = sock

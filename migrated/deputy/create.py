@@ -270,7 +270,10 @@ def _map_pages(main: Tracee, undo: contextlib.ExitStack) -> tuple[int, int]:
 
 
 def open_channel(main: Tracee, scratch: int, undo: contextlib.ExitStack) -> list[int]:
-    """Make the socket pair and the signalfd at numbers the process is unlikely to use itself."""
+    """Create the deputy's socket pair and signalfd, at numbers that the process is unlikely to use itself.
+
+    Returns the descriptors of the deputy's end, the shim's end and the signalfd.
+    """
     base = max(min(descriptor_limit(main.tid), _FD_CEILING) - 2 * _OWN_FDS, 3)
     main.call(Call.SOCKETPAIR, _AF_UNIX, _SOCK_SEQPACKET | _SOCK_CLOEXEC, 0, scratch)
     low = list(struct.unpack("ii", main.read(scratch, 8)))

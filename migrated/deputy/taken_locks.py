@@ -29,7 +29,10 @@ _TIMEOUT_S, _PAUSE_S = 5.0, 0.001
 
 
 class TakenLock(NamedTuple):
-    """One lock of the body.  `lock` has the body's PID and descriptor; `fd` is our duplicate of its holder at home."""
+    """A file lock that the body took while away.
+
+    `lock` has the body's PID and descriptor.  `fd`: our duplicate of the file server's descriptor that holds the lock.
+    """
 
     lock: FileLock
     fd: int

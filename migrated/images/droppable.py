@@ -17,7 +17,7 @@ _MAP_TYPE: Final = 0x0F
 
 
 def adapt_droppable(images_dir: str) -> None:
-    """Make droppable mappings private if this kernel has none.  Raises ValueError, OSError."""
+    """Make droppable mappings private if this kernel lacks MAP_DROPPABLE.  Raises ValueError, OSError."""
     if kernel_features.has(Feature.DROPPABLE_MAPPINGS):
         return
     for path in images_of(images_dir, "mm-"):

@@ -27,7 +27,10 @@ _IMAGE = "sk-queues.img"
 
 
 def find_empty_packets(family: Iterable[int], outer: Container[int]) -> EmptyPackets:
-    """Find them in the frozen processes `family` before the dump.  `outer`: the inodes of sockets to skip."""
+    """Before the dump, return the queues that hold an empty packet, by the inode of their unix socket.
+
+    `family`: the PIDs of the frozen processes.  `outer`: the inodes of sockets to skip.
+    """
     found = {}
     holders = {link: (pid, fd) for pid in family for link, fd in socket_links(pid).items()}
     for pid, fd in holders.values():

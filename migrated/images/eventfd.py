@@ -73,7 +73,7 @@ def counts_as_semaphore(pid: int, fd: int) -> bool:
 
 
 def _reads_one_at_a_time(counter: int, count: int) -> bool:
-    """Whether a read takes 1 from the count, which is raised to 2 or more for the test and then put back."""
+    """Test whether a read takes only 1 from the eventfd.  A count below 2 is raised first; the count is restored."""
     added = 2 if count < 2 else 0
     if added:
         os.eventfd_write(counter, added)
@@ -86,7 +86,7 @@ def _reads_one_at_a_time(counter: int, count: int) -> bool:
 
 
 def _take(counter: int) -> int:
-    """Read without blocking, whatever the flags of the open file are."""
+    """Read the eventfd without blocking, whatever the flags of the open file are."""
     value = bytearray(8)
     os.preadv(counter, [value], -1, os.RWF_NOWAIT)
     return int.from_bytes(value, "little")

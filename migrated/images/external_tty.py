@@ -21,7 +21,10 @@ _ZERO_MODES = TtyInfoEntry(
 
 
 def forget_terminal_session(images_dir: str) -> None:
-    """Detach external terminals from their session, and give hung-up ones modes.  Raises ValueError, OSError."""
+    """Detach external terminals from their session, and give hung-up ones the termios that CRIU requires.
+
+    Raises ValueError, OSError.
+    """
     with edit(Path(images_dir, "tty-info.img")) as terminals:
         for terminal in terminals:
             if terminal.type == TtyType.EXT_TTY:

@@ -47,8 +47,8 @@ class SocketSettings(msgspec.Struct, frozen=True):
 def forget_peers(images_dir: str, inodes: set[int]) -> None:
     """Make the sockets with these inodes unconnected and unnamed.  Raises ValueError, OSError.
 
-    Accepted sockets lose their name too, and the mark that its file was deleted.  They have the name of the listening
-    socket: CRIU does not bind them again, but removes the file as if it did.
+    All accepted sockets lose their name and their `deleted` flag too.  They carry the name of the listening socket, and
+    CRIU would remove that socket's file although it does not bind them again.
     """
     with edit_files(images_dir, "usk") as sockets:
         for sock in sockets:

@@ -37,7 +37,7 @@ def randomize_ghost_ids(images_dir: str) -> None:
 
 
 def name_ghost_directories(images_dir: str) -> None:
-    """Give removed directories unique names too, in their nearest ancestor that still exists.
+    """Give removed directories unique names in their nearest ancestor that still exists.
 
     CRIU recreates each under its old name, and removes it after the process has been told to run.  If another directory
     has that name by then, CRIU removes that one, or fails, and the process is lost.  The dumped processes must still
@@ -103,10 +103,10 @@ def _can_create(name: bytes, mode: int, uid: int, *, is_written: bool) -> bool:
 
 
 def without_ghost(images: dict[str, bytes], descriptions: set[int], inode: int) -> tuple[dict[str, bytes], set[int]]:
-    """Remove the copy of the deleted file with this inode number.  Raises ValueError.
+    """Remove the ghost file with this inode number from the images.  Raises ValueError.
 
-    Returns the new images, and those of the open files `descriptions` that were to be opened from the copy or from a
-    temporary hard link.
+    Returns the new images, and the ids in `descriptions` of the open files that CRIU would have opened from that ghost
+    file or from a temporary hard link.
     """
     if REMAPS not in images:
         return images, set()
@@ -130,7 +130,7 @@ def ghost_inodes(images: dict[str, bytes]) -> set[int]:
 
 
 def _ghosts(images_dir: str) -> dict[int, int]:
-    """The id of an open file -> the id of its ghost file."""
+    """Map the id of each open file that has a ghost file to the id of that ghost file."""
     remaps = read(Path(images_dir, REMAPS), missing_ok=True)
     return {remap.orig_id: remap.remap_id for remap in remaps if remap.remap_type == RemapType.GHOST}
 

@@ -22,9 +22,10 @@ _TABLES = (FILES, "ids-", "fdinfo-")
 
 
 def use_hard_links(images_dir: str) -> None:
-    """Give such files their other name.  For those with none in the same directory see the kind `files`.
+    """Make CRIU reopen each file whose name was removed through another hard link in the same directory.
 
-    The dumped processes must still exist, frozen, under the PIDs in the images.  Raises ValueError, OSError.
+    Files without such a link are left to resources/files/.  The dumped processes must still exist, frozen, under the
+    PIDs in the images.  Raises ValueError, OSError.
     """
     with edit(Path(images_dir, REMAPS)) as remaps:
         linked = {remap.orig_id for remap in remaps if remap.remap_type == RemapType.LINKED}

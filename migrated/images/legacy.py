@@ -17,7 +17,7 @@ _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 
 
 def rewrite(path: Path, change: Callable[[bytes], bytes]) -> None:
-    """Replace each message of an image that has nothing but messages.  Nothing happens when there is no such image."""
+    """Apply `change` to each message of an image file without payloads.  Does nothing if the file is missing."""
     try:
         raw = path.read_bytes()
     except FileNotFoundError:
@@ -27,7 +27,7 @@ def rewrite(path: Path, change: Callable[[bytes], bytes]) -> None:
 
 
 def filter_entries(path: Path, is_kept: Callable[[bytes], bool]) -> None:
-    """Leave out messages of an image that has nothing but messages."""
+    """Keep only the messages for which `is_kept` is true, in an image file without payloads."""
     path.write_bytes(filtered(path.name, path.read_bytes(), is_kept))
 
 
@@ -150,7 +150,7 @@ def without_field(message: bytes, number: int) -> bytes:
 
 
 def read_varint(raw: bytes, at: int) -> tuple[int, int]:
-    """(value, position behind it). ValueError when it does not end within 10 bytes."""
+    """Decode the varint at `at`; return its value and the next position.  Raises ValueError if it is malformed."""
     value = 0
     for index in range(10):
         if at + index >= len(raw):
@@ -173,7 +173,7 @@ def write_varint(value: int) -> bytes:
 
 
 def _header_bytes(name: str) -> int:
-    """The inventory alone has no common magic in front."""
+    """The size of an image's header.  That of inventory.img is shorter: it lacks the common magic number."""
     return 4 if name == "inventory.img" else HEADER_BYTES
 
 

@@ -57,7 +57,7 @@ def with_path(images: dict[str, bytes], descriptions: set[int], path: str) -> di
 def merge_descriptions(images: dict[str, bytes], description: int, others: set[int]) -> dict[str, bytes]:
     """The images with the open files `others` merged into `description`.  Raises ValueError.
 
-    CRIU takes one open file for several if its offset changes while CRIU examines its descriptors.
+    CRIU records one open file as several if its offset changes while CRIU examines its descriptors.
     """
     files = (entry for entry in decode(FILES, images[FILES]) if entry.id not in others)
     changed = {FILES: encode(FILES, images[FILES], files)}

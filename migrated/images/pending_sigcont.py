@@ -16,7 +16,7 @@ _SIGCONT = struct.pack("=i", signal.SIGCONT)  # si_signo, with which a siginfo b
 
 
 def take_pending_sigcont(images_dir: str) -> dict[int, bytes]:
-    """Remove them, and return their siginfo by PID.  Raises ValueError, OSError."""
+    """Remove pending SIGCONTs from the images, and return their siginfo by PID.  Raises ValueError, OSError."""
     taken: dict[int, bytes] = {}
     processes = {tid: task.pid for task in tasks(images_dir) for tid in task.threads}
     for path in images_of(images_dir, "core-"):

@@ -19,7 +19,7 @@ _ITIMER_SIGNALS = {"real": signal.SIGALRM, "virt": signal.SIGVTALRM, "prof": sig
 
 
 def fire_lost_timers(images_dir: str, pid: int) -> dict[int, set[int]]:
-    """Make each timer fire at once whose signal came too late for the images.  Returns those signals by PID.
+    """Make the timers that expired during the dump fire right after the restore.  Returns their signals by PID.
 
     `pid`: the root of the dumped tree, still frozen.  Raises ValueError, OSError.
     """

@@ -44,7 +44,11 @@ def make_masters(images_dir: str, open_masters: OpenMasters) -> dict[str, int]:
 def _open_ptys(
     images_dir: str, ptys: list[Entry], open_masters: OpenMasters
 ) -> tuple[dict[str, int], dict[int, str], dict[int, int]]:
-    """Return the masters by key, the keys by the id of the master's regular file, and the new numbers by the old."""
+    """Open new pseudo terminals for the dumped `ptys`.
+
+    Returns three maps: `--inherit-fd` key -> master, id of the master's regular file -> key, and old terminal number ->
+    new number.
+    """
     masters = {terminal.id: terminal.pty.index for terminal in ptys if not _is_slave(terminal)}
     opened = files_of_type(read(Path(images_dir, FILES)), "tty")
     ends = {masters[end.tty_info_id]: end for end in opened if end.tty_info_id in masters}

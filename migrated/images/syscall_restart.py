@@ -42,9 +42,9 @@ _REGISTER_FIELDS = {"r10": "r10", "rdx": "dx", "rdi": "di"}
 
 
 def restart_calls(images_dir: str) -> int:
-    """Rewind every thread whose call would fail with such an EINTR, and return their number.
+    """Make each thread repeat a system call that would fail with EINTR only because of the dump.
 
-    Raises ValueError, OSError.
+    Returns the number of such threads.  Raises ValueError, OSError.
     """
     count = 0
     for path in images_of(images_dir, "core-"):
@@ -116,7 +116,7 @@ def _return(regs: Entry, result: int) -> None:
 
 
 def _deliverable(core: Entry, fired: Iterable[int] = ()) -> list[int]:
-    """The pending or `fired` signals that are not blocked.  One that waits for a signalfd interrupts nothing."""
+    """The pending or `fired` signals that are not blocked.  A blocked one, as for a signalfd, interrupts no call."""
     blocked = core.tc.blk_sigset | core.thread_core.blk_sigset
     return [signo for signo in [*map(signal_number, queued_signals(core)), *fired] if not blocked >> (signo - 1) & 1]
 

@@ -61,7 +61,7 @@ def mark_established(images_dir: str) -> None:
 
 
 def replay_closed_connections(images_dir: str, words: Mapping[int, bytes]) -> None:
-    """Have connections that both sides had closed be closed again after the restore.
+    """Make connections that both sides had closed go through their close again after the restore.
 
     `words`: the unread data of each, by inode.  Each connection gets a peer in CLOSED_PEER_PORTS, which answers
     the FIN that the restored socket sends.  Raises ValueError, OSError.

@@ -18,7 +18,10 @@ _SIGNAL_BITS = 0x7F
 
 
 def mark_high_statuses(images_dir: str) -> set[int]:
-    """Mark zombies with such a status as killed by SIGKILL, and return their PIDs.  Raises ValueError, OSError."""
+    """Mark zombies with an exit status above 127 as killed by SIGKILL, and return their PIDs.
+
+    Raises ValueError, OSError.
+    """
     marked = set()
     for task in tasks(images_dir):
         with edit_core(core_path(images_dir, task.pid)) as core:

@@ -15,14 +15,14 @@ from migrated.probe.maps import Mapping
 
 
 class Unmap(msgspec.Struct, frozen=True):
-    """munmap."""
+    """A step that unmaps an address range with munmap(2)."""
 
     start: int
     end: int
 
 
 class Protect(msgspec.Struct, frozen=True):
-    """mprotect to the PROT_ bits."""
+    """A step that gives an address range the PROT_ bits `protection` with mprotect(2)."""
 
     start: int
     end: int
@@ -30,7 +30,7 @@ class Protect(msgspec.Struct, frozen=True):
 
 
 class Map(msgspec.Struct, frozen=True):
-    """mmap at a fixed place: a file from `offset`, or anonymous memory when `path` is empty."""
+    """A step that maps a fixed address range: a file from `offset`, or anonymous memory if `path` is empty."""
 
     start: int
     end: int
@@ -41,7 +41,7 @@ class Map(msgspec.Struct, frozen=True):
 
 
 class Grow(msgspec.Struct, frozen=True):
-    """Let the kernel extend the stack down to `start`."""
+    """A step that makes the kernel extend the stack down to `start`."""
 
     start: int
     end: int
@@ -122,7 +122,7 @@ def sharing_reasons(layouts: list[tuple[list[Mapping], list[Mapping]]]) -> list[
 
 
 def is_memory_shared(mapping: Mapping) -> bool:
-    """Whether the body's content of a shared mapping is not in a file of home: anonymous, System V, memfd, deleted."""
+    """Whether a shared mapping has no named file at home behind it: it is anonymous, System V, a memfd or deleted."""
     if not mapping.is_file or mapping.name.endswith(DELETED):
         return True
     return mapping.name.startswith(("/dev/zero", "/SYSV", "/memfd:", "anon_inode:"))

@@ -26,7 +26,7 @@ def can_set(file: OpenFile, body: Collection[int]) -> bool:
 
 
 def is_far_below(file: OpenFile, own: OpenFile) -> bool:
-    """Whether lowering the deputy's semaphore `own` to the value of `file`, by one per read, would take too long."""
+    """Whether `file` is a semaphore whose count is too far below the deputy's `own`: each read lowers it by only 1."""
     return is_semaphore(file) and value_of(own) - value_of(file) > _READINGS_MAX
 
 

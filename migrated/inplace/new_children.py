@@ -49,7 +49,7 @@ class NewChildren:
                     raise InPlaceRestoreFailed(pid, str(error)) from error
 
     def send(self, signals: Sequence[int], group: int) -> None:
-        """Pass on `signals`, sent to the process group `group` before the new deputies existed, to those in it."""
+        """Send the new deputies in process group `group` the `signals` that the group got before they existed."""
         for pid in (pid for pid in self.deputies if self.groups[pid] == group):
             for signo in signals:
                 with contextlib.suppress(ProcessLookupError):

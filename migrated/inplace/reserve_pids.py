@@ -32,7 +32,7 @@ class ReservedPids:
             os.waitpid(pid, WAIT_ALL)
 
     def close(self) -> None:
-        """Release all."""
+        """Free all PIDs that are still reserved."""
         for pid in list(self._held):
             self.release(pid)
 

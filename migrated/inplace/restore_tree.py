@@ -100,7 +100,10 @@ class TreeRestore:
         self._restores[pid].write_pages(address, data)
 
     def put(self, fd: int, holders: Mapping[int, list[int]]) -> None:
-        """Inject the shim's descriptor `fd` at `holders` (PID -> numbers), and in new children that inherited those."""
+        """Inject the shim's descriptor `fd` into the processes in `holders`, which maps PIDs to descriptor numbers.
+
+        A child forked on the host gets it at the same numbers as the original process from which it descends.
+        """
         for pid, process in self._restores.items():
             if numbers := holders.get(self._ancestors.get(pid, pid)):
                 process.put(fd, numbers)

@@ -17,7 +17,10 @@ from migrated.probe.maps import Mapping, vdso_of
 
 
 class HomeLayout(NamedTuple):
-    """The body's `mappings` with home's vdso; `proxy` is to be written to `proxy_address`, unless it is empty."""
+    """The body's `mappings`, with home's vdso in place of the host's.
+
+    `proxy`: if not empty, code to write at `proxy_address` that redirects calls of the old vdso to home's.
+    """
 
     mappings: list[Mapping]
     proxy_address: int = 0
@@ -43,7 +46,8 @@ def home_layout(body: list[Mapping], body_vdso: bytes, deputy: list[Mapping], ho
 def _distance_to_room(special: list[Mapping], others: list[Mapping]) -> int:
     """Return how far to move the kernel's mappings so that they overlap none of `others`.
 
-    That is 0 if they can stay. Otherwise they go just below the highest mapping, except the stack, with room below it.
+    That is 0 if they can stay. Otherwise they go into the highest gap that fits just below a mapping other than
+    the stack.
     """
     below = (one.start - PAGE_BYTES - special[-1].end for one in reversed(others) if one.name != "[stack]")
     for distance in (0, *below):

@@ -41,7 +41,10 @@ _Microseconds = Annotated[int, msgspec.Meta(ge=1000)]
 
 
 class JobLimits(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A job's cgroup limits, None for none.  `swap_bytes` is on top of `memory_bytes`; `cpu_us`: quota and period."""
+    """A job's cgroup limits; None means unlimited.
+
+    `swap_bytes`: the swap allowed on top of `memory_bytes`.  `cpu_us`: the CPU quota and its period.
+    """
 
     memory_bytes: _Count | None = None
     swap_bytes: _Count = 0
@@ -50,7 +53,10 @@ class JobLimits(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def deliberate(self) -> JobLimits:
-        """These limits without a task limit that may be only systemd's default, which must not prevent a move."""
+        """A copy with only the limits that were set on purpose.
+
+        A task limit of FEW_TASKS or more is dropped: it may be systemd's default, which must not prevent a move.
+        """
         return self if self.tasks is not None and self.tasks < FEW_TASKS else msgspec.structs.replace(self, tasks=None)
 
 
@@ -123,7 +129,7 @@ class GuestLimits:
             write_file(jail, "pids.max", TASKS_LIMIT)
 
     def join(self) -> None:
-        """Move the single-threaded caller, and thus its future children, into `helpers`.  Raises OSError."""
+        """Move the single-threaded caller, and its future children, into the `helpers` cgroup.  Raises OSError."""
         for path in self.paths:
             # In version 1 a thread moves itself without waiting, while moving a process takes some 10 ms.
             write_file(os.path.join(path, _HELPERS), "cgroup.procs" if _is_version_2(path) else "tasks", 0)

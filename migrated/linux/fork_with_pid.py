@@ -34,7 +34,7 @@ def fork_as(pid: int) -> int:
 
 
 def keep_clear_of(taken: set[int], wanted: int = 0) -> None:
-    """Make the next children get PIDs from a run that avoids `taken`, starting at `wanted` if possible."""
+    """Make the next children get PIDs from a range that avoids `taken`, starting at `wanted` if possible."""
     limit = _limit()
     start = max((one + 1 for one in taken if wanted <= one < wanted + _CHILDREN), default=wanted)
     is_free = 0 < wanted <= start <= min(limit, wanted + _CHILDREN) - HELPER_RUN
@@ -55,7 +55,7 @@ def unused_pid_range() -> range:
 
 
 def fork_clear_of(taken: set[int], wanted: int = 0) -> Callable[[], int]:
-    """Return a fork function that calls `keep_clear_of` first."""
+    """Return a fork function whose child gets a PID outside `taken`; see `keep_clear_of`."""
 
     def fork() -> int:
         keep_clear_of(taken, wanted)
@@ -65,8 +65,9 @@ def fork_clear_of(taken: set[int], wanted: int = 0) -> Callable[[], int]:
 
 
 def free_run(taken: set[int], limit: int, share: float = 0.5) -> int:
-    """The first of HELPER_RUN free PIDs below `limit`, at this `share` of the widest gap in `taken`.
+    """Find HELPER_RUN consecutive PIDs below `limit` in the widest gap in `taken`, and return the first.
 
+    `share`: their position in that gap, from 0 (its start) to 1 (its end).
     The guest's children get the PIDs that follow.  These must be far from the guest's own PID, near which home assigns
     its next ones.  Otherwise the guest could mistake a process at home for a child of its own that has ended.
     """

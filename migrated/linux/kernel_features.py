@@ -95,7 +95,7 @@ def problems() -> list[str]:
 
 
 def problems_of(release: str, proc: Path, dev: Path, search_path: str) -> list[str]:
-    """`problems` of a machine with this `uname -r`, these directories for /proc and /dev, and this PATH."""
+    """Like `problems`, for a machine with this `uname -r`, these directories for /proc and /dev, and this PATH."""
     found = []
     if tuple(map(int, re.findall(r"\d+", release)[:2])) < OLDEST_KERNEL:
         oldest = ".".join(map(str, OLDEST_KERNEL))

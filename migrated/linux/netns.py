@@ -11,7 +11,10 @@ from migrated.linux import syscalls
 
 @contextlib.contextmanager
 def inside(namespace: int) -> Iterator[None]:
-    """Run the block with this thread in another network namespace, where new sockets stay.  Never await inside it."""
+    """Run the block with this thread in the network namespace `namespace`.  Never await inside the block.
+
+    Sockets created in the block stay in that namespace.
+    """
     own = open_current()
     try:
         syscalls.set_namespace(namespace, syscalls.CLONE_NEWNET)

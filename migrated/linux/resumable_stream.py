@@ -61,7 +61,7 @@ class ResumableStream:
         return len(self._recovered) or self._connection.pending()
 
     def settimeout(self, seconds: float | None) -> None:
-        """None: blocking; 0: non-blocking."""
+        """Set the timeout as for a socket: None makes the stream blocking, 0 non-blocking."""
         self._timeout_s = seconds
         self._connection.settimeout(seconds)
 

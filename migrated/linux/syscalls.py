@@ -105,7 +105,7 @@ def pivot_root(new_root: str, put_old: str) -> None:
 
 
 def parent_death_signal() -> int:
-    """What `set_parent_death_signal` has set; 0 for none."""
+    """The signal that the caller gets when the thread that forked it ends; 0 for none."""
     signo = ctypes.c_int()
     _check(libc.prctl(_PR_GET_PDEATHSIG, ctypes.byref(signo), 0, 0, 0), "prctl PR_GET_PDEATHSIG")
     return signo.value
@@ -193,7 +193,10 @@ def set_io_priority(tid: int, value: int) -> None:
 
 
 def queue_signal(pid: int, signo: int, siginfo: bytes) -> None:
-    """rt_sigqueueinfo(2) with a complete 128-byte siginfo.  The kernel rejects the codes of kill (>= 0, or -6)."""
+    """Send a signal with a complete 128-byte siginfo, by rt_sigqueueinfo(2).
+
+    The kernel rejects an si_code that claims to come from kill(2), tgkill(2) or the kernel: >= 0, or -6.
+    """
     _check(libc.syscall(_SYS_RT_SIGQUEUEINFO, pid, signo, siginfo), f"signal {signo} to {pid}")
 
 

@@ -40,7 +40,7 @@ def new_names() -> tuple[str, str]:
 
 
 def guests_scope_of(name: str) -> str | None:
-    """The guests' scope that belongs to the shims' scope `name`; None if that is no such scope."""
+    """The name of the guests' scope that belongs to the shims' scope `name`; None if `name` is not a shims' scope."""
     found = _SHIMS_SCOPE.fullmatch(name)
     return f"openmosix-guests-{found[1]}.scope" if found else None
 

@@ -160,7 +160,7 @@ def mount_ids(pid: int) -> set[int]:
 
 
 def kernel_device(device: int) -> int:
-    """The number /proc/PID/stat shows for a device (new_encode_dev)."""
+    """Encode a device number as /proc/PID/stat shows it (the kernel's new_encode_dev)."""
     major, minor = os.major(device), os.minor(device)
     return (minor & 0xFF) | (major << 8) | ((minor & ~0xFF) << 12)
 

@@ -27,7 +27,7 @@ _DESCRIPTORS_MAX: Final = 253
 
 
 def in_flight_reason(pids: Iterable[int]) -> str:
-    """IN_FLIGHT if these processes have a descriptor in flight that cannot move; otherwise ""."""
+    """A refusal reason if these processes have a descriptor in flight that cannot move; otherwise ""."""
     for pid in pids:
         for fd, count in sockets_with_descriptors(pid).items():
             with contextlib.suppress(ProcessLookupError), peeked(pid, fd) as links:
@@ -37,7 +37,7 @@ def in_flight_reason(pids: Iterable[int]) -> str:
 
 
 def sockets_with_descriptors(pid: int) -> dict[int, int]:
-    """Map each socket descriptor of `pid` that has descriptors in flight to their number."""
+    """Count the descriptors in flight on each socket of `pid` that has any, by the socket's descriptor."""
     counts = {}
     for fd in socket_links(pid).values():
         with contextlib.suppress(OSError):  # closed meanwhile

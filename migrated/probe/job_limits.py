@@ -71,7 +71,7 @@ def _path(groups: list[Group], own: list[Group], controller: str) -> Iterator[st
 
 
 def _is_one_job(path: str) -> bool:
-    """False for a slice or a user's manager, which holds unrelated jobs: its limit just caps each of them."""
+    """Whether the cgroup holds a single job, unlike a slice or a user's manager, whose limit just caps each job."""
     name = os.path.basename(path)
     return not name.endswith(".slice") and not name.startswith("user@")
 

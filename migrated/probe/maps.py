@@ -165,7 +165,10 @@ def vdso_of(mappings: list[Mapping]) -> Mapping | None:
 
 
 def without(mappings: list[Mapping], *ranges: tuple[int, int]) -> list[Mapping]:
-    """The mappings with the address ranges cut out (the kernel may have merged ours with a neighbour)."""
+    """The mappings with the address `ranges` cut out.  A mapping that overlaps a range is trimmed or split.
+
+    A range may be only part of a mapping, because the kernel merges adjacent ones.
+    """
     for low, high in ranges:
         kept = []
         for m in mappings:

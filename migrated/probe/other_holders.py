@@ -27,7 +27,7 @@ def is_held_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, 
 
 
 def is_read_elsewhere(family: set[int], wanted: set[str], files: set[tuple[int, int]]) -> bool:
-    """Whether a process outside the tree has a FIFO open for reading that matches both `wanted` and `files`."""
+    """Whether a process outside the tree has one of these FIFOs open for reading.  See `is_held_elsewhere`."""
     for _, (pid, number) in descriptors_elsewhere(family, wanted, files):
         with contextlib.suppress(OSError):  # closed meanwhile
             if not open_flags(pid, number) & (os.O_WRONLY | os.O_PATH):
@@ -43,7 +43,7 @@ def held_elsewhere(family: set[int], wanted: set[str]) -> set[str]:
 def descriptors_elsewhere(
     family: set[int], wanted: set[str], files: set[tuple[int, int]] | None = None
 ) -> Iterator[tuple[str, tuple[int, int]]]:
-    """(link text, (PID, descriptor)) of each descriptor outside the tree that matches `wanted` and `files`."""
+    """Yield (link text, (PID, fd)) of each matching descriptor outside the tree.  See `is_held_elsewhere`."""
     for name in os.listdir("/proc"):
         if not name.isdigit() or int(name) in family:
             continue

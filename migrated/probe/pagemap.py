@@ -36,7 +36,11 @@ def own_pages(pagemap: int, mapping: Mapping) -> Iterator[tuple[int, int]]:
 
 
 def _next_used(pagemap: int, first: int, last: int) -> int:
-    """Skip unused pages from `first` up to `last`, if possible.  Saves reading 2 MB for each reserved GiB."""
+    """The first resident or swapped page from `first` on, or `last` if there is none before it.
+
+    Returns `first` if the range is short or the kernel has no PAGEMAP_SCAN.  Skipping unused pages saves reading 2 MB
+    for each reserved GiB.
+    """
     if last - first <= _AT_ONCE_PAGES or not kernel_features.has(Feature.PAGEMAP_SCAN):
         return first
     region = (ctypes.c_uint64 * 3)()

@@ -17,7 +17,10 @@ OtherEnds = list[tuple[int, int]]
 
 
 def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
-    """The descriptors outside the tree for each pipe, FIFO or unix socket that the tree reads from, by its key."""
+    """Find the outside holders of each relayed pipe, FIFO or unix socket that the tree reads from.
+
+    Returns the PID and open flags of their descriptors, by `Descriptor.key`.
+    """
     read = [
         entry
         for _, entry in found.relayed

@@ -88,7 +88,10 @@ def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
 
 
 def only_waits_for(pid: int, family: Container[int]) -> bool:
-    """Whether the process only waits for its single child, which is in `family` or in turn only waits like this."""
+    """Whether `pid` only waits for a process in `family`, directly or through a chain of waiting processes.
+
+    Each waiting process must have one thread and one child.
+    """
     with contextlib.suppress(OSError, ProcessVanished):
         while [read_syscall(f"{pid}/task/{tid}").number for tid in os.listdir(f"/proc/{pid}/task")] in _WAITING:
             if len(found := children(pid)) != 1:

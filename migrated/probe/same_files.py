@@ -135,7 +135,7 @@ def _mismatch_error(original: OpenedFile) -> MosixError:
 
 
 def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
-    """The files of a stopped process by place, without their paths.  Never waits for a file server."""
+    """The files of a stopped process by link name ("fd/3"), without their paths.  Never waits for a file server."""
     served_device = None if served_jail is None else stat_cached(f"/proc/{served_jail}/root").st_dev
 
     def file(link: str, path: bytes = b"") -> OpenedFile:
@@ -160,7 +160,7 @@ def _with_paths(pid: int, files: dict[str, OpenedFile]) -> dict[str, OpenedFile]
 
 
 def _find_places(wanted: Iterable[str], present: Collection[str]) -> dict[str, str | None]:
-    """Match each place of the original to one of the copy.  The kernel may have merged adjacent mappings."""
+    """Map each /proc link name of the original to the copy's, or None.  Adjacent mappings may have been merged."""
     mappings = {_addresses(place): place for place in present if place.startswith(_MAPPED)}
 
     def find(place: str) -> str | None:

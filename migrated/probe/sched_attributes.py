@@ -39,7 +39,10 @@ class Attributes(msgspec.Struct, omit_defaults=True):
 
 
 class Settings(msgspec.Struct, omit_defaults=True):
-    """What others can set for a process: `processors` by thread id, `limits` (soft, hard) by RLIMIT_ number."""
+    """The settings of a process that `renice`, `taskset` and `prlimit` can change from outside.
+
+    `processors`: the CPU affinity by thread id.  `limits`: (soft, hard) by RLIMIT_ number.
+    """
 
     nice: int | None = None
     processors: dict[int, list[int]] = {}

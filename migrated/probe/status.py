@@ -55,7 +55,7 @@ class ProcessVanished(MosixError):
 
 
 class ProcessFacts(msgspec.Struct, frozen=True):
-    """Identity and class of one process.  `start_ticks` makes a reused PID distinguishable."""
+    """The ids, state and resource use of one process.  `start_ticks` tells apart processes with the same PID."""
 
     pid: int
     start_ticks: int

@@ -89,7 +89,10 @@ class Wait(NamedTuple):
 
 
 def read_waits(pids: Iterable[int]) -> list[Wait]:
-    """The threads of these processes that wait with a relative timeout, except unreadable ones.  Never blocks."""
+    """Find the threads of these processes that wait with a relative timeout.  Never blocks.
+
+    Threads whose state cannot be read are skipped.
+    """
     clocks: dict[int, int | None] = {}
     found = []
     for pid in pids:
@@ -185,7 +188,10 @@ def _is_absolute(call: int, second: int) -> bool:
 
 
 def _original_call(code: bytes) -> int:
-    """The call number that `code`, which ends in `syscall`, loads into EAX; RESTARTED unless it is in _RESTARTABLE."""
+    """Recover the number of a restarted call from the machine `code` that ends in its `syscall` instruction.
+
+    Returns RESTARTED unless the code loads a number in _RESTARTABLE into EAX.
+    """
     found = {code.rfind(b"\xb8" + struct.pack("=I", call)): call for call in _RESTARTABLE}
     last = max(found)
     return found[last] if last >= 0 and code.endswith(b"\x0f\x05") else RESTARTED

@@ -61,7 +61,7 @@ class Survey(msgspec.Struct, frozen=True):
 
     @property
     def files(self) -> list[Descriptor]:
-        """Regular files, whose offset may be shared with others at home."""
+        """The process's descriptors of regular files, whose offsets other processes at home may share."""
         return [one for one in self.descriptors if one.kind in ("file", "deleted") and not one.flags & os.O_PATH]
 
 

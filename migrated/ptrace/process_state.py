@@ -155,7 +155,7 @@ _DECODER = msgspec.msgpack.Decoder(BodyState)
 
 
 def encode_state(state: BodyState) -> bytes:
-    """Encode for the wire."""
+    """Encode a body's state for sending to another node."""
     return encode(state)
 
 

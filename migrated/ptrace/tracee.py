@@ -264,7 +264,7 @@ class Tracee:
         return self._site
 
     def move_site(self) -> None:
-        """Use the vdso's `syscall` instruction from now on."""
+        """Inject further calls through a `syscall` instruction in the vdso, not the one given to `prepare`."""
         self._site = self._find_site()
 
     def prepare(self, site: int = 0) -> None:

@@ -61,10 +61,10 @@ def vdso_ranges(pid: int) -> list[Range]:
 
 
 def leave_vdso(tracees: Sequence[Tracee]) -> None:
-    """Run each prepared thread of a process that is inside the vdso until it has left it.
+    """Run each prepared thread of a process that is inside the vdso until it has left the vdso.
 
-    After a move it would otherwise resume in different code, or with another machine's clock data. Also raises
-    TimeoutError.
+    After a move the thread would otherwise resume in different code, or with another machine's clock data.  Raises
+    ProcessGone, OSError, TimeoutError.
     """
     ranges = vdso_ranges(tracees[0].tid)
     for tracee in tracees:
