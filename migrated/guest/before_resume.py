@@ -19,13 +19,16 @@ from migrated.wire.messages import Prepare
 
 
 def needs_adjusting(prepare: Prepare) -> bool:
-    """Whether the tree has stops or personalities that CRIU does not restore."""
+    """Whether a process of the tree is stopped, or needs a personality(2) that CRIU does not restore."""
     has_stopped = any(one.is_stopped for one in prepare.attributes.values())
     return has_stopped or needs_other_personality(prepare.jail.get("personality", 0), prepare.attributes)
 
 
 def adjust(guest: GuestState, arrival: Arrival) -> None:
-    """Adjust the frozen tree, and let it run.  Raises MosixError, OSError, TimeoutError."""
+    """Inject the system calls that restore what the images lack, then let the frozen tree run.
+
+    Raises MosixError, OSError, TimeoutError.
+    """
     jail, attributes = guest.jail, arrival.prepare.attributes
     held = seize_tree(guest.pids(), jail)
     threads = [tracee for tracees in held.values() for tracee in tracees]

@@ -66,7 +66,10 @@ class GuestDescendants:
         return [ChildForked()] if self._check_at_s is None else []
 
     def addressed(self, message: Signal) -> list[Signal]:
-        """The signal itself or, if it is for REMOTE_CHILDREN, one copy for each of them in the root's process group."""
+        """The signals to deliver for `message`: normally just that one.
+
+        A signal for REMOTE_CHILDREN becomes one for each child that was forked here and is in the root's process group.
+        """
         if message.pid != REMOTE_CHILDREN or self._jail is None:
             return [message]
         meant = []

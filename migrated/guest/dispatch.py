@@ -19,7 +19,7 @@ _WAITING_MAX = 2048
 
 
 class Dispatcher:
-    """The only reader of the link while the body lives.  `on_lease` may not wait."""
+    """The only reader of the link while the body lives.  `on_lease` gets each granted lease, and must not block."""
 
     def __init__(self, guest: GuestState, on_lease: Callable[[LeaseGranted], None]) -> None:
         self._guest = guest

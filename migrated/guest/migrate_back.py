@@ -42,7 +42,7 @@ class GuestCapture:
     """A process tree held by ptrace, the root first."""
 
     def __init__(self, guest: GuestState, snapshots: dict[int, BodySnapshot], zombies: dict[int, int]) -> None:
-        """`snapshots`: by PID on this machine; `zombies`: PID in the jail -> wait status."""
+        """Wrap a stopped tree.  `snapshots`: by PID on this machine; `zombies`: PID in the jail -> wait status."""
         self._guest = guest
         self._snapshots = snapshots
         self._zombies = zombies

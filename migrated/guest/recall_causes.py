@@ -39,7 +39,10 @@ _INSTALLED: Final = "/usr/"
 
 
 def cause_of(call: InterceptedCall) -> RecallWanted | None:
-    """The recall request, or None if the call may run here.  Raises OSError, ValueError, OverflowError, ProcessGone."""
+    """The recall request for an intercepted system call, or None if the call may run on this host.
+
+    Raises OSError, ValueError, OverflowError, ProcessGone.
+    """
     if call.number in _ALWAYS:
         return _wanted(call.tid, _ALWAYS[call.number])
     if call.number == calls.GETSID:

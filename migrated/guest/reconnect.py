@@ -22,7 +22,7 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _ASK_TIMEOUT_S = scaled(1.5)
-"""Shorter than the time for which the shim waits for its FUSE proxy to stop."""
+"""The timeout of a request to home's daemon.  Shorter than the shim's wait for its FUSE proxy to stop."""
 _ACCEPT_S = 0.01
 _PROXY_PAUSE_S = 0.5
 """The delay before the FUSE proxy first asks home.  When a guest ends normally, the proxy is stopped sooner."""

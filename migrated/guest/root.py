@@ -34,7 +34,7 @@ class GuestRoot:
     root: str = ""
 
     def mounted(self, jail: Jail) -> None:
-        """The file system is mounted: requests will come.  Idempotent."""
+        """Tell the FUSE proxy that the file system is mounted in `jail`, so that it starts serving.  Idempotent."""
         if self.tell_mounted >= 0 and not self.root:
             with contextlib.suppress(BrokenPipeError):
                 os.write(self.tell_mounted, b"m")

@@ -21,7 +21,7 @@ from omprotocol.timeouts import scaled
 STALL_S = scaled(3.0)
 _POLL_S = 0.5
 _PROGRESS_NS = 3_000_000
-"""More than heartbeats take in STALL_S, and less than receiving memory over a 100 Mbit/s link."""
+"""Less busy time than this is no progress.  Heartbeats take less in STALL_S; receiving at 100 Mbit/s takes more."""
 
 
 async def unless_stalled(work: Awaitable[object]) -> None:

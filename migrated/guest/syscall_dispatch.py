@@ -36,7 +36,7 @@ class GuestCalls:
         self._hpc = GuestHpc(self.recalls.enter_hpc)
 
     def listen(self, listener: int, _: Jail) -> None:
-        """Own the seccomp listener, and answer what it reports."""
+        """Take ownership of the seccomp listener, and start answering the intercepted calls."""
         self._listener = listener
         self.accept()
 

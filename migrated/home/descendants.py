@@ -77,9 +77,9 @@ class Descendants:
 
     @classmethod
     def take(cls, found: Survey, away_dir: Path) -> Descendants:
-        """Lock the descendants of a frozen tree.
+        """Take the process locks of a frozen tree's descendants, and start tracking them.
 
-        Raises ProcessLocked if one is already away, and ProcessLookupError.
+        Raises ProcessLocked if one is already away, and ProcessLookupError if one is gone.
         """
         taken = cls()
         taken._root = found.facts.pid
@@ -112,9 +112,9 @@ class Descendants:
         return any(self._groups[pid] == group for pid in running)
 
     def forwards_for_group(self, pid: int) -> bool:
-        """Whether `pid` forwards terminal signals for its process group.
+        """Whether `pid` is the one deputy that forwards terminal signals for its process group.
 
-        All members get them; only one may forward.
+        Every member of the group receives such a signal, but it must be forwarded only once.
         """
         present = [other for other in self._groups if other == self._root or other in self.members]
         group = self._groups.get(pid)
@@ -141,8 +141,8 @@ class Descendants:
         """Forward the signals that reach the deputies, from the running loop, until `unwatch`.
 
         `before_continue` is called before a SIGCONT is forwarded, because the host must know the foreground group by
-        then.  Its argument says whether the root continues too, and it returns `Signal.turn`.  `root` is the channel of
-        the root's deputy, which `read_root` reads.
+        then.  It is told whether the root continues too, and returns the number of SIGCONTs sent to the root
+        (`Signal.turn`).  `root` is the channel of the root's deputy, which `read_root` reads.
         """
         self._root_channel, self._read_root = root, read_root
         self._post = post

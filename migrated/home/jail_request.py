@@ -19,7 +19,7 @@ from migrated.wire.messages import Prepare
 
 
 def preparation(shim: HomeState, move: Move) -> Prepare:
-    """The message for the target of `move`; the tree is frozen.  Raises OSError."""
+    """Build the Prepare message, which describes the frozen tree to the target of `move`.  Raises OSError."""
     prepare, dumped = Prepare(_jail_facts(shim), [], shim.descendants.pids), move.dumped
     if dumped is None:
         prepare.relays = shim.relays.specs()

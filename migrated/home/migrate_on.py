@@ -166,7 +166,7 @@ async def _commit(
 
 
 def _switch(shim: HomeState, session: HostSession, dumped: Dumped | None) -> None:
-    """Connect all resources with `session`.  `dumped` has the input that the last host has given back."""
+    """Switch all relays and resource kinds over to `session`.  `dumped` has the input that the body left unread."""
     shim.relays.detach(dumped.unread if dumped is not None else {})
     for kind in shim.kinds:
         kind.detach(dumped)

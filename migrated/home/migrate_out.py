@@ -272,7 +272,10 @@ async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
 
 
 async def until_running(shim: HomeState, dispatcher: Dispatcher) -> None:
-    """Wait for Running, or at the timeout accept any effect of the copy as proof.  Raises MosixError, TimeoutError."""
+    """Wait until the host reports that the copy runs.  Raises MosixError, TimeoutError.
+
+    A timeout is no error if the copy has had an effect at home, since that proves that it has run.
+    """
     try:
         await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(shim.spec.lease_s)))
     except TimeoutError:

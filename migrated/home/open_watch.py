@@ -24,7 +24,10 @@ _EVENTS_AT_ONCE: Final = 64
 
 
 class OpenWatch:
-    """Calls `on_open` with the file and the PID (0 outside our PID namespace).  Needs a running loop."""
+    """Watches files, and calls `on_open` with the file and the opener's PID for each open.  Needs a running loop.
+
+    The PID is 0 for a process outside the shim's PID namespace.
+    """
 
     def __init__(self, on_open: Callable[[FileKey, int], None]) -> None:
         self._on_open = on_open

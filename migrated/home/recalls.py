@@ -128,7 +128,7 @@ class HomeRecalls:
         self._shim.recalls.put_nowait((session.link, wanted, now()))
 
     async def _recall(self, link: Link, wanted: RecallWanted, asked_at: float) -> int:
-        """Bring the process home; if it stays, return the errno for its call."""
+        """Bring the process home.  Returns the errno for the system call that caused the recall, or 0 to let it run."""
         rule = RULES[wanted.cause]
         why = rule.text.format(name=wanted.name[:_NAME_CHARACTERS])
         deadline = asked_at + (RETRY_TIMEOUT_S if rule.is_retried else 0.0)

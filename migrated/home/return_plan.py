@@ -80,7 +80,7 @@ def _match(process: ProcessReturn, sides: list[ReturnSide]) -> None:
 
 
 def _keep_home_flags(process: ProcessReturn) -> None:
-    """Processes at home may have changed the status flags of a description that they share with the deputy."""
+    """Merge into the body's file status flags the changes that processes at home have made to shared open files."""
     departed = {entry.fd: entry for entry in process.original.descriptors}
     here = {entry.fd: entry for entry in process.present}
     for file in process.state.files:

@@ -145,7 +145,7 @@ async def dump_with_memory(
 
 
 def _stream_pages(shim: HomeState, session: HostSession, local: socket.socket) -> Child:
-    """Fork the process that carries CRIU's page stream from `local` to the guest's node; closes `local` here."""
+    """Fork the process that forwards CRIU's page server traffic from `local` to the host.  Closes `local` here."""
     destination = session.destination
     hello = Hello(migration_id=session.migration_id, token=session.token, protocol=PROTOCOL)
 

@@ -27,7 +27,10 @@ def stopped_of(shim: HomeState) -> list[int]:
 
 
 def stop_reasons(stopped: Iterable[int]) -> list[str]:
-    """Reasons not to dump these stopped, unfrozen processes.  Attaches briefly: only a tracer sees the stop signal."""
+    """Reasons not to dump these stopped, unfrozen processes: one was stopped by SIGTTIN or SIGTTOU.
+
+    Attaches to each briefly, because only a tracer sees the stop signal.
+    """
     for pid in stopped:
         with contextlib.suppress(ProcessGone):
             held = seize_all(pid)
@@ -38,7 +41,7 @@ def stop_reasons(stopped: Iterable[int]) -> list[str]:
 
 
 def after_dump(stopped: Iterable[int]) -> None:
-    """Send SIGCONT again to those that were continued during the dump.
+    """Send SIGCONT again to those of the `stopped` processes that were continued during the dump.
 
     Blocks until they have settled after CRIU's detach.  They stay frozen.
     """

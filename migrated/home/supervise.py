@@ -160,7 +160,10 @@ class Supervisor:
                 self._shim.session.link.post(message)
 
     def _note_sigcont(self, itself: bool) -> int:
-        """Prepare to forward a SIGCONT to the root (`itself`) or to a descendant.  Returns its `Signal.turn`."""
+        """Prepare to forward a SIGCONT to the root (`itself`) or to a descendant.
+
+        Returns the number of SIGCONTs sent to the root on this host, for `Signal.turn`.
+        """
         if itself:
             self._turn += 1
             self._shim.stop_state.continued()

@@ -11,7 +11,10 @@ from migrated.registry.table import RESOURCES
 
 
 def refresh_images(images: Path, pids: Sequence[int], waits: Sequence[Wait]) -> None:
-    """`pids`: the dumped processes, which are still frozen.  Raises ValueError, OSError."""
+    """Update the `images` with the remaining timeouts of `waits`, and with each resource kind's corrections.
+
+    `pids`: the dumped processes, which are still frozen.  Raises ValueError, OSError.
+    """
     set_remaining_timeouts(str(images), waits)
     for resource in RESOURCES:
         resource.refresh_images(str(images), pids)

@@ -60,7 +60,7 @@ class Stays(MosixError):
 
 
 class NotInPlace(MosixError):
-    """The body cannot be restored into its deputy; it runs on, and may still come home behind the deputy."""
+    """The body cannot be restored into its deputy.  It keeps running, and may still come home as a local guest."""
 
     def __init__(self, pid: int, reasons: list[str]) -> None:
         text = f"Process #{pid} cannot come home in place: {listed(reasons)}. It goes on where it is."
@@ -83,7 +83,7 @@ class Check:
         self.pids = pids
 
     def classify(self, tables: Tables) -> Tables:
-        """The tables, with what only the whole tree shows: that a socket leads outside it, for example."""
+        """Return `tables` marked with what only the whole tree shows, such as that a socket's peer is outside it."""
         return tables
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
@@ -105,9 +105,9 @@ class Check:
 
 @dataclass(eq=False)
 class Session:
-    """Home's connection with one guest shim.  `is_local`: that runs on the home node.
+    """Home's connection with one guest shim.
 
-    A body behind its deputy uses home's files directly, and has no file server.
+    `is_local`: the guest shim runs on the home node.  A local guest uses home's files directly, and has no file server.
     """
 
     node: int
@@ -119,7 +119,10 @@ class Session:
 
 @dataclass
 class Move:
-    """One move by CRIU.  `source` is None when the process leaves home; otherwise `dumped` is its answer, once in."""
+    """One move by CRIU, from the host `source` to the host `target`.
+
+    `source` is None when the process leaves home.  Otherwise `dumped` is that host's answer, once it has arrived.
+    """
 
     source: Session | None
     target: Session
@@ -178,13 +181,13 @@ class Home(Protocol):
         """The setting `carry_cpu_time`."""
 
     def local_pids(self) -> list[int]:
-        """The processes of a body that runs behind its deputy, by their PIDs on this machine."""
+        """The processes of a local guest, by their PIDs on this machine."""
 
     def is_in_foreground(self) -> bool:
         """Whether the tree's process group is in the foreground of its controlling terminal."""
 
     def mark_effect(self) -> None:
-        """Call before a change at home that the body has asked for by another way than a message."""
+        """Record that the body has had an effect at home.  Call it before a change not requested over the link."""
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         """Run `job` in sequence with the body's stops and its exit.  If a move interrupts it, it is run again."""
@@ -208,10 +211,10 @@ class HomeSide:
         """Do slow work while the tree still runs."""
 
     def take(self, freezer: Freezer) -> None:
-        """The tree is frozen: take copies of what stays at home.  It must be frozen again afterwards."""
+        """Duplicate what stays at home from the frozen tree.  A hook that thaws the tree must freeze it again."""
 
     def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
-        """Add to the request; the result is held while CRIU dumps."""
+        """Add this kind's options to the dump `request`.  Returns a context that stays entered while CRIU dumps."""
         return contextlib.nullcontext()
 
     # Every move by CRIU: out, on, or home behind the deputy.
@@ -225,37 +228,37 @@ class HomeSide:
         return {}
 
     def describe(self, prepare: Prepare, move: Move) -> None:
-        """Add this kind's section.  On leaving home this comes before `edit_images`, otherwise after it."""
+        """Add this kind's section to `prepare`.  Called before `edit_images` on leaving home, otherwise after it."""
 
     def edit_images(self, images: Images, move: Move) -> Images:
-        """The images as the target needs them."""
+        """Return the images with this kind's corrections for the target of `move`."""
         return images
 
     def verify(self, move: Move) -> None:
         """The copy is restored and has not run: the last chance to refuse."""
 
     def attach(self, session: Session) -> None:
-        """The body is about to run there: accept its output.  Input waits for `resume`."""
+        """The body is about to run at `session`: accept its output.  Input waits for `resume`."""
 
     def committed(self, move: Move) -> None:
         """The move is journaled, and Go is about to be sent.  Must not fail."""
 
     def taken_over(self, move: Move) -> None:
-        """The copy runs, and the originals are deputies: give up what the source had.  Must not fail."""
+        """The copy runs and the originals are deputies: release what was kept for the old location.  Must not fail."""
 
     def resume(self) -> None:
         """The body runs, after a move or after a failed one: send it input."""
 
     def close_session(self, session: Session) -> None:
-        """Nothing of this guest may have an effect any more.  Idempotent."""
+        """Release what belongs to `session`, so that its guest can have no more effects at home.  Idempotent."""
 
     # While away.  These must not fail.
 
     def handle(self, message: Message, session: Session) -> None:
-        """Act on one of `handles`, without waiting.  The dispatcher has marked the effect."""
+        """Act on a message of a type in `handles`, without blocking.  The dispatcher has recorded the effect."""
 
     def updates(self) -> Iterable[Message]:
-        """What must reach the guest before the next observable message."""
+        """Messages, such as changed file offsets, to send to the host before the next one that the body can observe."""
         return ()
 
     def poll(self) -> None:
@@ -292,7 +295,7 @@ class HomeSide:
         """The only deputy was killed, and its parent's wait(2) is returning."""
 
     async def before_exit(self, ended: BodyEnded) -> None:
-        """The root has ended on its host: wait, not for ever, until home has released what it held."""
+        """The root has ended on its host: wait, with a timeout, until home has released what the root held."""
 
     def exited(self, ended: BodyEnded) -> None:
         """The exit is about to be journaled, after which a recovery would end the deputy.  Must be quick."""
@@ -301,7 +304,7 @@ class HomeSide:
         """The exit is journaled, and the deputy is about to end in the same way."""
 
     async def flush(self) -> None:
-        """The process has ended: wait, not for ever, until its last output is delivered."""
+        """The process has ended: wait, with a timeout, until its last output is delivered."""
 
     def close(self) -> None:
         """Release everything.  Idempotent; `take` may follow."""
@@ -312,7 +315,11 @@ class HomeSide:
 
 @dataclass
 class Return:
-    """One return in place.  `states`: the root's first.  The last two fields go into the report of the move."""
+    """One return in place.  `states`: the captured state of each process, the root's first.
+
+    For the report of the move, the kinds set `is_fed` if the shim must go on copying input into a pipe, and `terminal`
+    to the path of the process's terminal.
+    """
 
     source: Session
     captured: Captured
@@ -334,11 +341,11 @@ class ProcessReturn:
     present: list[Descriptor]
     files: list[OpenFile]
     inherited: dict[tuple[int, int], tuple[int, int]]
-    """For the whole tree: PID and descriptor -> those of the process that is restored with that description first."""
+    """For the whole tree: (PID, descriptor) -> (PID, descriptor) where the same open file is restored first."""
     kept: dict[str, int]
-    """The body's link of a descriptor -> the deputy's descriptor that stands for it."""
+    """The /proc/PID/fd link of one of the body's descriptors -> the deputy's descriptor to use for it."""
     injected: dict[int, int] = field(default_factory=dict)
-    """The body's number of a descriptor -> one of the shim's, to be put there."""
+    """A descriptor number of the body -> the shim's descriptor to inject at that number."""
     mapped: dict[str, int] = field(default_factory=dict)
     """Name of a mapping whose file has no path -> the shim's descriptor for that file."""
     locks: list[TakenLock] = field(default_factory=list)
@@ -359,7 +366,7 @@ class ReturnSide:
         """Every process has a deputy now: create what `replacement` will need."""
 
     def match(self, process: ProcessReturn) -> None:
-        """Add to `process` what its deputy still has, and what else this kind restores."""
+        """Record in `process` which descriptors its deputy still has, and anything else that this kind restores."""
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         """The shim's descriptor to inject for `file`; None leaves it to the kinds that follow."""
@@ -369,10 +376,10 @@ class ReturnSide:
         """The memory is written, and the deputies are held.  `groups`: the tree's process groups."""
 
     def configure(self) -> None:
-        """HOME is journaled: change what the relays and proxies could not use afterwards."""
+        """HOME is journaled: make the changes that would have disturbed relays and proxies, such as socket options."""
 
     def requeue(self) -> None:
-        """Put unread input back where it cannot be taken out again."""
+        """Put unread input back into home's sockets and terminal.  Called late, since it cannot always be undone."""
 
     def finish(self) -> None:
         """The process runs at home, and the body is about to be killed.  Must not fail."""
@@ -386,7 +393,7 @@ class Guest(Protocol):
 
     @property
     def spec(self) -> GuestSpec:
-        """What the daemon has admitted."""
+        """The guest's specification, from the daemon that admitted it."""
 
     @property
     def link(self) -> Link:
@@ -398,14 +405,14 @@ class Guest(Protocol):
 
     @property
     def jail(self) -> Jail:
-        """Available after `prepare`."""
+        """The guest's jail.  Available after `prepare`."""
 
     @property
     def body(self) -> int:
         """The root's PID on this machine, from `restored` on."""
 
     def post_output(self, message: Message) -> None:
-        """Send a message of a relay, after whatever home must know before it."""
+        """Send a relay's message to home.  Data is preceded by whatever the `before_output` hooks send."""
 
 
 @dataclass
@@ -446,7 +453,10 @@ class Departure:
         return {pid: state.files for pid, state in (self.states or {}).items()}
 
     def reserve(self, parts: Iterable[bytes]) -> bool:
-        """Take room for these in the answer.  What does not fit is left out: the tree returns behind its deputy."""
+        """Reserve room for `parts` in the answer to home, and return whether they fit.
+
+        If not, the caller leaves them out, and the tree returns as a local guest.
+        """
         size_bytes = sum(map(len, parts))
         if size_bytes > self.room_bytes:
             return False
@@ -473,7 +483,7 @@ class GuestSide:
         """Read this kind's section.  The jail does not exist yet, and `arrival.prepare.jail` can be changed."""
 
     async def configure(self, arrival: Arrival) -> None:
-        """The jail is built.  Runs concurrently with the dump and the restore."""
+        """Set up this kind's part of the jail, which is now built.  Runs concurrently with the dump and the restore."""
 
     async def before_restore(self, arrival: Arrival) -> None:
         """The images are there: create the relays that CRIU is to inherit."""
@@ -485,7 +495,7 @@ class GuestSide:
         """The copy is complete: the last chance to refuse."""
 
     def before_start(self, arrival: Arrival) -> None:
-        """Home has committed."""
+        """Home has committed the move, and the copy is about to start."""
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
         """Inject system calls into the threads `held` by PID.  `is_confined`: the tree has seccomp filters."""
@@ -499,14 +509,14 @@ class GuestSide:
         """The kind's background task, until it is cancelled."""
 
     def handle(self, message: Message) -> None:
-        """Act on one of `handles`, without waiting."""
+        """Act on a message of a type in `handles`, without blocking."""
 
     async def obey(self, message: Message) -> None:
-        """Act on one of `handles` that is delivered as an order."""
+        """Like `handle`, for a message that is delivered as an order: the next order waits until this returns."""
         self.handle(message)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        """True if this kind sees to the answer.  If no kind does, the kernel runs the call."""
+        """Return True if this kind will answer the intercepted call.  If no kind does, the kernel runs the call."""
         return False
 
     @property
@@ -515,17 +525,17 @@ class GuestSide:
         return False
 
     def updates(self) -> Iterable[Message]:
-        """What must reach home before the next observable message."""
+        """Messages, such as changed file offsets, to send home before the next one that a program there can observe."""
         return ()
 
     def before_output(self) -> None:
-        """Output of the body is about to be sent: tell home what its reader may rely on."""
+        """Output of the body is about to be sent: first report what its reader may rely on, such as a new listener."""
 
     def drain(self) -> None:
         """The body has stopped or ended, and its remaining output is about to be sent."""
 
     def poll(self) -> None:
-        """Look for changes that no event announces.  Called between two leases."""
+        """Look for changes that no event announces.  Called between two renewals of the lease."""
 
     # Leaving, in this order.
 
@@ -537,7 +547,7 @@ class GuestSide:
         return ""
 
     def is_unsettled(self, pids: Collection[int]) -> bool:
-        """Whether a slightly later moment would be better."""
+        """Whether a slightly later moment would be better for a move, as while a socket is connecting."""
         return False
 
     def reason_to_stay(self) -> str:
@@ -551,7 +561,7 @@ class GuestSide:
         """All output is sent, and unread input is about to be taken back: give every descriptor its relay."""
 
     def dumping(self, departure: Departure) -> AbstractContextManager[None]:
-        """Read what CRIU's images lack; the result is held while CRIU dumps."""
+        """Read the state that CRIU's images will lack.  Returns a context that stays entered while CRIU dumps."""
         return contextlib.nullcontext()
 
     async def save(self, departure: Departure) -> None:
@@ -563,7 +573,7 @@ class GuestSide:
     # The end.
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
-        """The root has ended, having used so much user and system time here: complete `ended` before it is sent."""
+        """The root has ended: add to `ended` before it is sent home.  `cpu_s`: its user and system time here."""
 
     def close(self) -> None:
         """The jail is gone: release everything."""

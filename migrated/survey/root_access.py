@@ -22,7 +22,10 @@ _BY_PATH = ("file", "deleted", "directory", "fifo")
 
 
 def served_paths(found: Survey) -> dict[str, tuple[str, bool]]:
-    """The tree's paths on such file systems: path -> (file system type, whether CRIU reads it).  Never blocks."""
+    """The tree's paths on network and FUSE file systems: path -> (file system type, whether CRIU reads the file).
+
+    Never blocks.
+    """
     kinds = kinds_of_mounts(found.facts.pid)
     paths: dict[str, tuple[str, bool]] = {}
     for path, is_read in (named for one in found.all_processes for named in _paths(one)):

@@ -71,8 +71,8 @@ def zombie_status_reason(pids: Iterable[int]) -> str:
 def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
     """A reason to stay that the tree has acquired on its host and that would have kept it at home; empty if none.
 
-    `own_session`: the root's session.  None if the tree must move even though processes of other sessions lose their
-    terminals, or a child loses its exit signal.
+    `own_session` is the root's session ID.  Pass None if the tree must move even though processes of other sessions
+    would lose their terminals, or a child its exit signal.
     """
     checks = [resource.check(set(pids)) for resource in RESOURCES]
     for pid in pids:

@@ -31,7 +31,10 @@ def anonymous_reasons(pid: int, fd: int, target: str, family: set[int]) -> list[
 
 
 def unsupported_descriptors(pid: int) -> list[str]:
-    """Like `anonymous_reasons`, for all descriptors of a guest.  Its tree is alone in the jail, so shares none."""
+    """Reasons to refuse those anonymous descriptors of the guest process `pid` whose type cannot be recreated.
+
+    Unlike `anonymous_reasons`, this does not check for sharing: the tree is alone in its jail.
+    """
     reasons = []
     with contextlib.suppress(OSError):  # it has ended
         for fd in os.listdir(f"/proc/{pid}/fd"):

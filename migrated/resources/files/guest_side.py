@@ -86,7 +86,7 @@ class GuestFiles(GuestSide):
 def _open_tmpfiles(root: str) -> None:
     """Register the tree's O_TMPFILE files with the host's kernel, so that they can still be linked.
 
-    In this special directory, the file server answers each O_TMPFILE open with the next of these files.
+    The file server answers each O_TMPFILE open in the special directory DIRECTORY with the next of these files.
     """
     directory = os.open(f"{root}/{DIRECTORY.decode()}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:

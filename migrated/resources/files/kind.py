@@ -12,7 +12,7 @@ from migrated.resources.interface import Check, Resource
 
 class FilesCheck(Check):
     def tree_reasons(self, tree: list[Survey]) -> list[str]:
-        """A memfd travels as a copy, so no process outside the tree may have it."""
+        """Refuse a tree that shares a memfd with a process outside it, because a memfd moves as a copy."""
         everything = (entry for one in tree for entry in one.descriptors)
         memfds = {entry.target: (entry.device, entry.inode) for entry in everything if entry.target.startswith(PREFIX)}
         return ["monkey"] if memfds and is_held_elsewhere(self.pids, set(memfds), set(memfds.values())) else []

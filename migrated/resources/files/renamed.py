@@ -45,7 +45,10 @@ def names_served(server: int) -> Names:
 
 
 def check_names(pid: int, changed: Names, images: dict[str, bytes]) -> None:
-    """Raise MosixError if the `images` of the tree of `pid` predate one of the `changed` names."""
+    """Raise MosixError if a file that was renamed or deleted is not in the `images` under its new name or as a copy.
+
+    `changed` holds the inode numbers and new paths of such files in the tree of `pid`.
+    """
     if changed:
         paths, copied = {one.path for one in regular_files(images).values()}, ghost_inodes(images)
         for inode, path in sorted(changed):

@@ -55,7 +55,7 @@ class SharedFiles(SharedDescriptions):
         self._deleted_away: dict[Key, str] = {}
         self.offsets = HomeOffsets()
         self.tracked: dict[str, int] = {}
-        """Descriptors whose final offset other processes need.  Only those: the jail keeps them, and their locks."""
+        """The descriptors whose final offset other processes need.  The jail keeps these open, and so their locks."""
 
     def take(self, found: Survey, user: Credentials) -> None:
         """Find the shared files of a frozen tree.  Raises MosixError if there are too many."""
@@ -130,7 +130,7 @@ class SharedFiles(SharedDescriptions):
         self._close_handed()
 
     def rewrite_paths_from_home(self, images: Images) -> Images:
-        """Like `rewrite_paths`, for a tree that leaves home."""
+        """Like `rewrite_paths`, for a tree that leaves home.  Also records the dumped offsets of shared logs."""
         if not self._files:
             return images
         images = self.rewrite_paths(images)

@@ -86,7 +86,7 @@ class HomeOffsets(_Offsets):
 
     @property
     def followed(self) -> dict[int, tuple[int, int]]:
-        """For a guest shim: inode and agreed offset by descriptor."""
+        """The offsets that a guest shim is to synchronize: descriptor -> inode number and agreed offset."""
         return {number: (os.stat(file.fd).st_ino, self._body_offsets[number]) for number, file in self._files.items()}
 
     def agreed(self, entry: Descriptor) -> int:

@@ -41,7 +41,7 @@ class BindEmulator(PendingSyscalls):
         self._network = network
 
     def take(self, listener: int, call: InterceptedCall, family: Collection[int]) -> bool:
-        """Take over an intercepted bind(2) if it binds a TCP or UDP port, and return whether.  Raises ProcessGone."""
+        """Take over an intercepted bind(2) of a TCP or UDP port; False for any other.  Raises ProcessGone."""
         pid = int(read_status(call.tid)["Tgid"])
         if pid not in family:
             return False  # the caller is CRIU, during the restore

@@ -26,7 +26,10 @@ class ClosedConnections:
             del self._known[next(iter(self._known))]
 
     def take_over(self, ends: _Ends) -> None:
-        """Answer for this connection from now on: its peer is a placeholder for a closed one (migrated.images.tcp)."""
+        """Answer the body's packets on this connection from now on, instead of passing them to the proxy namespace.
+
+        For a connection that was restored with a placeholder as its closed peer; see migrated.images.tcp.
+        """
         self.add(ends)
         self._known[ends] = True
 
@@ -35,7 +38,10 @@ class ClosedConnections:
         self._known.pop(ends, None)
 
     def intercept_reset(self, frame: bytes) -> bool:
-        """Whether this frame from the proxy namespace resets a closed connection.  If so, `answer` takes that over."""
+        """Whether this frame from the proxy namespace resets a closed connection.
+
+        If so, `answer` replies to the body's packets on that connection from now on.
+        """
         packet = parse(frame)
         if packet is None or not packet.flags & RST or (packet.origin, packet.destination) not in self._known:
             return False

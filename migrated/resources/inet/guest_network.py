@@ -154,7 +154,7 @@ class GuestNetwork:
 
     @property
     def inside(self) -> list[tuple[bytes, int, bytes, int]]:
-        """Both directions of each connection that the body has with itself; see Addresses."""
+        """Both directions of each connection that the body has with itself, as (source, port, target, port)."""
         return list(self._inside)
 
     @property
@@ -167,7 +167,7 @@ class GuestNetwork:
         return any(not one.inode and (one.state in _OPEN or _has_unacknowledged(one)) for one in inner)
 
     def is_unsettled(self, family: Collection[int]) -> bool:
-        """Whether a socket of these stopped processes is connecting, or see migrated.survey.transient_states."""
+        """Whether these stopped processes have a socket that is connecting, or a unix socket in a transient state."""
         is_connecting = any(one.inode and one.state == CONNECTING for one in self._sockets(connections=True))
         return is_connecting or has_transient_socket(family, self.diag_socket)
 
@@ -230,7 +230,7 @@ class GuestNetwork:
         return not there.remote[1] and found.state == LISTENS and normalize_address(found.local) == there.local
 
     def prepare_port_report(self) -> None:
-        """Prepare the first report of bound ports.  An empty one is not sent: it would count as the first effect."""
+        """Prepare the first report of bound ports.  An empty one is not sent: home would count it as an effect."""
         self._bound = None if self._bound_sockets() else []
 
     def _bound_sockets(self) -> list[BoundSocket]:

@@ -24,7 +24,7 @@ class Loopback:
     """A packet socket on the loopback interface of the current namespace.  The interface must be up."""
 
     def __init__(self) -> None:
-        """Raises OSError."""
+        """Open the packet socket.  Raises OSError."""
         self._sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC, 0)
         self._sock.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
         self._sock.setsockopt(_SOL_PACKET, _PACKET_QDISC_BYPASS, 1)  # or tc would redirect injected packets again

@@ -99,14 +99,17 @@ class UnreadDatagrams(Section):
 
 
 class InternalConnections(Section):
-    """The TCP connections that the tree has with itself; see Addresses."""
+    """The TCP connections that the tree has with itself, as (source, port, target, port) for each direction."""
 
     carriers = (Dumped,)
     inside: list[tuple[bytes, int, bytes, int]] = []
 
 
 class IdleSockets(Section):
-    """A returning tree's TCP and UDP sockets that hold no bytes, by link, and how many connections wait for accept."""
+    """A returning tree's TCP and UDP sockets that hold no data, keyed by their /proc/PID/fd link.
+
+    `calls`: the number of connections that the tree has not accepted yet.
+    """
 
     carriers = (Captured,)
     sockets: dict[str, OpenSocket] = {}

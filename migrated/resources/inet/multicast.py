@@ -22,7 +22,7 @@ class MulticastGroups:
     """The multicast memberships of the current namespace on one device."""
 
     def __init__(self, device: str) -> None:
-        """Raises OSError."""
+        """Open the sockets that will hold the memberships on `device`.  Raises OSError."""
         self._index = socket.if_nametoindex(device)
         self._members = {
             family: socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)

@@ -27,7 +27,10 @@ class ProxyNamespace:
     """One proxy namespace, created when the body first needs it.  `on_frame` gets its packets for the body."""
 
     def __init__(self, on_frame: Callable[[bytes], None], is_busy: Callable[[], bool]) -> None:
-        """Nothing is forwarded before `resume`, or while `is_busy`.  Blocks for about 10 ms.  Raises OSError."""
+        """Create the namespace.  Blocks for about 10 ms.  Raises OSError.
+
+        No packet is forwarded to the body before `resume`, or while `is_busy` returns True.
+        """
         self._namespace, self._tunnel, self._loopback = create_proxy_namespace()
         self._on_frame = on_frame
         self._is_busy = is_busy

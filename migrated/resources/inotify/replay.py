@@ -200,7 +200,7 @@ def _rename(source: _DirEntry, target: _DirEntry, kind: int) -> None:
 
 @contextlib.contextmanager
 def _as_phantoms(kind: int, *entries: _DirEntry) -> Iterator[None]:
-    """Make these names resolve to phantoms for the duration of the block.
+    """Make these names resolve to phantoms, inodes that the file server invents, for the duration of the block.
 
     A failing mknod forces the lookup: the kernel always revalidates a name that is to be created.
     """

@@ -98,7 +98,10 @@ class HomeFileLocks(HomeSide):
         return _Returning(self, back)
 
     async def before_exit(self, ended: BodyEnded) -> None:
-        """The parent may want the locks as soon as its wait(2) returns."""
+        """Wait, with a timeout, until the locks taken while away are released.
+
+        The parent may want them as soon as its wait(2) returns.
+        """
         if not ended.orphans and (locks := self.sessions.get(self.home.session)) is not None:
             await locks.until_remote_locks_released(_RELEASE_TIMEOUT_S)
 
@@ -124,7 +127,10 @@ class HomeFileLocks(HomeSide):
 
 
 class _Returning(ReturnSide):
-    """Raises HoldsLock if the deputies could not take the locks over without a gap."""
+    """Hands the locks taken while away over to the deputies in a return in place.
+
+    The constructor raises HoldsLock if that would release a lock for a moment.
+    """
 
     def __init__(self, side: HomeFileLocks, back: Return) -> None:
         super().__init__(side.home, back)

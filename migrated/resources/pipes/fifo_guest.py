@@ -62,7 +62,10 @@ class _Waiting:
 
 
 class FifoSink(Sink):
-    """Closes as soon as the body closes its end, so that the next open(2) of the FIFO waits for a writer."""
+    """Writes home's data into a FIFO that the body reads.
+
+    Closes as soon as the body closes its end, so that the next open(2) of the FIFO waits for a writer.
+    """
 
     def __init__(self, relay: int, fd: int, post: Post) -> None:
         super().__init__(relay, fd, post)
@@ -75,7 +78,10 @@ class FifoSink(Sink):
 
 
 class FifoSource(PacketSource):
-    """Closes when the body has closed its end, so that the next open(2) of the FIFO finds no reader."""
+    """Reads what the body writes into a FIFO.
+
+    Closes when the body has closed its end, so that the next open(2) of the FIFO finds no reader.
+    """
 
     def _at_end(self) -> None:
         super()._at_end()

@@ -85,7 +85,7 @@ class HomeFifos:
         self._loop = asyncio.get_running_loop()
 
     def attach(self, post: Post, *, is_at_home: bool) -> None:
-        """The body is on a new host, which will repeat its requests."""
+        """Send to a new host through `post`, and end the current waits: that host will repeat the requests."""
         self._post = post
         self._give_up_waits(is_at_home=is_at_home)
 
@@ -95,7 +95,10 @@ class HomeFifos:
             self._give_up(number)
 
     def _give_up(self, number: int) -> None:
-        """End a wait.  If a relay exists, only its description lingers, since that knows which writers have gone."""
+        """Stop waiting for the other end of a FIFO, and let the shim's end linger.
+
+        If a relay already reads the FIFO, close this end instead: the relay's open file knows which writers have gone.
+        """
         if number in self._waiting:
             end = self._end_wait(number)
             if self._read_relay(number) is None:
@@ -284,7 +287,10 @@ def _is_read_fifo(relay: HomeRelay) -> bool:
 
 
 def _relay(number: int, end: _End) -> HomeRelay:
-    """A relay that owns `end.fd`.  Only a blocking reader can be seen to wait, and so be served on demand."""
+    """Create a relay that owns `end.fd`.
+
+    It reads on demand only if the body reads with blocking calls, since the host can detect no other kind of wait.
+    """
     access = os.O_RDONLY if end.is_read else os.O_WRONLY
     descriptor = Descriptor(-1, "fifo", "", end.inode, 0, 0, access, 0, 0)
     return HomeRelay(number, descriptor, end.fd, is_shared=end.flags == os.O_RDONLY)

@@ -60,7 +60,7 @@ class HeldFifo(NamedTuple):
 
     @property
     def wanted_flags(self) -> int:
-        """As in FifoWanted."""
+        """For `FifoWanted.flags`: the access mode, O_RDWR if the tree has both ends, and O_NONBLOCK if set."""
         access = os.O_RDWR if self.is_read and self.is_written else self.flags & os.O_ACCMODE
         return access | self.flags & os.O_NONBLOCK
 

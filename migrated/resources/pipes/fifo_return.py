@@ -45,7 +45,10 @@ class FifoEnds:
         return file.link in self._relays and self._relays[file.link].descriptor.access != _access(file)
 
     def end_of(self, file: OpenFile) -> int | None:
-        """The shim's descriptor for `file`; None if it is no such FIFO, or holds data that home's FIFO lacks."""
+        """The shim's descriptor to inject for the FIFO end `file`.
+
+        None if the deputy has that end already, if it cannot be opened here, or if it has data that home's FIFO lacks.
+        """
         relay = self._relays.get(file.link)
         if relay is not None and not relay.numbers and self._holds_more(relay):
             return None

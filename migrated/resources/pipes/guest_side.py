@@ -94,7 +94,10 @@ def _pipe_relay(spec: RelaySpec, post: Post) -> GuestRelay:
 
 
 def _fifo_relay(spec: RelaySpec, host_pids: Mapping[int, int], post: Post) -> GuestRelay:
-    """What CRIU has put into the FIFO is taken out again: home has that too."""
+    """Open the other end of the restored body's FIFO, and return a relay for it.
+
+    If the body reads the FIFO, the data that CRIU restored into it is discarded, because home still has it.
+    """
     pid, number = map(int, spec.key.split("/"))
     access = os.O_WRONLY if spec.inward else os.O_RDONLY
     ours = os.open(f"/proc/{host_pids[pid]}/fd/{number}", access | os.O_NONBLOCK | os.O_CLOEXEC)

@@ -66,7 +66,7 @@ class HomePipes(HomeSide):
         self._fifos.attach(post, is_at_home=not session.has_file_server)
 
     def taken_over(self, move: Move) -> None:
-        """What the images have of a FIFO is taken out of home's, where others may write more."""
+        """Remove from home's FIFOs the data that moved in the images.  What other processes wrote later stays."""
         while self._copied_fifos:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed just now
                 discard_contents(*self._copied_fifos.pop())

@@ -87,7 +87,7 @@ def discard_contents(pid: int, number: int, count: int = sys.maxsize) -> None:
 
 
 def resize_at(pid: int, number: int, size_bytes: int) -> None:
-    """As `resize`, for the pipe behind a descriptor of `pid`.  Raises OSError."""
+    """Set the capacity of the pipe at descriptor `number` of `pid`, if possible (see `resize`).  Raises OSError."""
     descriptor = copy_descriptor(pid, number)
     try:
         resize(descriptor, size_bytes)
@@ -122,7 +122,7 @@ def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) 
 
 
 class RecreatedPipes:
-    """New pipes with the contents of these, created in the name of `user`.  Close them once the tree has them."""
+    """New pipes with the contents of the internal pipes, created as `user`.  Close them once the tree has them."""
 
     def __init__(self, pipes: Iterable[InternalPipe], user: Credentials) -> None:
         self._held = contextlib.ExitStack()
@@ -133,7 +133,7 @@ class RecreatedPipes:
                 self._pipes[pipe.link] = self._made_pipe(pipe, user)
 
     def end_of(self, file: OpenFile) -> int | None:
-        """Our descriptor for what the body has as `file`; None if no such pipe was created."""
+        """The shim's descriptor to inject for the body's pipe end `file`; None if that pipe was not recreated."""
         if file.link not in self._pipes:
             return None
         key = file.link, file.flags & (os.O_ACCMODE | _STATUS)

@@ -17,7 +17,10 @@ from migrated.resources.pipes.unread_input import Feed
 
 
 class ReturningPipes(ReturnSide):
-    """The pipes of one restore in place.  Once it `is_finished`, the `feeds` must be run."""
+    """The pipes of one restore in place.
+
+    Once `is_finished` is set, the caller must run the `feeds`, which supply the pipes that had unread input.
+    """
 
     def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
         super().__init__(home, back)

@@ -19,7 +19,10 @@ _JOBSERVER = re.compile(rb"--jobserver-(?:auth|fds)=(\d+),")
 
 
 def with_split_pipes(tables: dict[int, list[Descriptor]], common: set[str]) -> dict[int, list[Descriptor]]:
-    """The tree's descriptors by PID, with those marked whose pipe is in `common` (by key) and can be split."""
+    """A copy of `tables`, the tree's descriptors by PID, with `is_parted` set on the ends of the pipes to split.
+
+    `common` holds the keys of the candidates: pipes that processes outside the tree hold too.
+    """
     ends = [(pid, entry) for pid, table in tables.items() for entry in table if entry.key in common]
     jobservers = {pid: _jobservers(pid) for pid in dict(ends)}
     tokens = {entry.key for pid, entry in ends if entry.fd in jobservers[pid]}

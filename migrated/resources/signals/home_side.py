@@ -39,7 +39,10 @@ class HomeSignals(HomeSide):
         self._waiting: list[tuple[SendSignal, Session]] = []
 
     def handle(self, message: Message, session: Session) -> None:
-        """Blocks for a millisecond.  Until there are deputies, the request waits for `resume`."""
+        """Have a deputy send the requested signal, and report the result to the host.  Blocks for a millisecond.
+
+        Until there are deputies, the request waits for `resume`.
+        """
         assert isinstance(message, SendSignal)
         if not self.home.deputies:
             if len(self._waiting) < _WAITING_MAX:

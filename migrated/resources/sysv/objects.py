@@ -33,7 +33,7 @@ class PrivateObjects:
 
     @property
     def shown(self) -> dict[str, list[int]]:
-        """The IDs by type, for `DumpRequest.system_v_shown`."""
+        """The IDs by type: the only objects that CRIU is to see during the dump (`DumpRequest.system_v_shown`)."""
         return {"shm": self.segments, "msg": self.queues.all, "sem": self.semaphores.all}
 
     def remove(self) -> None:

@@ -91,7 +91,7 @@ class GuestTerminal(GuestSide):
                 fill_internal_terminals(pid, emptied)
 
     def _adopt(self, arrival: Arrival, master: int, slave: int) -> None:
-        """Relay home's terminal through this one, which is in packet mode.  Owns both descriptors."""
+        """Use this pseudo terminal, which is in packet mode, as the relay terminal.  Owns both descriptors."""
         spec = next((spec for spec in arrival.prepare.relays if spec.kind == "tty"), None)
         if spec is None:
             os.close(master)

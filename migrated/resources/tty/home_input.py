@@ -36,7 +36,10 @@ class HomeTerminalSource(OnDemand):
         super().__init__(relay, fd, post, terminal=True, paused=True)
 
     def handle_reply(self, answer: InputAnswer) -> None:
-        """Also flush or put back input.  The host sends only a count, so that it cannot inject keystrokes."""
+        """Handle the host's reply, which may also ask to flush the terminal's input or to put unread input back.
+
+        For unread input the host sends only a count, so that it cannot inject keystrokes.
+        """
         super().handle_reply(answer)
         with contextlib.suppress(OSError, termios.error):  # it is hung up
             if isinstance(answer, TerminalInputFlushed) and not self.ended and self._in_foreground():
@@ -48,7 +51,7 @@ class HomeTerminalSource(OnDemand):
                         type_in_front(self.fd, bytes(self._sent[-count:]))
 
     def interrupted(self) -> None:
-        """A key has generated a signal, which discards pending input unless NOFLSH is set (termios(3))."""
+        """Forget the input sent so far, as a key has generated a signal.  Does nothing with NOFLSH (termios(3))."""
         with contextlib.suppress(termios.error):  # it is hung up
             if not self.ended and not termios.tcgetattr(self.fd)[3] & termios.NOFLSH:
                 self._sent.clear()

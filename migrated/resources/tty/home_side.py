@@ -80,7 +80,10 @@ class HomeTerminal(HomeSide):
             relay.source.resume()
 
     def handle(self, message: Message, session: Session) -> None:
-        """Modes apply to the output that follows them, such as a password prompt, and not to what came before."""
+        """Set the body's new modes on home's terminal, once its earlier output has been written there.
+
+        Modes apply to the output that follows them, such as a password prompt, and not to what came before.
+        """
         assert isinstance(message, ModesChanged)
         relay = self.home.relays.terminal
         if not self._deferred and (relay is None or relay.sink is None or relay.sink.is_written):
@@ -138,7 +141,7 @@ class HomeTerminal(HomeSide):
                 self._read_state()
 
     def _read_state(self) -> TerminalState | None:
-        """The present state, which the guest has set or is about to be told; None when the terminal is hung up."""
+        """Read home's terminal state, and record it as known to the host; None if the terminal is hung up."""
         self._state = None
         if (relay := self.home.relays.terminal) is not None:
             with contextlib.suppress(OSError, termios.error):

@@ -13,7 +13,7 @@ from migrated.resources.tty.home_side import HomeTerminal
 
 class TerminalsCheck(Check):
     def process_reasons(self, facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
-        """A session leader gets a controlling terminal on the host, which can only be a pseudo terminal."""
+        """Refuse a session leader on a console: its controlling terminal on the host can only be a pseudo terminal."""
         leads = facts.sid == facts.pid and facts.tty_device != 0
         has_console = any(entry.kind == "tty" and not entry.target.startswith("/dev/pts/") for entry in descriptors)
         return ["leads the session of a console"] if leads and has_console else []

@@ -62,7 +62,7 @@ class HomeProxies:
             self._loop.add_reader(channel.fileno(), self._read_request)
 
     def expect(self) -> None:
-        """The body is about to run.  Earlier lookups of sockets come from the restore, and need no proxy."""
+        """Create proxies for sockets looked up from now on.  Earlier lookups come from the restore, and need none."""
         self._is_awaited = True
 
     def open(self, sockets: HomeSockets, user: Credentials) -> None:

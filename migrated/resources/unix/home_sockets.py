@@ -136,5 +136,5 @@ class HomeSockets:
 
 
 def _is_never() -> bool:
-    """The `is_gone` of home's sockets: the host need not tell a closed peer from one that is shut down."""
+    """Always False.  The `is_gone` callback at home: the host need not know if a peer has closed or only shut down."""
     return False

@@ -52,7 +52,7 @@ def read_sockets(
 
 
 class RecreatedSockets:
-    """New sockets like these, created in the name of `user`.  Close them once the tree has them."""
+    """New sockets like the body's internal `sockets`, created as `user`.  Close them once the tree has them."""
 
     def __init__(self, sockets: Iterable[InternalSocket], user: Credentials) -> None:
         self._held = contextlib.ExitStack()
@@ -66,7 +66,7 @@ class RecreatedSockets:
                     self._make_sockets(one, other, user)
 
     def end_of(self, file: OpenFile) -> int | None:
-        """Our descriptor for what the body has as `file`; None when it was not made."""
+        """The shim's descriptor to inject for the body's socket `file`; None if that socket was not recreated."""
         if (sock := self._sockets.get(file.link)) is not None:
             os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)
             return sock.fileno()
