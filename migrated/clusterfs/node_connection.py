@@ -36,9 +36,10 @@ STALL_S: Final = scaled(15.0)
 
 
 class Branch:
-    """Serves the files of `node` as branch `number` of the mount on `device`, for as long as `run` runs.
+    """One branch of /mfs: the connection to the file server of `node`.  It serves requests while `run` runs.
 
-    `slowly` receives the notifications whose delivery to the kernel may block.
+    `number` is the branch's number (see inode_numbers.py) and `device` the mount's FUSE device.  `slowly` is called
+    with the notifications whose delivery to the kernel may block.
     """
 
     def __init__(self, number: int, node: int, device: FuseDevice, slowly: Callable[[memoryview], None]) -> None:

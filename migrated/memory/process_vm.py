@@ -34,7 +34,7 @@ class ProcessMemory:
         os.close(self._fd)
 
     def read(self, runs: Sequence[Run], into: memoryview) -> None:
-        """Read the runs into `into`, back to back."""
+        """Copy the address ranges `runs` of the process into the buffer `into`, one after another."""
         self._copy(runs, into, libc.process_vm_readv, os.preadv)
 
     def write(self, runs: Sequence[Run], data: memoryview) -> None:

@@ -42,11 +42,11 @@ class SharedAddressedSource(SharedSocketSource):
 
 
 class AddressedSink(SocketSink):
-    """Sends each datagram to `address`, from the socket that `named` finds for its sender, or else from `sock`.
+    """Sends each datagram to `address`, from a socket with the name of its original sender if there is one.
 
-    Owns `sock`, and `address` if that is a descriptor of a socket file.  If the destination has since been connected,
-    it accepts datagrams only from its peer: `peer` returns that socket, and the sink closes it.  A refused datagram is
-    lost, because it is too late to tell its sender.
+    `named` finds that socket; otherwise `sock` is used.  A destination that has since been connected accepts datagrams
+    only from its peer: `peer` returns that socket, and the sink closes it after use.  A refused datagram is lost,
+    because it is too late to tell its sender.  Owns `sock`, and `address` if that is a descriptor of a socket file.
     """
 
     def __init__(

@@ -37,7 +37,10 @@ class EmulatedSyscalls(PendingSyscalls, ABC):
 
     @abstractmethod
     def _result(self, call: InterceptedCall) -> tuple[int, bytes] | None:
-        """The address and the bytes that the call writes to the caller's memory; None leaves it to the kernel."""
+        """Compute the call's output: an address in the caller's memory and the bytes to write there.
+
+        Returns None to let the kernel run the call.
+        """
 
 
 def read_path(call: InterceptedCall, address: int) -> bytes:

@@ -40,7 +40,7 @@ class Source:
         self._update()
 
     def taken(self, count: int) -> None:
-        """The Sink wrote `count` bytes."""
+        """Open the window by `count` bytes, which the Sink has acknowledged."""
         self._in_flight = max(0, self._in_flight - count)
         self._update()
 
@@ -60,7 +60,7 @@ class Source:
         self._update()
 
     def drain(self) -> None:
-        """Read and post everything that is there now, whatever the window says (the writer is stopped)."""
+        """Read and send all available data, ignoring the window.  For use when the writing process is stopped."""
         while not self.ended and self._read_once():
             pass
 
@@ -69,7 +69,7 @@ class Source:
         self.close()
 
     def close(self) -> None:
-        """Stop and close the description."""
+        """Stop reading and close the descriptor."""
         if self.fd < 0:
             return
         self.ended = True
@@ -138,7 +138,7 @@ class Sink:
         self._empty.set()
 
     def data(self, data: bytes) -> None:
-        """Queue bytes for the description; they are dropped when it is broken."""
+        """Queue bytes to be written.  If the descriptor is closed or has no reader, acknowledge and drop them."""
         if self.broken or self.fd < 0:
             self._post(Taken(relay=self.relay, count=len(data)))
             return
@@ -153,7 +153,7 @@ class Sink:
             self._loop.add_reader(self.fd, self.mark_broken)  # POLLERR is all that makes a writing end readable
 
     def end(self) -> None:
-        """The source is at its end: close the description when everything is written."""
+        """Handle the end of input: close the descriptor once the queue is written."""
         self._end_wanted = True
         self._finish_if_done()
 
@@ -219,7 +219,7 @@ class Sink:
         self._finish_if_done()
 
     def close(self) -> None:
-        """Forget what is queued and close the description."""
+        """Drop the queue and close the descriptor."""
         if self.fd < 0:
             return
         self._drop_queue()
@@ -268,7 +268,7 @@ class Sink:
         self._post(Broken(relay=self.relay))
 
     def _write(self, data: bytes) -> int:
-        """How much of `data` was written.  Raises OSError."""
+        """Write as much of `data` as possible, and return the byte count.  Raises OSError."""
         return os.write(self.fd, data)
 
     def _finish_if_done(self) -> None:

@@ -35,7 +35,7 @@ class GuestRelays:
 
     @property
     def inherited(self) -> dict[str, int]:
-        """The body's end of each pipe and socket by CRIU's key."""
+        """The descriptors that the body inherits through CRIU: its end of each pipe and socket, by CRIU's key."""
         return {relay.spec.key: relay.body_fd for relay in self.by_number.values() if relay.spec.kind != "tty"}
 
     def keys(self, host_pids: Mapping[int, int]) -> dict[int, str]:
@@ -65,7 +65,10 @@ class GuestRelays:
         return links
 
     def handed_over(self) -> None:
-        """The body has its ends: close the shim's copies, unless `return_shared_input` needs them."""
+        """Finish the setup once the body has its descriptors, and start to read its sockets.
+
+        Closes the shim's copies of those descriptors, unless `return_shared_input` needs them.
+        """
         for relay in self.by_number.values():
             if relay.spec.kind != "tty" and not relay.spec.is_lent and relay.body_fd >= 0:
                 os.close(relay.body_fd)
@@ -78,7 +81,7 @@ class GuestRelays:
                 relay.sink.watch_readers()
 
     def handle(self, message: Message) -> None:
-        """Act on one of `handles`.  A message about an unknown relay is ignored."""
+        """Handle a relay message from home.  A message about an unknown relay is ignored."""
         match message:
             case Data(relay=number, data=data):
                 relay = self.by_number.get(number)
@@ -131,7 +134,10 @@ class GuestRelays:
             relay.withheld = b""
 
     def return_shared_input(self, post: Post, *, has_orphans: bool) -> None:
-        """The root has ended: withdraw input that was copied ahead and, without orphans, return unread shared input."""
+        """After the root process has ended, withdraw the input that was copied ahead (see `peek_ahead`).
+
+        Unless descendants live on (`has_orphans`), also give home back the unread input of terminals and shared pipes.
+        """
         for relay in self:
             relay.set_peeked(b"")
             if not has_orphans:

@@ -93,14 +93,17 @@ class HomeRelay:
             self._copied = b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1])[:_AHEAD_BYTES]
 
     def drop_copied(self) -> None:
-        """The body runs: remove from the pipe the bytes sent ahead, which the original needed had the move failed."""
+        """Once the body runs, remove from the pipe the bytes that were copied into the RelaySpec.
+
+        They stay in the pipe until then, because the process at home needs them if the move fails.
+        """
         copied, self._copied = self._copied, b""
         if copied:
             with contextlib.suppress(BlockingIOError):  # another process opened the FIFO and read them first
                 read_nonblocking(self.fd, len(copied))
 
     def fits_in_spec(self, unread: bytes) -> bool:
-        """Whether input returned by the last host can be sent in the RelaySpec, before the body runs on the next."""
+        """Whether `unread`, the input that the previous host returned, can go to the next host inside the RelaySpec."""
         return self.descriptor.kind in PIPES and len(unread) <= _AHEAD_BYTES
 
     def spec(self, key: str, unread: bytes) -> RelaySpec:
@@ -180,7 +183,7 @@ class HomeRelay:
 
     @property
     def key(self) -> str:
-        """Its name in the images dumped at home (see RelaySpec)."""
+        """The name of the relayed file in the CRIU images dumped at home (see RelaySpec)."""
         if self.descriptor.kind != "fifo":
             return self.descriptor.key
         return next((f"{holder}/{numbers[0]}" for holder, numbers in self.numbers.items()), "")
@@ -211,12 +214,12 @@ class HomeRelay:
 
     @property
     def inward(self) -> bool:
-        """Bytes flow from home to the body."""
+        """Whether data flows from home to the body."""
         return self.is_terminal or self.descriptor.access != os.O_WRONLY
 
     @property
     def outward(self) -> bool:
-        """Bytes flow from the body to home."""
+        """Whether data flows from the body to home."""
         return self.is_terminal or self.descriptor.access != os.O_RDONLY
 
 

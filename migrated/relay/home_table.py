@@ -47,7 +47,10 @@ class HomeRelays:
         self.is_paused = False
 
     def take(self, found: Survey) -> None:
-        """Copy what is relayed out of the frozen tree.  Raises OSError when a process is gone."""
+        """Create a relay for each descriptor that the survey lists as relayed, with a copy taken from the frozen tree.
+
+        Raises OSError if a process is gone.
+        """
         for number, (pid, descriptor) in enumerate(found.relayed):
             numbers = {
                 one.facts.pid: [entry.fd for entry in one.descriptors if entry.key == descriptor.key]
@@ -66,9 +69,10 @@ class HomeRelays:
         return next((relay for relay in self.relays if relay.is_terminal), None)
 
     def specs(self, keys: dict[int, str] | None = None, unread: dict[int, bytes] | None = None) -> list[RelaySpec]:
-        """What a guest shim must build; `keys` and `unread` are the last guest's when the images come from there.
+        """Describe the relays that the next guest shim must build, without FIFOs and sockets that the body has closed.
 
-        A FIFO or socket that the body has closed since is not among them.
+        In a move from one host to another, `keys` and `unread` come from the previous host: by relay number, the name
+        in its CRIU images and the input that the body has not read.
         """
         return [
             relay.spec((keys or {}).get(relay.number, relay.key), (unread or {}).get(relay.number, b""))
@@ -78,11 +82,14 @@ class HomeRelays:
         ]
 
     def attach(self, post: Post, call_home: Callable[[], None] | None) -> None:
-        """The guest is now reached by `post`.  The kinds attach their ends next."""
+        """Set the callbacks that send a message to the guest shim (`post`) and request a recall (`call_home`).
+
+        The resource kinds attach their sources and sinks afterwards.
+        """
         self.post, self.call_home = post, call_home
 
     def handle(self, message: Message) -> None:
-        """Act on one of `handles`.  A message about an unknown relay is ignored."""
+        """Handle a relay message from the host.  A message about an unknown relay is ignored."""
         match message:
             case Data(relay=number, data=data):
                 relay = self.find(number)
@@ -108,7 +115,7 @@ class HomeRelays:
                     relay.source.hang_up()
 
     async def written(self, timeout_s: float | None) -> bool:
-        """Wait until all output is at its place; False when a reader does not take it within `timeout_s`."""
+        """Wait until all of the body's output is written at home.  Returns False if that takes over `timeout_s`."""
         try:
             async with asyncio.timeout(timeout_s):
                 for relay in self.relays:
@@ -119,7 +126,7 @@ class HomeRelays:
         return True
 
     def widen(self) -> bool:
-        """Put all output into its pipes now, read or not; False when one cannot hold it."""
+        """Write all queued output now, enlarging the pipes as needed.  Returns False if some of it does not fit."""
         fitted = [relay.sink.widen() for relay in self.relays if relay.sink is not None]
         return all(fitted)
 
@@ -131,7 +138,10 @@ class HomeRelays:
                 relay.source.pause()
 
     def resume_input(self) -> None:
-        """Read at home again, requeued input first.  A terminal stays paused: its kind knows when it may be read."""
+        """Resume reading input at home, sending requeued input first.
+
+        A terminal stays paused: the terminal resource kind decides when it may be read.
+        """
         self.is_paused = False
         for relay in [one for one in self.relays if one.descriptor.fd < 0]:
             if not (relay.source or relay.sink or relay.is_waiting):
@@ -172,7 +182,10 @@ class HomeRelays:
             relay.front = b"" if relay.fits_in_spec(front) else front
 
     def left_behind(self, taken: Container[int]) -> None:
-        """After a move: drop the FIFOs, and the relays created while away, whose numbers are not in `taken`."""
+        """After a move to another host, clean up the relays whose numbers are not in `taken`.
+
+        Those created while away are released, and FIFOs lose their source and sink.
+        """
         for relay in [one for one in self.relays if one.number not in taken]:
             is_new = relay.descriptor.fd < 0 and not relay.is_waiting
             for end in (relay.source, relay.sink):
@@ -182,7 +195,7 @@ class HomeRelays:
                 self.release(relay)
 
     def close(self) -> None:
-        """Drop everything."""
+        """Close and remove all relays."""
         self.detach({})
         for relay in self.relays:
             relay.close()
@@ -204,4 +217,4 @@ class HomeRelays:
 
 
 def _discard(_: Message) -> None:
-    """There is no guest yet."""
+    """Drop a message.  Serves as `post` until a guest shim is attached."""

@@ -30,7 +30,10 @@ class InputPeeked(Message, tag="InputShown"):
 
 
 class PeekedInputRead(Message, tag="ShownRead"):
-    """From the host: the body has read `count` more bytes of the copy.  `is_over`: none of the copy is left there."""
+    """From the host: the body has read `count` more bytes of the data from InputPeeked.
+
+    `is_over`: none of that data is left on the host.
+    """
 
     relay: int
     count: int
@@ -54,7 +57,7 @@ InputAnswer = InputWanted | PeekedInputRead | TerminalInputUnread | TerminalInpu
 
 
 class Data(Message, tag="Data"):
-    """Bytes of a relay, either way."""
+    """Data that a relay forwards, in either direction."""
 
     delivery = Delivery.STREAM
     is_observable = True
@@ -74,7 +77,7 @@ class Taken(Message, tag="Taken"):
 
 
 class EndOfInput(Message, tag="EndOfInput"):
-    """The source of a relay is at its end."""
+    """The source of a relay has reached end of file."""
 
     delivery = Delivery.STREAM
     is_observable = True
@@ -102,7 +105,10 @@ class PipeResized(Message, tag="PipeResized"):
 
 
 class SocketOptions(Section):
-    """The options of all of a returning tree's sockets, by link.  Both kinds of socket read it."""
+    """The socket options of a tree that returns home, by each socket's link in /proc/PID/fd.
+
+    Both the inet and the unix resource kind read this section.
+    """
 
     carriers = (Captured,)
     options: dict[str, list[Option]] = {}

@@ -23,7 +23,10 @@ _HOME_POLL_S, _GUEST_POLL_S = 0.1, 0.02
 
 
 class PeekAheadSource(SharedSource):
-    """Home's side, paused at first.  `is_sole_reader`: whether no process at home can read the pipe now."""
+    """Sends the host a copy of a shared pipe's data without consuming it.  Runs at home, and starts paused.
+
+    `is_sole_reader` returns whether the body is the only process that can read the pipe now.
+    """
 
     def __init__(self, relay: int, fd: int, post: Post, is_sole_reader: Callable[[], bool]) -> None:
         super().__init__(relay, fd, post, paused=True)
@@ -61,7 +64,10 @@ class PeekAheadSource(SharedSource):
 
 
 class PeekedCopy:
-    """The host's side: writes `data` into the pipe of `sink` once the body has read all earlier input."""
+    """A copy of the data in a shared pipe at home, offered to the body on the host.
+
+    Writes `data` into the pipe of `sink` once the body has read all earlier input.
+    """
 
     def __init__(self, sink: Sink, data: bytes) -> None:
         self._sink = sink

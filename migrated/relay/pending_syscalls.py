@@ -26,7 +26,10 @@ class PendingSyscalls:
         return bool(self._tasks)
 
     def _begin(self, listener: int, answering: Callable[[int], Coroutine[Any, Any, None]], name: str) -> None:
-        """Run `answering` with a duplicate of `listener`, which may be closed and its number reused meanwhile."""
+        """Start a task that runs `answering` with a duplicate of the seccomp descriptor `listener`.
+
+        The original may be closed, and its number reused, while the task runs.
+        """
         copy = os.dup(listener)
         task = asyncio.create_task(answering(copy), name=name)
         self._tasks.add(task)
@@ -35,9 +38,9 @@ class PendingSyscalls:
 
 
 def socket_of_call(call: InterceptedCall, pids: Collection[int]) -> tuple[int, socket.socket] | None:
-    """The caller's PID, and a copy of the socket that is the call's first argument.
+    """Return the caller's PID, and a copy of the socket that is the call's first argument.  Raises ProcessGone.
 
-    None if the caller is not one of `pids`, so is CRIU, or if the call is going to fail.  Raises ProcessGone.
+    Returns None if the call is going to fail, or if the caller is not in `pids`, which means that it is CRIU.
     """
     pid = int(read_status(call.tid)["Tgid"])
     with contextlib.suppress(OSError):

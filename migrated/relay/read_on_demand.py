@@ -164,12 +164,12 @@ class SharedInput:
         self._is_announced = asyncio.Event()
 
     def told(self, key: object, awaited: AnnouncedInput) -> None:
-        """Home has announced input for `key`."""
+        """Record that home has announced input for `key`, so that `run` watches for a process that waits for it."""
         self._waiting[key] = awaited
         self._is_announced.set()
 
     def served(self, key: object) -> None:
-        """Input for `key` has arrived without a request."""
+        """Stop watching `key`, because its input has arrived without a request."""
         self._waiting.pop(key, None)
 
     async def run(self, pids: Callable[[], Iterable[int]], post: Post) -> None:

@@ -73,7 +73,7 @@ class SocketSource(Source):
         self._sock.detach()
 
     def disable_recall(self) -> None:
-        """The recall has failed: passed descriptors now end the connection."""
+        """Request no more recalls after a failed one.  A message that passes descriptors now ends the connection."""
         self._call_home = None
 
     def _read(self) -> bytes:

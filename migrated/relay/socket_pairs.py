@@ -24,7 +24,7 @@ class JailSockets:
     """Creates and queries unix sockets in the network namespace of `jail_pid`."""
 
     def __init__(self, jail_pid: int) -> None:
-        """Raises OSError."""
+        """Open the jail's network namespace, and a sock_diag socket in it.  Raises OSError."""
         self._namespace = os.open(f"/proc/{jail_pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         with inside(self._namespace):
             self._diag = open_diag()
@@ -35,7 +35,7 @@ class JailSockets:
             return socket.socketpair(socket.AF_UNIX, kind)
 
     def one(self, kind: int) -> socket.socket:
-        """A socket of this type.  Raises OSError."""
+        """Create an unconnected unix socket of type `kind` in the jail's namespace.  Raises OSError."""
         with inside(self._namespace):
             return socket.socket(socket.AF_UNIX, kind)
 
@@ -68,7 +68,7 @@ class JailSockets:
         return not self.peer_of(inode)
 
     def close(self) -> None:
-        """Forget the namespace; the sockets stay."""
+        """Release the namespace.  The sockets created in it stay open."""
         self._diag.close()
         os.close(self._namespace)
 

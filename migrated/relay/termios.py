@@ -39,7 +39,7 @@ def read_state(fd: int) -> TerminalState:
 
 
 def write_modes(fd: int, state: TerminalState) -> None:
-    """Set the modes of the terminal behind `fd`.  Raises MosixError when `state` is not one of a terminal."""
+    """Set the modes of the terminal behind `fd`.  Raises MosixError if `state` is malformed."""
     if len(state.modes) != 4 or len(state.speeds) != 2 or len(state.characters) != _CHARACTERS:
         raise MosixError("bad-message", "The other shim sent terminal modes of an unknown shape.")
     characters: list[bytes | int] = list(state.characters)
@@ -56,12 +56,12 @@ def read_size(fd: int) -> list[int]:
 
 
 def write_size(fd: int, size: list[int]) -> None:
-    """Set the size; the kernel tells the foreground group when it changed."""
+    """Set the terminal's window size.  If that changes it, the kernel sends SIGWINCH to the foreground group."""
     fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("4H", *(value & 0xFFFF for value in size[:4])))
 
 
 def open_relay() -> tuple[int, int]:
-    """A new pseudo terminal for a guest: (master, non-blocking, in packet mode; slave)."""
+    """Create a pseudo terminal for a guest and return (master, slave).  The master is non-blocking, in packet mode."""
     master, slave = os.openpty()
     packet_mode(master)
     return master, slave
@@ -73,7 +73,7 @@ def peer_of(master: int) -> int:
 
 
 def packet_mode(master: int) -> None:
-    """Make a master report changes of the modes, without blocking."""
+    """Make a pty master non-blocking and put it in packet mode (TIOCPKT), in which it reports mode changes."""
     os.set_blocking(master, False)
     fcntl.ioctl(master, _TIOCPKT, struct.pack("i", 1))
 
@@ -106,7 +106,7 @@ def home_state(state: TerminalState, known: list[int]) -> TerminalState:
 
 
 def are_alike(one: TerminalState, other: TerminalState) -> bool:
-    """Whether they differ in nothing but their size."""
+    """Whether two terminal states are equal apart from the window size."""
     return (one.modes, one.speeds, one.characters) == (other.modes, other.speeds, other.characters)
 
 
@@ -167,7 +167,7 @@ def type_in_front(fd: int, data: bytes) -> None:
 
 
 class TerminalState(msgspec.Struct):
-    """Modes and size of a terminal: `tcgetattr` as Python gives it, flattened, and rows, columns, pixels."""
+    """A terminal's modes, as the fields of `termios.tcgetattr`, and its window size, as `read_size` returns it."""
 
     modes: list[int]
     speeds: list[int]

@@ -19,7 +19,7 @@ _LENGTH_BYTES = 4
 
 
 def pack(message: Message) -> bytes:
-    """One frame.  Raises BadMessage when it would be longer than FRAME_LIMIT_BYTES."""
+    """Encode a message as one frame.  Raises BadMessage if it would be longer than FRAME_LIMIT_BYTES."""
     body = encode(_flattened(message) if isinstance(message, Sectioned) else message)
     if len(body) > FRAME_LIMIT_BYTES:
         raise BadMessage(f"{type(message).__name__} of {len(body)} bytes is longer than {FRAME_LIMIT_BYTES}")
@@ -47,7 +47,10 @@ def frame_length(head: bytes) -> int:
 
 
 def message_types() -> list[type[Message]]:
-    """All message classes.  A shim imports `migrated.registry.table`, and so those of all kinds, before it reads."""
+    """Return all message classes that have been imported.
+
+    Before a shim reads a message, it imports `migrated.registry.table` and with it those of every resource kind.
+    """
     return [kind for kind in (*Message.__subclasses__(), *Sectioned.__subclasses__()) if kind is not Sectioned]
 
 

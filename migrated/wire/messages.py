@@ -56,9 +56,9 @@ class Message(msgspec.Struct, tag_field="t"):
 
 
 class Section(msgspec.Struct):
-    """The state of one resource kind inside the messages `carriers`.  Every field needs a default.
+    """Fields that one resource kind adds to the message classes in `carriers`.  Every field needs a default.
 
-    On the wire its fields stand beside the message's own, so their names must be unique within a carrier.
+    On the wire these fields stand beside the message's own, so their names must be unique within that message.
     """
 
     carriers: ClassVar[tuple[type[Sectioned], ...]]
@@ -72,15 +72,15 @@ class Sectioned(Message, dict=True):
 
     @property
     def sections(self) -> dict[type[Section], Section]:
-        """The sections that it has, by class."""
+        """The sections of this message, by class."""
         return cast("dict[type[Section], Section]", vars(self).setdefault("_sections", {}))
 
     def section(self, kind: type[_Section]) -> _Section:
-        """Its section of this class; the defaults if the sender added none."""
+        """Return this message's section of class `kind`, with default values if the sender added none."""
         return cast("_Section", self.sections.get(kind) or kind())
 
     def add(self, section: Section) -> None:
-        """Send `section` with it."""
+        """Add `section` to this message."""
         assert type(self) in section.carriers
         self.sections[type(section)] = section
 
@@ -94,7 +94,7 @@ class Hello(Message, tag="Hello"):
 
 
 class Prepare(Sectioned, tag="Prepare"):
-    """Home: build a jail for this process while it is being dumped.
+    """From home: build a jail for this process while it is being dumped.
 
     `jail`: the fields of a JailSpec that home decides; `members`: the descendants that have deputies; `attributes`: by
     thread, the scheduling state that CRIU's images lack.
@@ -114,7 +114,7 @@ class Images(Message, tag="Images"):
 
 
 class AtBarrier(Message, tag="AtGate"):
-    """The guest: the copy is complete, and waits at the post-restore barrier without having run."""
+    """From the host: the copy is complete, and waits at the post-restore barrier without having run."""
 
 
 class Go(Message, tag="Go"):
@@ -126,19 +126,19 @@ class Go(Message, tag="Go"):
 
 
 class Running(Message, tag="Running"):
-    """The guest: the copy runs."""
+    """From the host: the copy runs."""
 
 
 class Refuse(Message, tag="Refuse"):
-    """Home: the move is called off.  Kill the copy, which never ran."""
+    """From home: the move is called off.  Kill the copy, which never ran."""
 
 
 class Finish(Message, tag="Finish"):
-    """Home: the process runs elsewhere now, or its deputy was killed.  Kill the body without reporting its exit."""
+    """From home: the process runs elsewhere, or its deputy was killed.  Kill the body without reporting its exit."""
 
 
 class Failed(Message, tag="Failed"):
-    """The guest: the order failed, and the body is as it was before."""
+    """From the host: home's request has failed, and the body is as it was before."""
 
     why: str
 
@@ -151,7 +151,10 @@ class LeaseAsked(Message, tag="LeaseAsked"):
 
 
 class LeaseGranted(Message, tag="LeaseGranted"):
-    """Home: this epoch may go on.  `changes`: what renice, taskset or prlimit have set on the deputies, by PID."""
+    """From home: the lease is granted, and the body may keep running.
+
+    `changes`: what renice, taskset or prlimit have set on the deputies, by PID.
+    """
 
     delivery = Delivery.URGENT
     number: int
@@ -159,10 +162,11 @@ class LeaseGranted(Message, tag="LeaseGranted"):
 
 
 class Signal(Message, tag="Signal"):
-    """Home: a signal has reached a deputy.  `info` is the kernel's 128-byte siginfo.
+    """From home: a signal has reached a deputy.  `info` is the kernel's 128-byte siginfo.
 
-    `pid`: the descendant that it is for, 0 for the root.  `group`: it is for the whole process group or, if a terminal
-    key sent it, for the foreground group.  `turn`: of a SIGCONT, how many home has sent to the root at this host.
+    `pid`: the descendant that the signal is for, 0 for the root.  `group`: it is for the whole process group or, if a
+    terminal key sent it, for the foreground group.  `turn`: for a SIGCONT, the number of SIGCONTs that home has sent to
+    the root at this host.
     """
 
     is_observable = True
@@ -174,19 +178,20 @@ class Signal(Message, tag="Signal"):
 
 
 class Orphaned(Message, tag="Orphaned"):
-    """Home: the deputy's parent has died, so the body is reparented too."""
+    """From home: the deputy's parent has died, so the body is reparented too."""
 
 
 class ChildForked(Message, tag="ChildBorn"):
-    """The guest, once: the tree has forked a process that has no deputy."""
+    """From the host: the tree has forked a process that has no deputy.  Sent only for the first such process."""
 
     is_effect = False
 
 
 class BodyEnded(Sectioned, tag="BodyEnded"):
-    """The guest: the root has ended.  `how` is exit, signal or core; `offsets`: the last of its tracked files.
+    """From the host: the root process has ended.  `how` is exit, signal or core.
 
-    `orphans`: how many descendants live on.  Relays and files are served until the last of them has ended.
+    `offsets`: the final offsets of its tracked files.  `orphans`: how many descendants live on.  Relays and files are
+    served until the last descendant has ended.
     """
 
     how: str
@@ -196,31 +201,34 @@ class BodyEnded(Sectioned, tag="BodyEnded"):
 
 
 class DescendantGone(Message, tag="MemberGone"):
-    """The guest: a descendant that has a deputy has ended, and its parent has waited for it."""
+    """From the host: a descendant that has a deputy has ended, and its parent has waited for it."""
 
     pid: int
 
 
 class DescendantStopped(Message, tag="MemberStopped"):
-    """The guest: a descendant that has a deputy was stopped or continued."""
+    """From the host: a descendant that has a deputy was stopped or continued."""
 
     pid: int
     stopped: bool
 
 
 class BodyStopped(Message, tag="BodyStopped"):
-    """The guest: the root was stopped by this signal, after the SIGCONT of this `turn`."""
+    """From the host: signal `signo` has stopped the root.  `turn` identifies the last SIGCONT before (see Signal)."""
 
     signo: int
     turn: int = 0
 
 
 class BodyContinued(Message, tag="BodyContinued"):
-    """The guest: the root was continued."""
+    """From the host: the root was continued."""
 
 
 class Usage(Message, tag="Usage"):
-    """The guest: the root's CPU seconds, resident bytes and run queue delay, and the first two of each descendant."""
+    """From the host: the root's CPU time, resident memory and run queue delay.
+
+    `members`: the CPU seconds and resident bytes of each descendant, by PID.
+    """
 
     is_effect = False
     cpu_s: float
@@ -230,11 +238,11 @@ class Usage(Message, tag="Usage"):
 
 
 class Capture(Message, tag="Capture"):
-    """Home: stop the tree and send its state, for a restore in place."""
+    """From home: stop the tree and send its state, for a restore in place."""
 
 
 class Captured(Sectioned, tag="Captured"):
-    """The guest: the encoded BodyState of the root, and in `members` those of its living descendants.
+    """From the host: the encoded BodyState of the root, and in `members` those of its living descendants.
 
     `unread`: by relay, the input that the tree has not read; `links`: by relay, what /proc/PID/fd shows for it;
     `offsets`: by descriptor of the root; `zombies`: PID -> wait status; `processors`: how many the host has.
@@ -251,11 +259,11 @@ class Captured(Sectioned, tag="Captured"):
 
 
 class WantPages(Message, tag="WantPages"):
-    """Home: send the memory of the captured tree."""
+    """From home: send the memory of the captured tree."""
 
 
 class Pages(Message, tag="Pages"):
-    """The guest: part of the memory of the root, or of its descendant `pid`."""
+    """From the host: part of the memory of the root, or of its descendant `pid`."""
 
     address: int
     data: bytes
@@ -263,11 +271,11 @@ class Pages(Message, tag="Pages"):
 
 
 class PagesEnd(Message, tag="PagesEnd"):
-    """The guest: all of the memory was sent."""
+    """From the host: all of the memory was sent."""
 
 
 class SendOn(Message, tag="SendOn"):
-    """Home: freeze and dump the tree.  Send its pages to this port of the next host, and its images to home."""
+    """From home: freeze and dump the tree.  Send its pages to this port of the next host, and its images to home."""
 
     address: str
     port: int
@@ -277,7 +285,7 @@ class SendOn(Message, tag="SendOn"):
 
 
 class Dumped(Sectioned, tag="Dumped"):
-    """The guest: the tree is dumped and frozen, and its Images were sent.
+    """From the host: the tree is dumped and frozen, and its Images were sent.
 
     `keys`: by relay, its name in the images; `unread`, `offsets`: as in Captured; `personality`: see personality(2).
     """
@@ -290,12 +298,12 @@ class Dumped(Sectioned, tag="Dumped"):
 
 
 class Resume(Message, tag="Resume"):
-    """Home: the move back or onward has failed.  Let the body run on where it is."""
+    """From home: the move back or onward has failed.  Let the body run on where it is."""
 
     holds_packets = True  # the network of a stopped body drops them
 
 
 class Resumed(Message, tag="Resumed"):
-    """The guest: the body runs again, and all answers to earlier orders have been sent."""
+    """From the host: the body runs again, and all answers to earlier orders have been sent."""
 
     is_effect = False

@@ -7,7 +7,7 @@ from migrated.wire.messages import Message
 
 
 class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[misc]  # msgspec allows that
-    """The guest: thread `tid` of process `pid` (home's IDs) is held in a system call that may not work on the host.
+    """From the host: thread `tid` of process `pid` (home's IDs) is held in a system call that may not work on the host.
 
     `name`: the file or command, for display only.  `inode`, `is_writable`: describe a shared mapping.  With
     Cause.MAPPED the process arrived with that mapping, and no thread is held.
@@ -23,7 +23,7 @@ class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[mi
 
 
 class RecallDeclined(Message, tag="RecallDeclined"):
-    """Home: the process stays where it is.  Its call fails with `error`, or runs if that is 0."""
+    """From home: the process stays where it is.  Its call fails with `error`, or runs if that is 0."""
 
     wanted: RecallWanted
     error: int

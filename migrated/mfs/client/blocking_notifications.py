@@ -23,9 +23,9 @@ _POLL_S: Final = 0.001
 
 
 class BlockingNotifier:
-    """The writer thread for the non-blocking `fuse_fd`.
+    """A thread that writes messages to the non-blocking `fuse_fd` in order, since such a write can still block.
 
-    `echoes` yields the requests that confirm to home which messages the kernel has processed.
+    The socket `echoes` yields the requests that confirm to home which messages the kernel has processed.
     """
 
     def __init__(self, fuse_fd: int) -> None:
@@ -41,7 +41,10 @@ class BlockingNotifier:
         self._messages.put(bytes(message))
 
     def end(self) -> None:
-        """Fail new requests until the thread has ended. Requests that were read earlier must have been answered."""
+        """Stop the thread and wait for it, failing new requests with ENOTCONN meanwhile.
+
+        The caller must already have answered the requests that it has read.
+        """
         self.echoes.close()
         self._messages.put(b"")
         while self._thread.is_alive():

@@ -107,7 +107,7 @@ class ProxyConnection:
         return self._out[self._out_end :]
 
     def is_lazy(self) -> bool:
-        """Whether there is data to send within LAZY_S."""
+        """Whether there are FORGETs to send. They are not urgent and may wait for LAZY_S."""
         return self._lazy_bytes > 0 or self._dir_leases.has_unused()
 
     def is_urgent(self) -> bool:

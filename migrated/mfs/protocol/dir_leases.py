@@ -69,10 +69,10 @@ def amendment(directory: int, name: bytes) -> bytes:
 
 
 class _Lease(NamedTuple):
-    """One cached lease.
+    """One directory lease in the proxy's cache.
 
-    `names` are lowercased, since XFS can be case-insensitive. `nodes` has the node id of each name with a carried
-    reply.
+    `names` are lowercased, since XFS can be case-insensitive. `nodes` has the node id of each name whose LOOKUP reply
+    came with the lease.
     """
 
     user: User
@@ -98,7 +98,7 @@ class DirLeaseCache:
         return bool(self._leases or self._unused)
 
     def has_unused(self) -> bool:
-        """Whether unused lookups await `give_back`. Home keeps checking those files until they are released."""
+        """Whether `give_back` has unused LOOKUP replies to release. Until then, home keeps checking those files."""
         return bool(self._unused)
 
     def record(self, message: memoryview, now: float) -> None:
@@ -145,7 +145,7 @@ class DirLeaseCache:
         return b""
 
     def forget(self, node_id: int) -> None:
-        """Discard the carried reply for a file, which may be out of date."""
+        """Discard the LOOKUP reply for this file that came with a lease, because it may be out of date."""
         if self._entries.pop(node_id, None):
             self._unused.append(node_id)
 

@@ -24,7 +24,7 @@ class InitIn(NamedTuple):
 
 
 class InitOut(NamedTuple):
-    """The answer; sizes in bytes, `time_gran` in nanoseconds, `request_timeout` in seconds (0: none)."""
+    """The reply to INIT. Sizes are in bytes, `time_gran` in nanoseconds, `request_timeout` in seconds (0: none)."""
 
     major: int
     minor: int
@@ -46,7 +46,7 @@ INIT_OUT: Final = Layout("=IIIIHHIIHHIIH22x", InitOut)
 
 
 class VersionRefused(WireError):
-    """A kernel too old or of another protocol generation."""
+    """The kernel's version of the FUSE protocol is not supported."""
 
 
 @dataclass(frozen=True, slots=True)

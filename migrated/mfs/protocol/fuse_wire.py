@@ -142,7 +142,7 @@ def name_at(body: Buffer, offset: int = 0) -> tuple[bytes, int]:
 
 
 def forgets(body: Buffer) -> Iterator[ForgetOne]:
-    """The single forgets inside the body of a BATCH_FORGET."""
+    """Yield each entry of a BATCH_FORGET request: a node id and the number of lookups to drop."""
     count = BATCH_FORGET_IN.unpack(body).value
     for index in range(count):
         yield FORGET_ONE.unpack(body, BATCH_FORGET_IN.size + index * FORGET_ONE.size)

@@ -38,7 +38,7 @@ class SharedLockPage:
         return dict(_HOLDER.iter_unpack(self._memory[_HEAD.size : last]))
 
     def tell(self, holders: Mapping[int, int]) -> None:
-        """In the file server: publish the values of `taken` and `holders`."""
+        """In the file server: publish which of its descriptors hold locks, and the PID that took each lock."""
         for at, holder in zip(range(_MAX_HOLDERS), holders.items(), strict=False):
             _HOLDER.pack_into(self._memory, _HEAD.size + at * _HOLDER.size, *holder)
         self._memory[4:8] = struct.pack("=I", len(holders))

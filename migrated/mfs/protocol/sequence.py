@@ -25,12 +25,12 @@ class Counts:
 
     @property
     def done(self) -> int:
-        """The part of it that the other node has completed."""
+        """The amount of work that the other node has completed."""
         return self._counts[1]
 
     @property
     def behind(self) -> int:
-        """The part of it that is outstanding."""
+        """The amount of work that is begun but not completed."""
         return self._counts[0] - self._counts[1]
 
     def begins(self, count: int) -> None:

@@ -66,7 +66,7 @@ class WriteBehind:
         return self._order.behind > 0
 
     def record(self, message: memoryview, now: float) -> None:
-        """Store the credit in a CREDIT message."""
+        """Store a CREDIT message: how many bytes of writes to one open file the proxy may acknowledge itself."""
         handle, size = CREDIT_BODY.unpack(message[REPLY_HEADER_BYTES:])
         self._answered_s = now  # a write right after the open is usually followed at once by the close
         self._credits.pop(handle, None)

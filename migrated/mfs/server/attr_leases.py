@@ -93,7 +93,7 @@ class AttrLeases:
         return is_leased
 
     def record_attributes(self, node: Node, status: os.stat_result, now: float) -> bool:
-        """Like `record`, for a reply with attributes only. They get a lease only if the name has one."""
+        """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
         slot = _slot_of(node)
         return self.node_at(slot) == node.id and self.record(node, status, slot, now)
 

@@ -96,7 +96,7 @@ class Connection:
 
     @property
     def full(self) -> bool:
-        """Whether `take` must be called before the next request."""
+        """Whether the reply buffer may be too full for another reply, so that `take` must be called first."""
         return self._used + self.max_message > len(self._view)
 
     def take(self) -> memoryview:

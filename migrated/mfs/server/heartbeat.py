@@ -20,7 +20,7 @@ ALIVE: Final = notification(0)
 
 
 class Heartbeat:
-    """Context manager around the server's loop; `stream_lock` is held by the server on entry."""
+    """Context manager that runs the heartbeat thread. Entering it acquires `stream_lock` for the server's loop."""
 
     def __init__(self, stream: Stream, interval_s: float) -> None:
         self.stream_lock = threading.Lock()

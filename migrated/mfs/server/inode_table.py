@@ -72,7 +72,10 @@ class NodeTable:
         return len(self._open) >= self.max_fds
 
     def get(self, number: int) -> Node:
-        """The node with an open descriptor; raises OSError ESTALE when it is unknown or cannot be opened again."""
+        """Return the node with this id, reopening it if it is closed.
+
+        Raises OSError ESTALE if the id is unknown or the node cannot be reopened.
+        """
         node = self._by_id.get(number)
         if node is None:
             raise OSError(errno.ESTALE, "unknown node")
@@ -82,7 +85,7 @@ class NodeTable:
         return node
 
     def known(self, number: int) -> Node | None:
-        """The node as it is, without opening it."""
+        """Return the node with this id without opening it, or None if the id is unknown."""
         return self._by_id.get(number)
 
     def knows(self, status: os.stat_result) -> bool:
@@ -152,7 +155,7 @@ class NodeTable:
         return None
 
     def adopt_open(self, fd: int, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
-        """As lookup(), for a file that is open already as `fd`; `name` is empty when it has none."""
+        """Like `lookup`, for a file that is already open as `fd`. `name` is empty if the file has no name."""
         status = os.stat(fd)
         key = (status.st_dev, status.st_ino)
         if name and status.st_mode & 0o170000 == _REGULAR and not self._is_known(key, parent, name):
@@ -179,7 +182,7 @@ class NodeTable:
         return node
 
     def forget(self, number: int, count: int) -> None:
-        """The kernel drops `count` lookups; at zero the node and its descriptor are gone."""
+        """Subtract `count` from a node's lookup count. A node with no references left is closed and removed."""
         node = self._by_id.get(number)
         if node is not None and node is not self.root:
             self._unref(node, count)
@@ -228,7 +231,7 @@ class NodeTable:
             self.make_room(len(self._open) - cap + cap // 8)
 
     def make_room(self, count: int) -> int:
-        """Close up to `count` descriptors of nodes not used since the last call; how many were closed.
+        """Close up to `count` descriptors of nodes not used since the last call, and return how many were closed.
 
         Nodes used by the request being served are spared. Files go first, then directories, the newest first: a
         directory is needed to close what is in it.

@@ -58,7 +58,7 @@ class InotifyBacklog:
         self._noted_bytes = {fd: fs_syscalls.waiting_bytes(fd) for fd in self._noted_bytes}
 
     def drop_noted(self, kept_bytes: int = 0) -> None:
-        """Discard the events recorded by `note`, except those that overlap the last `kept_bytes` of them."""
+        """Discard the events that were queued at the last `note`, except any within the last `kept_bytes` of those."""
         for fd, noted_bytes in self._noted_bytes.items():
             if (size := min(noted_bytes, fs_syscalls.waiting_bytes(fd)) - kept_bytes) > 0:
                 try:
@@ -68,7 +68,11 @@ class InotifyBacklog:
                         raise
 
     def look(self, now_s: float, *, is_served: bool) -> None:
-        """Discard events older than KEPT_S, unless the tree `is_served` by a file server, which does that precisely."""
+        """Discard events older than KEPT_S. Call this periodically.
+
+        With `is_served` nothing is discarded here, because the tree's file server discards exactly the delivered
+        events.
+        """
         if is_served:
             self._noted_bytes = dict.fromkeys(self._noted_bytes, 0)
         elif now_s - self._looked_s >= KEPT_S:

@@ -30,9 +30,10 @@ _IsOwn = Callable[[Node | None, int, bytes], bool]
 
 
 class InotifyLog:
-    """The log of one connection.
+    """The log of inotify events at home for one connection.
 
-    Until the first `fetch`, events come from `old`, which reaches back before the move.
+    Until the first `fetch`, events come from `old`: the tree's own inotify instances, which also hold events from
+    before the move.
     """
 
     def __init__(self, nodes: NodeTable) -> None:
@@ -111,7 +112,7 @@ class InotifyLog:
         self.collect(lambda watched, mask, name: bool(file and mask & kinds and self._is_about(file, watched, name)))
 
     def _is_same(self, before: Event, event: Event) -> bool:
-        """Whether `event` repeats, for the file, its directory's event `before`. Replaying that produces both."""
+        """Whether `event` on a file duplicates the event `before` of its parent. Replaying `before` produces both."""
         file = None if event[3] else self._nodes.known(event[0])
         return file is not None and file.parent is not None and before == (file.parent.id, *event[1:3], file.name)
 

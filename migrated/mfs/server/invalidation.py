@@ -91,7 +91,10 @@ class Invalidator:
         return self._watched.get(directory.id, False)
 
     def listed(self, told: dict[tuple[int, bytes], int]) -> None:
-        """Like `record`, for many entries of an entered directory: node ids by directory id and name."""
+        """Record that directory entries were sent to the kernel. Call `enter` for their directory first.
+
+        `told` maps each (directory id, name) to its node id.
+        """
         self._written.difference_update(told.values())
         self._sent.update(told)
 
@@ -111,9 +114,10 @@ class Invalidator:
             self._prefetched_until = time.monotonic() + held_s + self._cache_s
 
     def writes(self, node_id: int) -> None:
-        """Record a write by the guest.
+        """Record that the guest has written to this file.
 
-        Its kernel drops the size and times itself, so further writes need no message.
+        After a write the host's kernel discards its cached size and times by itself. So changes to the file's contents
+        need no invalidation until its attributes are sent again.
         """
         self._written.add(node_id)
         self._mark_changed(node_id)
@@ -153,9 +157,10 @@ class Invalidator:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
 
     def gained(self, node_id: int) -> bytes:
-        """The invalidations to send before the guest learns that it has acquired a lock on this file.
+        """Return the invalidations to send before the guest learns that it has acquired a lock on this file.
 
-        They make it read what was written at home, in this file and in others that the lock may protect.
+        They drop the host's cached pages of this file, and of other changed files that the lock may protect, so that
+        the guest reads what was written at home.
         """
         self.poll()
         invalidations = self.take() + b"".join(map(invalidate_pages, {*self._changed, node_id}))

@@ -62,7 +62,7 @@ class LockResult(NamedTuple):
 
 
 class _DeputyLock(NamedTuple):
-    """One owner's locks on one file that the deputy holds, and the body's open file for them."""
+    """The locks that the deputy holds for one owner on one file, and the body's open file to which they belong."""
 
     original: FileLock
     file: OpenFile
@@ -90,10 +90,10 @@ class _Request:
 
 
 class Locks:
-    """The locks of one connection.
+    """The file locks of one connection's guest.
 
-    `desk` is a socket to the home shim and `board` the page shared with it; both serve a process that may already hold
-    locks. For `home`, see `Flocks`.
+    `desk` is a socket to the home shim and `board` the page shared with that shim. Both are needed for a process that
+    may already hold locks when it arrives. `home` is a descriptor of home's root, or -1 (see `Flocks`).
     """
 
     def __init__(self, desk: socket.socket | None = None, board: SharedLockPage | None = None, home: int = -1) -> None:

@@ -52,7 +52,10 @@ def opendir(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def _caching(session: Session, node: Node) -> int:
-    """The cache flags for OPENDIR. A listing must not outlive its attributes, or the kernel would ask for each one."""
+    """Return the flags of an OPENDIR reply that say whether the kernel may cache the listing and keep an older one.
+
+    A cached listing must not outlive its entries' attributes, or the kernel would request those one by one.
+    """
     if not session.options.keep_cache:
         return 0
     now, status = time.monotonic(), os.stat(node.fd)
@@ -175,7 +178,10 @@ def _seek(directory: OpenDirectory, position: int) -> None:
 
 
 def _fitting(session: Session, directory: OpenDirectory, room_bytes: int, extra_bytes: int) -> tuple[list[Entry], bool]:
-    """The next entries that fit `room_bytes`, each with `extra_bytes` added, and whether they are the last."""
+    """Take the next directory entries that fit into `room_bytes`. Returns them, and whether they are the last.
+
+    Each entry counts as its own size plus `extra_bytes`.
+    """
     entries: list[Entry] = []
     while True:
         if directory.index >= len(directory.entries):

@@ -228,7 +228,7 @@ def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -
 
 
 def read_into(session: Session, body: memoryview, room: memoryview) -> int:
-    """READ straight into `room`; the number of bytes read. Raises WireError when `room` is too small."""
+    """Carry out a READ directly into `room`, and return the byte count. Raises WireError if it cannot fit."""
     args = READ_IN.unpack(body)
     if args.size > len(room):
         raise WireError("a read larger than agreed")
@@ -287,7 +287,7 @@ def write(session: Session, header: Header, body: memoryview) -> bytes:
 
 
 def flush(session: Session, header: Header, body: memoryview) -> bytes:
-    """Close of one of the guest's descriptors: record locks end, and network file systems report late errors."""
+    """Handle the close of a guest's descriptor: report delayed write errors and release the owner's record locks."""
     if not session.flush:
         raise OSError(errno.ENOSYS, "closing needs no word from home")
     args = FLUSH_IN.unpack(body)

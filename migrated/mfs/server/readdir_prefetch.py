@@ -25,7 +25,10 @@ _TRUST_INOTIFY_S: Final = 0.1
 
 
 class Listing(NamedTuple):
-    """A READDIRPLUS reply `body`. The other fields describe its entries with attributes, each counted as a lookup."""
+    """The `body` of a READDIRPLUS reply, with the ids, nodes and stat results of the entries that have attributes.
+
+    Each of those entries counts as one lookup of its node.
+    """
 
     body: bytes
     ids: dict[Slot, int]

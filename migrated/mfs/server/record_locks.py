@@ -39,7 +39,7 @@ class RecordLocks:
         return {record.fd: record.pid for record in self._records.values()}
 
     def adopt(self, place: OwnerAndFile, file: OpenFile, lock: LockIn, fd: int) -> None:
-        """Take over a lock of this owner that `fd` already holds. Takes ownership of `fd`."""
+        """Take over a lock that `fd` already holds, for the owner and file in `place`. Takes ownership of `fd`."""
         record = self._records.get(place)
         if record is None:
             record = self._records[place] = _Record(fd, lock.pid)

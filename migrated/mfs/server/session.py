@@ -193,21 +193,21 @@ class Session:
         return self.uid if self.impersonator is None else self.impersonator.uid
 
     def file(self, handle: int) -> OpenFile:
-        """The open file; raises OSError EBADF."""
+        """Return the open file with this handle. Raises OSError EBADF if there is none."""
         file = self.files.get(handle)
         if file is None:
             raise OSError(errno.EBADF, "unknown file handle")
         return file
 
     def directory(self, handle: int) -> OpenDirectory:
-        """The open directory; raises OSError EBADF."""
+        """Return the open directory with this handle. Raises OSError EBADF if there is none."""
         directory = self.directories.get(handle)
         if directory is None:
             raise OSError(errno.EBADF, "unknown directory handle")
         return directory
 
     def new_handle(self) -> int:
-        """A number no open file or directory of this connection has; raises OSError EMFILE."""
+        """Allocate a handle for a file or directory being opened. Raises OSError EMFILE if too many are open."""
         if len(self.files) + len(self.directories) >= MAX_OPEN_FILES:
             raise OSError(errno.EMFILE, "too many open files")
         handle = self._next_handle
@@ -225,7 +225,7 @@ class Session:
             self._fs_ids = ids
 
     def open_retrying(self, path: str | bytes, flags: int, mode: int = 0, dir_fd: int | None = None) -> int:
-        """os.open() that gives up idle O_PATH descriptors when the process has none left."""
+        """Like os.open, but on EMFILE close the descriptors of idle nodes and try once more."""
         try:
             return os.open(path, flags | os.O_CLOEXEC, mode, dir_fd=dir_fd)
         except OSError as error:
@@ -244,7 +244,7 @@ class Session:
         return (ino ^ self.options.node << _NODE_SHIFT) & 0x7FFFFFFFFFFFFFFF
 
     def attributes(self, st: os.stat_result) -> tuple[int, ...]:
-        """The 16 fields of an Attr."""
+        """Convert a stat result to the fields of a FUSE `Attr`, as the guest is to see them."""
         mode, ino, device, links, uid, gid, size, atime_s, _, ctime_s = st
         mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)
@@ -269,13 +269,14 @@ class Session:
         )
 
     def may_lease(self, directory: Node) -> bool:
-        """Whether names in the directory may get attribute leases, under which home does not check each access."""
+        """Whether names in the directory may get attribute leases. Home cannot check each access to a leased name."""
         return self.attr_leases.are_enabled and (self.impersonator is None or is_searched_by_mode(directory))
 
     def entry(self, node: Node, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
-        """Build the reply to LOOKUP or to a request that creates a name.
+        """Build the reply to LOOKUP or to a request that creates a name: the node's id, attributes and cache timeouts.
 
-        `slot` is the name, if it may get an attribute lease. With `is_passing`, the kernel must not cache the name.
+        Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
+        kernel to cache the name, so that it looks the name up again at the next use.
         """
         if is_passing or node.kind == SOCKET:  # every lookup must check whether a socket is bound
             entry, attr, slot = (0, 0), self._attr, None

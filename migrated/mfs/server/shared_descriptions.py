@@ -63,9 +63,10 @@ def open_in_mount_of(directory: str, link: str, flags: int) -> int:
 
 
 class SharedDescription:
-    """One shared description. Creating it can raise OSError.
+    """One open file description that the guest shares with processes at home. The constructor can raise OSError.
 
-    `fd` is this process's descriptor for it, O_PATH unless it may be a log. `key` is its device and inode.
+    `fd` is this process's descriptor for it: O_PATH, unless the file may be a log, which several processes write
+    through one offset. `key` is the file's device and inode.
     """
 
     def __init__(self, fd: int, cell: memoryview) -> None:

@@ -74,11 +74,17 @@ class SocketFiles:
         return False
 
     def has(self, directory: Node) -> bool:
-        """Whether this is the special directory or a shadow, where MKNOD binds to an existing socket file."""
+        """Whether MKNOD in `directory` binds to an existing socket file: true in the special directory and the shadows.
+
+        The module docstring explains both.
+        """
         return directory.id in self._shadows
 
     def lookup(self, directory: Node, name: bytes) -> tuple[Node, os.stat_result]:
-        """Look up a name in a shadow, where only directories and links exist, and count the lookup. Raises OSError."""
+        """Look up a name in a shadow directory, and count the lookup. Raises OSError.
+
+        A shadow shows only the subdirectories and symbolic links of the directory at home.
+        """
         status = os.stat(name, dir_fd=directory.fd, follow_symlinks=False)
         kind = status.st_mode & 0o170000
         if kind == _LINK_KIND:
