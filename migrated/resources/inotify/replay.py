@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import stat
 import struct
 import time
@@ -51,6 +52,8 @@ _KEEP, _ANY_TIME = (0, fs_syscalls.UTIME_OMIT), (0, 0)
 _NODE: Final = struct.Struct("=II")
 """The start of a FUSE file handle: the upper and lower halves of the node ID."""
 _ELSEWHERE: Final = ".openmosix-elsewhere"
+_CRIU_LINK: Final = re.compile(rb"link_remap\.\d+")
+"""The name that CRIU gives, during a move, to an open file whose own name it cannot find."""
 
 _DirEntry = tuple[int, bytes]
 """Descriptor of a directory, and a name in it."""
@@ -105,7 +108,7 @@ class EventReplayer:
         arrivals = {event[2]: event for event in events if event[1] & MOVED_TO}
         departures = {event[2] for event in events if event[1] & MOVED_FROM}
         for event in events:
-            if not (event[1] & MOVED_TO and event[2] in departures):
+            if not (event[1] & MOVED_TO and event[2] in departures) and not _CRIU_LINK.fullmatch(event[3]):
                 self._try_to_replay(event, arrivals.get(event[2]))
         return bool(events)
 
