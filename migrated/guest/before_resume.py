@@ -35,8 +35,7 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
     try:
         # Its own seccomp filters may kill a process for the calls that are injected here.
         is_confined = os.path.exists(os.path.join(jail.spec.images_dir, GUESTS_FILTERS))
-        for kind in guest.kinds:
-            kind.adjust(arrival, held, is_confined=is_confined)
+        # First: any injected call would deliver the stop signal that CRIU has queued, and the parent would hear of it.
         for pid, one in attributes.items():
             if one.is_stopped and not is_confined and arrival.host_pids.get(pid) in held:
                 _stop_again(held, arrival.host_pids[pid], pid, is_told=one.is_stop_told)
@@ -46,6 +45,8 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
                 wanted = attributes.get(innermost_tid(f"/proc/{tracee.tid}"))
                 tracee.call(Call.PERSONALITY, wanted.personality if wanted is not None else 0)
                 tracee.put_back()
+        for kind in guest.kinds:
+            kind.adjust(arrival, held, is_confined=is_confined)
     finally:
         release_all(threads)
 
