@@ -81,7 +81,7 @@ def test_expel_empties_a_node_that_then_refuses(home: Node, cluster: Cluster) ->
         assert said(cluster.nodes[2], "mosctl", "expel").startswith("All remote processes were expelled")
         assert where(home, process.pid) == "0"
         cluster.nodes[2].wait_for(lambda: not guests(cluster.nodes[2]), "no guest")
-        assert said(cluster.nodes[2], "mosctl", "status") == "up,block."
+        assert said(cluster.nodes[2], "mosctl", "status") == "up,stay,block."
         refused = home.run(["migrate", str(process.pid), "2"], user="om", check=False)
         assert refused.returncode == 255
         assert ask(process, "check") == "ok"
