@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -80,6 +81,36 @@ def test_open_sockets_keep_working_on_every_node(home: Node, cluster: Cluster) -
         assert links_of_sockets(home, mover) == sockets
         assert ask(mover, "hang-up") == "hung up"
         assert read_line(server) == f"{own} ended"
+
+
+READS_LATER = f"""
+import socket
+peer = socket.create_connection(("{SERVER}", 7000))
+print("ready", flush=True)
+input()
+peer.sendall(b"late")
+print("sent", flush=True)
+input()
+peer.settimeout(30)
+print(peer.recv(4).decode(), flush=True)
+"""
+DROP_DATA = b"""
+table inet lossy { chain in { type filter hook input priority 0; tcp flags & psh == psh counter drop; }; }
+"""
+
+
+def test_input_that_has_not_reached_the_host_survives_a_return(home: Node, cluster: Cluster) -> None:
+    host, far = cluster.nodes[2], cluster.nodes[3]
+    with start(far, PYTHON, "/tmp/echo_server.py"), start(home, PYTHON, "-c", READS_LATER, user="om") as mover:
+        migrate(home, mover, 2, "om")
+        records = [json.loads(path.read_text()) for path in host.path_of("/run/openmosix/guests").glob("*/guest.json")]
+        (body,) = [record["host_pid"] for record in records if record["pid"] == mover.pid]
+        nft = ["nsenter", f"--net=/proc/{body}/ns/net", "nft"]
+        host.run([*nft, "-f", "-"], data=DROP_DATA)
+        assert ask(mover, "send") == "sent"
+        host.wait_for(lambda: "packets 0 " not in host.run([*nft, "list", "ruleset"]).stdout, "a dropped answer")
+        migrate(home, mover, "home", "om")
+        assert ask(mover, "receive") == "late"
 
 
 def links_of_sockets(node: Node, process: NodeProcess) -> set[str]:

@@ -74,6 +74,8 @@ class HomeNetwork:
         self._connecting: dict[tuple[Address, Address], socket.socket] = {}
         self._listeners: dict[Address, _ProxyListener] = {}
         self._streams: set[SplicedConnection] = set()
+        self._undelivered: set[SplicedConnection] = set()
+        """Those whose input had not all reached the host at the last `settled`.  Only this proxy has that data."""
         self._incoming = IncomingConnections(
             self._ensure_namespace, self._arrived, lambda place: self._ports.accept_again(place)
         )
@@ -202,6 +204,7 @@ class HomeNetwork:
             async with asyncio.timeout(_SETTLING_S):
                 while not (self._incoming.are_settled and all(stream.is_input_delivered for stream in self._streams)):
                     await asyncio.sleep(_POLL_S)
+        self._undelivered = {stream for stream in self._streams if not stream.is_input_delivered}
         self._incoming.withdraw()
 
     def wanted(self, asked: SocketInputWanted) -> None:
@@ -234,14 +237,14 @@ class HomeNetwork:
     def original_of(self, found: OpenSocket, pid: int, file: OpenFile) -> tuple[InheritedSocket, int] | None:
         """The inherited socket behind an idle socket of the body, and its descriptor in the deputy `pid`.
 
-        Returns None if the body opened the socket while away, or if its output has not been forwarded yet.
+        Returns None if the body opened the socket while away, or if the proxy still holds some of its data.
         """
         alike = self._inherited_by_ends.get((found.protocol, found.local, found.remote), [])
         for kept in sorted(alike, key=lambda one: file.fd not in one.numbers.get(pid, [])):
             numbers = kept.numbers.get(pid, [])
             if numbers and (found.local[1] or file.fd in numbers):
                 stream = next((stream for stream in self._streams if stream.kept is kept), None)
-                if stream is not None and not stream.is_output_forwarded:
+                if stream is not None and not self._is_drained(stream):
                     return None
                 if found.protocol == TCP and kept.found.state == CLOSED:
                     discard_unread_after_close(kept.sock)
@@ -264,16 +267,15 @@ class HomeNetwork:
         elif found.protocol == TCP and remote[1]:
             ends = remote, local
             stream = next((one for one in self._streams if one.ends == ends and one.kept is None), None)
-            if (
-                stream is not None
-                and stream.is_output_forwarded
-                and stream.is_input_delivered
-                and ends_of(stream.outer) == ends[::-1]
-            ):
+            if stream is not None and self._is_drained(stream) and ends_of(stream.outer) == ends[::-1]:
                 sock = stream.outer
         else:
             sock = self._ports.opened(found.protocol, local)
         return sock if sock is not None and sock.family == found.family else None
+
+    def _is_drained(self, stream: SplicedConnection) -> bool:
+        """Whether nothing is lost if the captured body gets the real socket in place of this connection."""
+        return stream.is_output_forwarded and stream.is_input_delivered and stream not in self._undelivered
 
     def take_closed(self) -> list[InheritedSocket]:
         """Remove and return the inherited sockets that the body has closed, so that the deputies can close them too."""
