@@ -120,6 +120,7 @@ def test_nodes_are_known_by_name_and_a_refusal_is_explained(home: Node) -> None:
 
 
 def test_nodes_answer_for_themselves(home: Node, cluster: Cluster) -> None:
+    said(cluster.nodes[2], "mosctl", "nostay")
     said(cluster.nodes[2], "mosctl", "setspeed", "7000")
     try:
         assert said(home, "mosctl", "getspeed", "2") == "speed=7000."

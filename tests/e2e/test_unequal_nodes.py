@@ -24,9 +24,9 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 DAEMON_WITH_PROFILE = """
 import sys, msgspec, omdiscd.daemon, omdiscd.main
 from migrated.core.processor import Processor
-own, _ = omdiscd.daemon.examine()
+own, _ = omdiscd.daemon.read_own_profile()
 without_popcnt = Processor.with_features(set(own.processor.features) - {"popcnt"}, own.processor.xsave)
-omdiscd.daemon.examine = lambda: (msgspec.structs.replace(own, %s), [])
+omdiscd.daemon.read_own_profile = lambda: (msgspec.structs.replace(own, %s), [])
 sys.exit(omdiscd.main.main())
 """
 
