@@ -94,10 +94,11 @@ def download_source(into: Path) -> Path:
         mirror = min(subprocess.run(query, check=True, capture_output=True, text=True).stdout.splitlines(), key=len)
         into.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory() as state:
-            Path(state, "partial").mkdir()
-            Path(state, "sources.list").write_text(f"deb-src {mirror} main\n")
-            places = {"Etc::SourceList": f"{state}/sources.list", "Etc::SourceParts": "-", "State::Lists": state}
-            apt = ["apt-get", "-qq", f"-oDir::Cache={state}", *(f"-oDir::{k}={v}" for k, v in places.items())]
+            Path(state, "lists/partial").mkdir(parents=True)
+            Path(state, "mirror.list").write_text(f"deb-src {mirror} main\n")
+            places = {"Etc::SourceList": "/dev/null", "Etc::SourceParts": state, "State::Lists": f"{state}/lists"}
+            apt = ["apt-get", "-qq", "-oAPT::Sandbox::User=root", f"-oDir::Cache={state}"]
+            apt += [f"-oDir::{name}={path}" for name, path in places.items()]
             subprocess.run([*apt, "update"], check=True)
             subprocess.run([*apt, "source", "--download-only", SOURCE_PACKAGE], check=True, cwd=into)
         found = list(into.glob(f"{SOURCE_PACKAGE}_*.orig.tar.gz"))
