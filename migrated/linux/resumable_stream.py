@@ -21,7 +21,9 @@ from omprotocol.timeouts import scaled
 _SOCKET_BUFFER_BYTES: Final = 512 << 10
 """The size requested for each socket buffer.  The kernel doubles it."""
 RETAINED_BYTES: Final = 6 * _SOCKET_BUFFER_BYTES
-"""How much sent data is kept: a send buffer, a receive buffer, and a margin for what the kernel and TLS hold."""
+"""How much sent data is kept: a send buffer, a receive buffer, and a margin for one write and what TLS holds."""
+_WRITE_BYTES: Final = _SOCKET_BUFFER_BYTES
+"""The most that is given to TLS at once."""
 EXCHANGE_TIMEOUT_S: Final = scaled(20.0)
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _TOTALS: Final = struct.Struct("!QQ")
@@ -50,6 +52,10 @@ class ResumableStream:
         self._timeout_s = connection.gettimeout()
         self._retained = buffer(RETAINED_BYTES)
         self._sent = self._received = 0
+        self._unfinished = 0
+        """The length of a write that counts as sent, but that `send` has not yet reported to its caller."""
+        self._written = 0
+        """How much of that write TLS has accepted."""
         self._recovered = memoryview(b"")
 
     def fileno(self) -> int:
@@ -92,17 +98,23 @@ class ResumableStream:
         self._recovered = memoryview(bytes(first) + self._recovered)
 
     def send(self, data: bytes | memoryview) -> int:
-        """Send data and return the number of bytes accepted.  Raises like `recv_into`."""
-        while True:
-            try:
-                count = self._connection.send(data)
-            except _WOULD_BLOCK:
-                raise
-            except OSError:
-                self._resume()
-            else:
-                self._retain(memoryview(data)[:count])
-                return count
+        """Send data and return the number of bytes accepted.  Raises like `recv_into`.
+
+        As with an SSLSocket, a call that would block must be repeated with the same data.
+        """
+        if not self._unfinished:
+            # Count it beforehand: a TLS write that blocks or fails may already have delivered some of its records.
+            self._unfinished, self._written = min(len(data), _WRITE_BYTES), 0
+            self._retain(memoryview(data)[: self._unfinished])
+        try:
+            while self._written < self._unfinished:
+                self._written += self._connection.send(memoryview(data)[self._written : self._unfinished])
+        except _WOULD_BLOCK:
+            raise
+        except OSError:
+            self._resume()
+        count, self._unfinished = self._unfinished, 0
+        return count
 
     def sendall(self, data: bytes | memoryview) -> None:
         """Send all of `data`.  The stream must be blocking.  Raises StreamLost."""
@@ -138,6 +150,7 @@ class ResumableStream:
         self._connection.close()
         self._connection = connection
         os.dup2(connection.fileno(), self._fd, inheritable=False)
+        self._written = self._unfinished  # the exchange has delivered it
         self._received += len(missed)
         self._recovered = memoryview(bytes(self._recovered) + missed)
 
