@@ -19,8 +19,9 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.core.vdso_image import CLOCK_GETTIME, entry_points
-from migrated.core.x86 import PAGE_BYTES, WORD, Call
+from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.probe.maps import Mapping, read_layout
+from migrated.ptrace.code_pages import CALL, JUMP, address_near, find_page, map_pages, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 from migrated.ptrace.vdso import linked_vdso, read_vdso
 from migrated.resources.cputime.amend import AFTER_CALL_OFFSET, CODE, GET_CLOCK_OFFSET
@@ -41,19 +42,12 @@ _LOADER: Final = re.compile(r"/ld(-linux-x86-64\.so\.2|-2\.\d+\.so)( \(deleted\)
 _SEARCHED_BYTES: Final = 16 << 20
 """Larger mappings, as of a big static program, are not searched: the process is stopped during the search."""
 _SITES_MAX: Final = 32
-_REACH_BYTES: Final = 1 << 30
-"""Half the range of a 32-bit relative jump."""
-_READ_WRITE, _READ_EXECUTE = 3, 5
-_ANONYMOUS_IF_FREE: Final = 0x100022  # MAP_FIXED_NOREPLACE | MAP_ANONYMOUS | MAP_PRIVATE
 
 
 def find_account(mappings: list[Mapping], read: Read) -> int | None:
     """The address of the process's account, or None if it has not been hooked.  Raises OSError."""
-    for one in mappings:
-        is_page_of_code = one.flags == "r-xp" and not one.name and one.end - one.start == PAGE_BYTES
-        if is_page_of_code and read(one.start, len(_MARK)) == _MARK:
-            return one.end
-    return None
+    page = find_page(mappings, read, _MARK)
+    return None if page is None else page + PAGE_BYTES
 
 
 def install_hooks(tracee: Tracee, mappings: list[Mapping]) -> int | None:
@@ -67,17 +61,16 @@ def install_hooks(tracee: Tracee, mappings: list[Mapping]) -> int | None:
         return None
     vdso_address, vdso = linked_vdso(tracee.tid, mappings)
     clock = struct.pack("=Q", vdso_address + clock_offset(vdso))
-    page = _choose_address(mappings, code)
+    page = address_near(mappings, code, _SIZE_BYTES)
     try:
         tracee.prepare()
-        tracee.call(Call.MMAP, page, _SIZE_BYTES, _READ_WRITE, _ANONYMOUS_IF_FREE, WORD, 0)
-        tracee.call(Call.MPROTECT, page, PAGE_BYTES, _READ_EXECUTE)
+        map_pages(tracee, page, _SIZE_BYTES)
     finally:
         tracee.put_back()
     content = _MARK + clock + CODE
     changes = dict.fromkeys(_pointers(mappings, tracee.read, clock), struct.pack("=Q", page + GET_CLOCK_OFFSET))
     for site, number in sites:
-        changes[site] = _relative(b"\xe9", site, page + len(content)).ljust(len(_CHECK), b"\xcc")
+        changes[site] = relative(JUMP, site, page + len(content)).ljust(len(_CHECK), b"\xcc")
         content += _trampoline(page + len(content), number, page + AFTER_CALL_OFFSET, site + len(_CHECK))
     tracee.write(page, content)
     for address, data in changes.items():
@@ -133,29 +126,12 @@ def _pointers(mappings: list[Mapping], read: Read, value: bytes) -> list[int]:
     return found
 
 
-def _choose_address(mappings: list[Mapping], code: Mapping) -> int:
-    """Choose the address of the new pages: within jump range of `code`, and never in a hole that the program made.
-
-    That is below a program linked at a fixed address, or else above the libraries, since the kernel allocates
-    downwards.
-    """
-    if code.end < _REACH_BYTES:
-        return mappings[0].start - PAGE_BYTES - _SIZE_BYTES
-    limit = min([code.start + _REACH_BYTES, *(one.start for one in mappings if one.name == "[stack]")])
-    return max([code.end, *(one.end for one in mappings if one.end < limit)]) + PAGE_BYTES
-
-
 def _trampoline(at: int, number: Call, amend: int, back: int) -> bytes:
     """A trampoline for address `at`: skip the red zone, call `amend`, run the replaced instruction, jump `back`."""
     code = bytes.fromhex("488d642480") + struct.pack("=BI", 0xB9, number)  # lea rsp, [rsp-128]; mov ecx, number
-    code += _relative(b"\xe8", at + len(code), amend)
+    code += relative(CALL, at + len(code), amend)
     code += bytes.fromhex("488da42480000000") + _CHECK  # lea rsp, [rsp+128]
-    return code + _relative(b"\xe9", at + len(code), back)
-
-
-def _relative(operation: bytes, at: int, target: int) -> bytes:
-    """Encode a relative call (e8) or jump (e9) to `target`, located at address `at`."""
-    return operation + struct.pack("=i", target - at - 5)
+    return code + relative(JUMP, at + len(code), back)
 
 
 def clock_offset(vdso: bytes | None = None) -> int:
