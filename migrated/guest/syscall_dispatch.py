@@ -94,9 +94,11 @@ class GuestCalls:
     def _dispatch(self, call: InterceptedCall) -> None:
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
+            if any(kind.intercept(self._listener, call) for kind in kinds):
+                return
             if call.number in RECALLING:
                 self.recalls.take(self._listener, call)
-            elif not any(kind.intercept(self._listener, call) for kind in kinds):
+            else:
                 answer(self._listener, call, None)
         except (ProcessGone, ProcessLookupError):
             answer(self._listener, call, None)

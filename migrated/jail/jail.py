@@ -44,10 +44,10 @@ class Jail:
     """A running jail.  Create it with `start`, and always `kill` it in the end.
 
     Requests (`send`):
-      restore(keys, tty_keys, track, attributes, heard, stats), with one descriptor per entry of keys
+      restore(keys, tty_keys, track, attributes, heard, stats, polls), with one descriptor per entry of keys
           tty_keys: CRIU's keys that get the jail's terminal.  track: key -> descriptor number of the guest, or
           [pid, number], whose file offset is to be reported.  heard: intercept system calls; the caller must serve
-          the listener.  stats: intercept the stat calls too.
+          the listener.  stats: intercept the stat calls too.  polls: and poll(2) and its relatives.
       go(), refuse()        at the post-restore barrier: let the guest run, or abort the restore
       signal(signo, pid, group, turn), queue(siginfo, pid, turn)
           Send a signal.  siginfo: 128 bytes in base64.  pid: the guest by default.  group: send it to the whole

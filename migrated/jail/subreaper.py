@@ -214,6 +214,7 @@ class Subreaper:
             self._freezer_dir(),
             heard=bool(message.get("heard")),
             stats=bool(message.get("stats")),
+            polls=bool(message.get("polls")),
         )
 
     def _on_driver(self, running: Launch) -> None:

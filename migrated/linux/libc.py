@@ -43,6 +43,7 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "process_vm_writev": (c_ssize_t, _IOVECS),
     "ptrace": (c_long, [c_long, c_long, c_void_p, c_void_p]),
     "renameat2": (c_int, [c_int, c_char_p, c_int, c_char_p, c_uint]),
+    "sem_trywait": (c_int, [c_void_p]),
     "semctl": (c_int, [c_int, c_int, c_int]),  # variadic
     "setfsgid": (c_int, [c_uint]),
     "setfsuid": (c_int, [c_uint]),

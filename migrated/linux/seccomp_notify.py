@@ -5,6 +5,8 @@
 - bind(2) and listen(2): home must know where the guest can be reached.
 - inotify_add_watch(2), and a non-blocking open(2) for writing, whose target may be a FIFO.
 - The stat(2) calls, only for a guest that compares device numbers.
+- The calls in POLLS, only for a guest that shares semaphores and a pipe with processes at home.
+- getsid(2) of SEMAPHORE_PID, by which a guest asks for a call on a semaphore at home.
 - The calls in RECALLING, before which the guest may have to come home.
 
 The filter applies to the processes in a jail and to no others.  It blocks the calling thread until the process that
@@ -38,6 +40,9 @@ FSTATFS: Final = 138
 WATCH: Final = 254
 STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
+POLLS: Final = (7, 23, 232, 270, 271, 281, 441)
+"""poll, select, epoll_wait, pselect6, ppoll, epoll_pwait, epoll_pwait2."""
+SEMAPHORE_PID: Final = MARKER_PID + 1
 MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124
 ARCH_PRCTL, MQ_OPEN, MQ_UNLINK, EXECVEAT, IO_URING_SETUP = 158, 240, 241, 322, 425
 _REQUEST_XCOMP_PERM: Final = 0x1023
@@ -73,7 +78,7 @@ class InterceptedCall(NamedTuple):
     """A system call in which a thread waits for the listener's answer.
 
     `tid`: the thread's id in the listener's PID namespace.  `number`: KILL, QUEUE, FSTATFS, BIND, LISTEN, WATCH, OPEN,
-    OPENAT, or one of STATS or RECALLING.  `words`: the argument registers.
+    OPENAT, or one of STATS, POLLS or RECALLING.  `words`: the argument registers.
     """
 
     id: int
@@ -86,14 +91,14 @@ class InterceptedCall(NamedTuple):
         return int(ctypes.c_int(self.words[which] & 0xFFFFFFFF).value)
 
 
-def filter_program(members: Sequence[int], unborn: range, *, stats: bool) -> bytes:
-    """Build the filter.  With `stats` it intercepts the calls in STATS too.
+def filter_program(members: Sequence[int], unborn: range, *, stats: bool, polls: bool = False) -> bytes:
+    """Build the filter.  With `stats` it intercepts the calls in STATS too, and with `polls` those in POLLS.
 
     kill(2) is not intercepted if its target is in `members` or in `unborn`, the PIDs for children forked on the host.
     An intercepted call fails with EINTR if a signal arrives before the listener has received it, and a real kill(2)
     never does.
     """
-    always = (QUEUE, FSTATFS, BIND, LISTEN, WATCH, *(STATS if stats else ()))
+    always = (QUEUE, FSTATFS, BIND, LISTEN, WATCH, *(STATS if stats else ()), *(POLLS if polls else ()))
     members = members[:_MEMBERS_MAX]
     kill = 3 + len(always) + 7
     notify = kill + 4 + len(members)
@@ -133,7 +138,7 @@ def _recalling_program() -> bytes:
     )
     conditions: dict[int, tuple[bytes, ...]] = {
         MMAP: shared_file,
-        GETSID: (first, _instruction(_IF_EQUAL, MARKER_PID, 0, 1)),
+        GETSID: (first, _instruction(_IF_EQUAL, MARKER_PID, 1, 0), _instruction(_IF_EQUAL, SEMAPHORE_PID, 0, 1)),
         ARCH_PRCTL: (first, _instruction(_IF_EQUAL, _REQUEST_XCOMP_PERM, 0, 1)),
         **dict.fromkeys(_WITH_A_KEY, (first, _instruction(_IF_EQUAL, 0, 1, 0))),
         **dict.fromkeys(_WITH_ANY_ARGUMENT, ()),
@@ -224,8 +229,16 @@ def answer(listener: int, call: InterceptedCall, error: int | None) -> None:
 
     `error`: an errno, 0 for success, or None to let the kernel execute the call.
     """
-    flags = _CONTINUE if error is None else 0
+    _send(listener, _ANSWER.pack(call.id, 0, -(error or 0), _CONTINUE if error is None else 0))
+
+
+def answer_with(listener: int, call: InterceptedCall, result: int) -> None:
+    """Like `answer`, with the call's result: a value, or a negative errno."""
+    _send(listener, _ANSWER.pack(call.id, max(result, 0), min(result, 0), 0))
+
+
+def _send(listener: int, response: bytes) -> None:
     try:
-        fcntl.ioctl(listener, _SEND, _ANSWER.pack(call.id, 0, -(error or 0), flags))
+        fcntl.ioctl(listener, _SEND, response)
     except FileNotFoundError:
         pass

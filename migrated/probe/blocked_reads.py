@@ -32,14 +32,14 @@ OWN_TERMINAL = os.makedev(5, 0)
 """The device number of /dev/tty."""
 
 
-def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = False) -> int:
+def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = False, with_polls: bool = True) -> int:
     """The largest read for which a thread of `pid` waits on `pipe` (device, inode); 0 if none waits.
 
-    With `or_own_terminal`, reads from /dev/tty count too.
+    With `or_own_terminal`, reads from /dev/tty count too.  Without `with_polls`, waits for readiness do not.
     """
     most = 0
     for _, call in syscalls_of_threads(pid):
-        if not call.is_in_call:
+        if not call.is_in_call or (not with_polls and call.number in (*_POLLS, *_SELECTS, *_EPOLLS)):
             continue
         with contextlib.suppress(OSError, ValueError, struct.error):  # it has left the call meanwhile
             for descriptor, count in _awaited_reads(pid, call.number, call.arguments):
@@ -47,6 +47,17 @@ def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = Fal
                 if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
                     most = max(most, min(count, _MAX_BYTES))
     return most
+
+
+def awaited_files(tid: int, number: int, arguments: list[int]) -> set[tuple[int, int]]:
+    """Device and inode of each file from which this system call of a blocked thread waits to read."""
+    found = set()
+    with contextlib.suppress(OSError, ValueError, OverflowError, struct.error):  # the kernel reports bad arguments
+        for descriptor, _ in _awaited_reads(tid, number, arguments):
+            with contextlib.suppress(FileNotFoundError):
+                status = stat_cached(f"/proc/{tid}/fd/{descriptor}")
+                found.add((status.st_dev, status.st_ino))
+    return found
 
 
 def _awaited_reads(pid: int, number: int, arguments: list[int]) -> Iterator[tuple[int, int]]:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from migrated.core.errors import ProcessGone
-from migrated.core.x86 import TASK_TOP
+from migrated.core.x86 import PAGE_BYTES, TASK_TOP
 from migrated.linux.procfs import fields_of, read_proc, read_stat_line, status_fields
 from migrated.probe.paths import read_own_text
 from migrated.probe.status import read_lines
@@ -22,6 +22,7 @@ from migrated.probe.status import read_lines
 VDSO, VVAR = "[vdso]", "[vvar]"
 SPECIAL = frozenset({VDSO, VVAR, "[vvar_vclock]", "[vsyscall]", "[uprobes]"})
 SHARED_ANONYMOUS = "/dev/zero (deleted)"
+SEMAPHORE_PREFIX = "/dev/shm/sem."
 _AS_RESTORED = "/memfd:/dev/zero (deleted)"
 """The name that shared anonymous memory has after CRIU has restored it."""
 _RANGE = re.compile(r"([0-9a-f]+)-([0-9a-f]+) ")
@@ -89,6 +90,14 @@ class MapsLine(NamedTuple):
     def is_writable(self) -> bool:
         """Whether it has PROT_WRITE."""
         return self.permissions[1] == "w"
+
+    @property
+    def is_semaphore(self) -> bool:
+        """Whether it looks like the mapping that sem_open(3) makes."""
+        if not (self.name.startswith(SEMAPHORE_PREFIX) and self.permissions == "rw-s"):
+            return False
+        start, end = self.bounds
+        return end - start == PAGE_BYTES and not int(self.offset, 16)
 
     @property
     def map_file(self) -> str:

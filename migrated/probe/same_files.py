@@ -69,6 +69,16 @@ def list_files(pids: Mapping[int, int], served_jail: int | None = None) -> dict[
     return {IMAGE: msgspec.msgpack.encode(listed)}
 
 
+def without_mappings(images: dict[str, bytes], addresses: Mapping[int, Collection[int]]) -> dict[str, bytes]:
+    """The images, with a list that omits the mappings at `addresses`, by PID: the copy will not have them."""
+    listed = msgspec.msgpack.decode(images[IMAGE], type=dict[int, _Listed])
+    for pid, starts in addresses.items():
+        files = listed[pid].files
+        for place in [place for place in files if place.startswith(_MAPPED) and _addresses(place).start in starts]:
+            del files[place]
+    return images | {IMAGE: msgspec.msgpack.encode(listed)}
+
+
 def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None) -> None:
     """Raise MosixError unless the restored copies have the listed files.  Arguments as for `list_files`.
 

@@ -317,9 +317,7 @@ class Tracee:
         its instructions. A thread that is found looping therefore runs at full speed for a moment.
         """
         deadline = time.monotonic() + CALL_TIMEOUT_S
-        # The kernel resets the action of a fault or trap that is blocked or ignored, and merges it with a pending one.
-        status = read_status(self.tid)
-        may_step = not any(int(status[name], 16) & _TRAP for name in ("SigIgn", "SigPnd", "ShdPnd"))
+        may_step = self.may_step()
         visited: set[int] = set()
         try:
             while start <= (address := self.registers().rip) < end:
@@ -339,6 +337,28 @@ class Tracee:
         finally:
             self.saved = self._registers_to_resume()
             self.set_mask(ALL_SIGNALS)
+
+    def step(self) -> None:
+        """Run one instruction of the prepared thread, from `saved`, and update `saved`.  It must not block.
+
+        Ask `may_step` first.  Raises ProcessGone, TimeoutError.
+        """
+        assert self.saved is not None
+        self.set_registers(self.saved)
+        try:
+            if self.read(self.saved.rip, len(SYSCALL_INSTRUCTION)) == SYSCALL_INSTRUCTION:
+                self._step()  # into the call
+                self._step()  # and out of it
+            else:
+                self._single_step(time.monotonic() + CALL_TIMEOUT_S)
+        finally:
+            self.saved = self._registers_to_resume()
+            self.set_mask(ALL_SIGNALS)
+
+    def may_step(self) -> bool:
+        """Whether a single step would go unnoticed: the kernel resets an ignored SIGTRAP, and merges a pending one."""
+        status = read_status(self.tid)
+        return not any(int(status[name], 16) & _TRAP for name in ("SigIgn", "SigPnd", "ShdPnd"))
 
     def _single_step(self, deadline: float) -> None:
         self.set_mask((self.saved_mask | ~_FAULTS) & ~_TRAP & ALL_SIGNALS)

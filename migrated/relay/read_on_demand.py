@@ -168,6 +168,10 @@ class SharedInput:
         self._waiting[key] = awaited
         self._is_announced.set()
 
+    def expect_reader(self) -> None:
+        """A process is probably about to read: poll at short intervals again."""
+        self._is_announced.set()
+
     def served(self, key: object) -> None:
         """Stop watching `key`, because its input has arrived without a request."""
         self._waiting.pop(key, None)

@@ -21,6 +21,7 @@ from migrated.inplace.restore_state import armed
 from migrated.probe.maps import SHARED_ANONYMOUS, Mapping, parse_mappings, without
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.cputime import amend
+from migrated.resources.semaphores import forward
 
 P = 4096
 
@@ -214,7 +215,12 @@ def test_the_deputy_code_has_a_syscall_instruction_for_injected_calls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "entries", "room_bytes"), [(blob, ("run", "park"), 4000), (amend, ("after_call", "get_clock"), 2900)]
+    ("code", "entries", "room_bytes"),
+    [
+        (blob, ("run", "park"), 4000),
+        (amend, ("after_call", "get_clock"), 2900),
+        (forward, ("post", "trywait", "getvalue", "wait", "timedwait", "clockwait", "rewound"), 3700),
+    ],
 )
 def test_the_committed_machine_code_matches_the_source(
     tmp_path: Path, code: ModuleType, entries: tuple[str, ...], room_bytes: int

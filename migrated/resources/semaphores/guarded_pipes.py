@@ -1,0 +1,131 @@
+"""Pipes that a process with semaphores shares with other readers, such as the task queue of a pool.
+
+Whoever holds the queue's lock reads exactly one message, so the body must never be given a byte that it does not read.
+A blocked read(2) gets at most what it asks for.  poll(2) and its relatives are intercepted, and get a copy of the first
+bytes, of which home later removes what was read.  Reads are reported before every call on a semaphore, and a copy
+that no longer matches the pipe is withdrawn after it.  So under the lock, the copy is what the body would read at home.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterable
+
+from migrated.probe.blocked_reads import wanted_bytes
+from migrated.relay.ends import Post
+from migrated.relay.guest_end import GuestRelay
+from migrated.relay.messages import InputAnswer, PeekedInputRead
+from migrated.relay.packet_pipes import packets_in
+from migrated.relay.read_on_demand import AnnouncedInput, OnDemand
+from migrated.relay.reopen import read_nonblocking
+from migrated.resources.semaphores.messages import PipeFilled, PipeWanted
+
+_READ_BYTES, _COPY_BYTES = 64 << 10, 4096
+
+
+class GuardedSource(OnDemand):
+    """Home's end of a guarded pipe."""
+
+    _copy = b""
+
+    def fetch(self, wanted: PipeWanted) -> bytes:
+        """Carry out a request of the host."""
+        data = b""
+        if self.fd >= 0 and (wanted.is_awaited or not self._paused):
+            if wanted.count > 0:
+                data = self._consume(min(wanted.count, _READ_BYTES))
+            else:
+                data = self._copy = self._first_bytes()
+        self._announce_again()
+        return data
+
+    def handle_reply(self, answer: InputAnswer) -> None:
+        """Remove from the pipe what the body has read of the copy."""
+        if isinstance(answer, PeekedInputRead) and self.fd >= 0:
+            count = max(0, min(answer.count, len(self._copy)))
+            self._copy = b"" if answer.is_over else self._copy[count:]
+            self._consume(count)
+
+    def is_copy_outdated(self) -> bool:
+        """Whether the host has a copy of bytes that another reader has taken since."""
+        return bool(self._copy) and self.fd >= 0 and not self._first_bytes().startswith(self._copy)
+
+    def _first_bytes(self) -> bytes:
+        return b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1][:1])[:_COPY_BYTES]
+
+    def _consume(self, count: int) -> bytes:
+        with contextlib.suppress(BlockingIOError):  # another reader was first
+            return read_nonblocking(self.fd, count)
+        return b""
+
+    def _tell(self) -> None:
+        self._is_announced = True
+        self._post(PipeFilled(self.relay))
+
+
+class GuardedPipe:
+    """The host's end of a guarded pipe.  It has one request in progress at most.  `pids` returns the tree's PIDs."""
+
+    def __init__(self, relay: GuestRelay, pids: Callable[[], Iterable[int]], post: Post) -> None:
+        self._relay = relay
+        self._pids = pids
+        self._post = post
+        self._plain = relay.awaited(relay.sink)
+        self._is_copy = False
+        self._poller = self._held_polls = 0
+        self._idle = asyncio.Event()
+        self._idle.set()
+
+    @property
+    def file(self) -> tuple[int, int]:
+        """Device and inode of the body's end."""
+        return self._plain.file
+
+    @property
+    def announced(self) -> AnnouncedInput:
+        """How to watch for a thread that waits for the data that home has announced."""
+        return self._plain._replace(is_filled=self._is_served, answer=self._for_blocked_thread)
+
+    async def show_contents(self, thread: int) -> None:
+        """For the poll of `thread`: make the body's end readable if, and only if, the pipe at home is."""
+        self._held_polls += 1
+        try:
+            while not self._idle.is_set():
+                await self._idle.wait()
+            self._poller = thread
+            self._post(self._request(0, is_awaited=True))
+            await self._idle.wait()
+        finally:
+            self._held_polls -= 1
+
+    def receive(self, data: bytes) -> None:
+        """Put home's answer into the body's end."""
+        if self._is_copy:
+            self._relay.set_peeked(data)  # written before the waiters of `_idle` run
+        elif data and self._relay.sink is not None:
+            self._relay.sink.give(data)
+        self._idle.set()
+
+    def report_reads(self, thread: int) -> None:
+        """Before a call of `thread` on a semaphore.  The copy stays if another thread's poll may be about to see it."""
+        if thread == self._poller:
+            self.withdraw_copy()
+        elif self._relay.peeked is not None:
+            self._relay.peeked.report_read()
+
+    def withdraw_copy(self) -> None:
+        """Take back the unread part of the copy, and report the rest to home."""
+        self._relay.set_peeked(b"")
+
+    def _is_served(self) -> bool:
+        return bool(self._held_polls) or not self._idle.is_set() or self._plain.is_filled()
+
+    def _for_blocked_thread(self, _: int) -> PipeWanted:
+        return self._request(max((wanted_bytes(pid, self.file, with_polls=False) for pid in self._pids()), default=0))
+
+    def _request(self, count: int, *, is_awaited: bool = False) -> PipeWanted:
+        self.withdraw_copy()
+        self._idle.clear()
+        self._is_copy = not count
+        return PipeWanted(self._relay.spec.relay, count, is_awaited)

@@ -1,0 +1,139 @@
+"""Semaphores in the guest shim: forwards the requests of forward.c, behind the body's output and its reads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from migrated.core.errors import ProcessGone
+from migrated.criu.syscall_overrides import restricted_ids
+from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, InterceptedCall, answer, answer_with
+from migrated.probe.blocked_reads import awaited_files
+from migrated.ptrace.tracee import Tracee
+from migrated.relay.pending_syscalls import PendingSyscalls
+from migrated.resources.interface import Arrival, Guest, GuestSide
+from migrated.resources.semaphores.guarded_pipes import GuardedPipe
+from migrated.resources.semaphores.messages import (
+    RELAY_KIND,
+    Operation,
+    PipeData,
+    PipeFilled,
+    SemaphoreCall,
+    SemaphoreReady,
+    SemaphoreResult,
+    SemaphoresAtHome,
+)
+from migrated.resources.semaphores.substitutes import map_substitutes, number_at, substitutes_of, wake_sleepers
+from migrated.wire.messages import Message
+
+
+class GuestSemaphores(GuestSide, PendingSyscalls):
+    handles = (SemaphoreResult, SemaphoreReady, PipeFilled, PipeData)
+    relayed = (RELAY_KIND,)
+    syscalls = (GETSID, *POLLS)
+
+    def __init__(self, guest: Guest) -> None:
+        GuestSide.__init__(self, guest)
+        PendingSyscalls.__init__(self)
+        self._is_used = False
+        self._pipes: dict[int, GuardedPipe] = {}
+        self._results: dict[int, asyncio.Future[int]] = {}
+        self._sleepers: dict[int, dict[tuple[int, Operation], int]] = defaultdict(dict)
+        """By semaphore: each thread and call that may sleep on a substitute -> its address.  Handlers nest calls."""
+
+    def prepare(self, arrival: Arrival) -> None:
+        section = arrival.prepare.section(SemaphoresAtHome)
+        self._is_used = any(spec.kind == RELAY_KIND for spec in arrival.prepare.relays)
+        if section.semaphores:
+            arrival.needs_adjusting()
+        if section.guarded_pipes:
+            arrival.options["polls"] = True
+
+    def restored(self, arrival: Arrival) -> None:
+        guest = self.guest
+        for number in arrival.prepare.section(SemaphoresAtHome).guarded_pipes:
+            self._pipes[number] = GuardedPipe(guest.relays.by_number[number], guest.jail.pids, guest.link.post)
+
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+        for pid, numbers in arrival.prepare.section(SemaphoresAtHome).semaphores.items():
+            if (threads := held.get(arrival.host_pids[pid])) is not None:
+                map_substitutes(threads[0], numbers)
+
+    def resume(self) -> None:
+        """Threads that fell asleep on another host are not known here, so all repeat their requests."""
+        for pid, address in self._substitutes():
+            wake_sleepers(pid, address)
+
+    def handle(self, message: Message) -> None:
+        match message:
+            case SemaphoreResult(thread=thread, result=result, outdated=outdated) if thread in self._results:
+                for number in self._pipes.keys() & outdated:
+                    self._pipes[number].withdraw_copy()
+                self._results.pop(thread).set_result(result)
+            case SemaphoreReady(semaphore=number):
+                for (thread, _), address in self._sleepers.pop(number, {}).items():
+                    wake_sleepers(thread, address)
+            case PipeFilled(relay=number) if number in self._pipes:
+                self.guest.relays.shared_input.told(number, self._pipes[number].announced)
+            case PipeData(relay=number, data=data) if number in self._pipes:
+                self._pipes[number].receive(data)
+
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if call.number in POLLS:
+            files = awaited_files(call.tid, call.number, list(call.words)) if self._pipes else set()
+            pipes = [pipe for pipe in self._pipes.values() if pipe.file in files]
+            if pipes:
+                self._begin(listener, partial(self._poll, call, pipes), "poll")
+            return bool(pipes)
+        if call.integer(0) != SEMAPHORE_PID:
+            return False
+        number = number_at(call.tid, call.words[2])
+        if number is None or call.words[1] >= len(Operation):
+            answer(listener, call, errno.EINVAL)
+        else:
+            self._begin(listener, partial(self._forward, call, number), "semaphore")
+        return True
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._tasks)
+
+    def reason_to_stay(self) -> str:
+        """Such a tree is restored without the jail's filter, and its requests would reach nobody."""
+        is_cut_off = self._is_used and restricted_ids(self.guest.jail.pids()) and self._substitutes()
+        return "it has installed a seccomp filter, and uses semaphores of its home node" if is_cut_off else ""
+
+    async def _forward(self, call: InterceptedCall, number: int, listener: int) -> None:
+        operation = Operation(call.words[1])
+        for pipe in self._pipes.values():
+            pipe.report_reads(call.tid)
+        if operation is Operation.POST:
+            self.guest.relays.drain_output()
+        sleeper = call.tid, Operation.WAIT if operation is Operation.LAST_TRY else operation
+        self._sleepers[number][sleeper] = call.words[2]
+        arrived = self._results[call.tid] = asyncio.get_running_loop().create_future()
+        self.guest.link.post(SemaphoreCall(call.tid, number, operation))
+        result = await arrived
+        if result != -errno.EAGAIN or operation not in (Operation.WAIT, Operation.POST):
+            self._sleepers[number].pop(sleeper, None)
+        answer_with(listener, call, result)
+        if operation is not Operation.POST and not result:
+            self.guest.relays.shared_input.expect_reader()
+
+    async def _poll(self, call: InterceptedCall, pipes: list[GuardedPipe], listener: int) -> None:
+        try:
+            for pipe in pipes:
+                await pipe.show_contents(call.tid)
+        finally:
+            answer(listener, call, None)
+
+    def _substitutes(self) -> list[tuple[int, int]]:
+        found = []
+        for pid in self.guest.jail.pids() if self._is_used else ():
+            with contextlib.suppress(ProcessGone):
+                found += [(pid, address) for address in substitutes_of(pid)]
+        return found

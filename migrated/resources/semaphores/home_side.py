@@ -1,0 +1,220 @@
+"""Semaphores in the home shim: hooks the processes, carries out their calls, and maps the real ones back on return."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+from collections.abc import Collection
+from functools import partial
+from typing import Final
+
+from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.x86 import Call
+from migrated.deputy.inject_fd import inject_descriptor
+from migrated.inplace.restore_tree import TreeRestore
+from migrated.linux.clock import now
+from migrated.probe.same_files import without_mappings
+from migrated.probe.thread_activity import until_asleep
+from migrated.probe.tree import PIPES
+from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.seize import release_all, seize_tree
+from migrated.relay.ends import reading_end
+from migrated.relay.home_end import HomeRelay
+from migrated.resources.interface import CannotMove, Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.semaphores.guarded_pipes import GuardedSource
+from migrated.resources.semaphores.hooks import hook_process
+from migrated.resources.semaphores.mappings import FileId, file_id, mapped_elsewhere, semaphores_of
+from migrated.resources.semaphores.messages import (
+    RELAY_KIND,
+    Operation,
+    PipeData,
+    PipeWanted,
+    SemaphoreCall,
+    SemaphoreReady,
+    SemaphoreResult,
+    SemaphoresAtHome,
+)
+from migrated.resources.semaphores.placeholders import with_placeholders
+from migrated.resources.semaphores.semaphore import Semaphore
+from migrated.resources.semaphores.substitutes import map_at, substitutes_of
+from migrated.wire.messages import Message, Prepare
+from migrated.wire.relay_spec import LAST_NEW, RelaySpec
+from omprotocol.timeouts import scaled
+
+UNGUARDABLE: Final = "it shares POSIX semaphores, and a non-blocking or packet-mode pipe that others read too"
+_FREEZE_TIMEOUT_S: Final = scaled(5.0)
+_STALLED_S: Final = scaled(2.0)
+"""How long a post waits for the readers of earlier output before the process is brought home."""
+
+
+class HomeSemaphores(HomeSide):
+    handles = (SemaphoreCall, PipeWanted)
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self.semaphores: dict[int, Semaphore] = {}
+        self._addresses: dict[int, dict[int, int]] = {}
+        self._session: Session | None = None
+        self._stalled_since: dict[int, float] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def take(self, freezer: Freezer) -> None:
+        home = self.home
+        mapped = {one.facts.pid: semaphores_of(one.facts.pid) for one in home.tree.all_processes}
+        files = {file_id(line) for lines in mapped.values() for line in lines}
+        if not files or not (shared := mapped_elsewhere(mapped, files, home.tree.facts.ppid)):
+            return
+        if any(map(self._is_read_ahead, home.relays.of(*PIPES))):
+            raise CannotMove(home.pid, [UNGUARDABLE])
+        numbers: dict[FileId, int] = {}
+        for pid, line in ((pid, line) for pid, lines in mapped.items() for line in lines if file_id(line) in shared):
+            number = numbers.setdefault(file_id(line), len(numbers))
+            self._addresses.setdefault(pid, {})[line.bounds[0]] = number
+            if number not in self.semaphores:
+                self._open(number, f"/proc/{pid}/map_files/{line.map_file}")
+        self._hook(freezer, list(mapped))
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if self.semaphores:
+            guarded = [relay.number for relay in self._guarded()]
+            prepare.add(SemaphoresAtHome(self._addresses if move.source is None else {}, guarded))
+            prepare.relays.append(RelaySpec(LAST_NEW, "", RELAY_KIND, inward=False, outward=False))
+
+    def edit_images(self, images: Images, move: Move) -> Images:
+        if move.source is not None or not self.semaphores:
+            return images
+        inodes = [os.fstat(one.fd).st_ino for one in self.semaphores.values()]
+        return without_mappings(with_placeholders(images, self._addresses, inodes), self._addresses)
+
+    def attach(self, session: Session) -> None:
+        self._session = session
+        self._stalled_since.clear()
+        for relay in self._guarded():
+            if relay.source is not None:
+                relay.source.close()
+            relay.source = GuardedSource(relay.number, reading_end(relay.fd), session.link.post, paused=True)
+
+    def handle(self, message: Message, session: Session) -> None:
+        is_current = session is self._session
+        match message:
+            case SemaphoreCall(thread=thread) if is_current:
+                result = self._call(message)
+                sources = (relay.source for relay in self.home.relays.relays)
+                outdated = [one.relay for one in sources if isinstance(one, GuardedSource) and one.is_copy_outdated()]
+                session.link.post(SemaphoreResult(thread, result, outdated))
+            case SemaphoreCall(thread=thread):  # the thread asks again, if that copy ever runs again
+                session.link.post(SemaphoreResult(thread, -errno.ESRCH))
+            case PipeWanted(relay=number):
+                source = relay.source if is_current and (relay := self.home.relays.find(number)) else None
+                session.link.post(PipeData(number, source.fetch(message) if isinstance(source, GuardedSource) else b""))
+
+    def pause(self) -> None:
+        for semaphore in self.semaphores.values():
+            semaphore.pause()
+
+    def resume(self) -> None:
+        for semaphore in self.semaphores.values():
+            semaphore.resume()
+
+    def returning(self, back: Return) -> ReturnSide:
+        return _Returning(self, back)
+
+    def killed(self) -> None:
+        self.pause()
+
+    def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        while self.semaphores:
+            self.semaphores.popitem()[1].close()
+        self._addresses = {}
+
+    def _open(self, number: int, path: str) -> None:
+        try:
+            self.semaphores[number] = Semaphore(path, partial(self._ready, number))
+        except ValueError:
+            raise CannotMove(self.home.pid, ["monkey"]) from None
+
+    def _hook(self, freezer: Freezer, pids: list[int]) -> None:
+        tree = seize_tree(pids, freezer)
+        threads = [tracee for tracees in tree.values() for tracee in tracees]
+        try:
+            for tracee in threads:
+                tracee.prepare()
+            for pid in self._addresses.keys() & tree.keys():
+                hook_process(tree[pid], self._addresses[pid])
+        except ValueError as error:
+            raise CannotMove(self.home.pid, [str(error)]) from error
+        finally:
+            try:
+                for tracee in threads:
+                    tracee.put_back()
+            finally:
+                freezer.refreeze()
+                release_all(threads)
+                freezer.freeze(_FREEZE_TIMEOUT_S)
+        until_asleep(freezer.family)
+
+    def _guarded(self) -> list[HomeRelay]:
+        lent = [relay for relay in self.home.relays.of("pipe") if relay.inward and relay.is_lent]
+        return [relay for relay in lent if not relay.descriptor.has_tokens] if self.semaphores else []
+
+    def _is_read_ahead(self, relay: HomeRelay) -> bool:
+        others = self.home.relays.other_ends.get(relay.descriptor.key, [])
+        return relay.inward and not relay.is_shared and any(flags & os.O_ACCMODE != os.O_WRONLY for _, flags in others)
+
+    def _call(self, call: SemaphoreCall) -> int:
+        if (semaphore := self.semaphores.get(call.semaphore)) is None:
+            return -errno.EINVAL
+        if call.operation is Operation.GETVALUE:
+            return semaphore.value
+        if call.operation is Operation.TRYWAIT:
+            return semaphore.try_wait()
+        if call.operation is not Operation.POST:
+            return semaphore.wait(call.thread, is_last_try=call.operation is Operation.LAST_TRY)
+        if all(relay.sink is None or relay.sink.is_written for relay in self.home.relays.relays):
+            self._stalled_since.pop(call.thread, None)
+            return semaphore.post()
+        self._tasks.add(task := asyncio.create_task(self._when_written(call), name="post"))
+        task.add_done_callback(self._tasks.discard)
+        return -errno.EAGAIN
+
+    async def _when_written(self, call: SemaphoreCall) -> None:
+        """Have a post repeated once the output before it is written, since the semaphore may guard that pipe.
+
+        The output may be another thread's, and its reader may be waiting for this very post.  Only at home can the two
+        be told apart.  A process that cannot come any nearer gets larger pipes instead.
+        """
+        relays = self.home.relays
+        left_s = self._stalled_since.setdefault(call.thread, now()) + _STALLED_S - now()
+        if left_s <= 0 or not await relays.written(left_s):
+            self._stalled_since.pop(call.thread, None)
+            (relays.call_home or relays.widen)()
+        self._ready(call.semaphore)
+
+    def _ready(self, number: int) -> None:
+        if self._session is not None:
+            self._session.link.post(SemaphoreReady(number))
+
+
+class _Returning(ReturnSide):
+    def __init__(self, side: HomeSemaphores, back: Return) -> None:
+        super().__init__(side.home, back)
+        self._side = side
+
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
+        """The substitutes have been restored like any other memory: replace them."""
+        for pid, main in restore.held.items() if self._side.semaphores else ():
+            for address, number in substitutes_of(pid).items():
+                deputy, semaphore = self.home.deputies.get(pid), self._side.semaphores.get(number)
+                if deputy is None or semaphore is None:
+                    raise InPlaceRestoreFailed(pid, "a process that was forked away uses a semaphore of home")
+                fd = inject_descriptor(main, pid, deputy, semaphore.fd)
+                try:
+                    map_at(main, address, 0, fd)
+                finally:
+                    main.call(Call.CLOSE, fd)
+
+    def finish(self) -> None:
+        self._side.close()

@@ -1,0 +1,81 @@
+"""Redirects the sem_* functions of a process through the code of forward.c.
+
+The process gets one page of code, and in its private copy of the GNU C library each function begins with a jump to
+that page.  No file changes.  The hooks change nothing for a real semaphore, so they are installed at home, where a
+failure can still refuse the move, and are never removed.  They disappear at the next execve(2).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from migrated.core.x86 import PAGE_BYTES
+from migrated.probe.maps import Mapping, read_layout
+from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, map_pages, relative
+from migrated.ptrace.tracee import Tracee
+from migrated.resources.semaphores import forward
+from migrated.resources.semaphores.leave_library import Hazards, leave_library
+from migrated.resources.semaphores.library import find_functions, library_code
+from migrated.resources.semaphores.prologue import relocate
+
+NO_LIBRARY: Final = "it shares POSIX semaphores, and is not linked dynamically with glibc 2.34 or later"
+_MARK: Final = b"\x0f\x0bomSEM1"  # the digit is the version of the requests and of a substitute's layout
+_CALLED: Final = ("__errno_location", "pthread_setcanceltype", "pthread_testcancel")
+_CONTINUED: Final = {
+    "sem_post": forward.POST_OFFSET,
+    "sem_wait": forward.WAIT_OFFSET,
+    "sem_timedwait": forward.TIMEDWAIT_OFFSET,
+    "sem_clockwait": forward.CLOCKWAIT_OFFSET,
+}
+"""The functions that go on in the library for a real semaphore, in the order of their trampolines in forward.ld."""
+_REPLACED: Final = {"sem_trywait": forward.TRYWAIT_OFFSET, "sem_getvalue": forward.GETVALUE_OFFSET}
+_SLOT_BYTES: Final = 64
+
+
+def hook_process(threads: Sequence[Tracee], semaphores: Collection[int]) -> None:
+    """Ensure that a process has the hooks, and that no thread is past them with one of the addresses `semaphores`.
+
+    All threads must be prepared.  Raises ValueError with a reason to refuse the move, OSError or ProcessGone; the
+    process can keep running after each.
+    """
+    main = threads[0]
+    mappings = read_layout(main.tid)
+    if (code := library_code(mappings)) is None:
+        raise ValueError(NO_LIBRARY)
+    page = find_page(mappings, main.read, _MARK)
+    patches: dict[int, bytes] = {}
+    replaced: list[range] = []
+    if page is None:
+        page = address_near(mappings, code, PAGE_BYTES)
+        content, patches, replaced = _plan(main, mappings, code, page)
+        map_pages(main, page, PAGE_BYTES)
+        main.write(page, content)
+        patches[page] = _MARK  # last, so that only a complete installation is found
+    hazards = Hazards(mappings, [range(code.start, code.end), range(page, page + PAGE_BYTES)], replaced, semaphores)
+    for thread in threads:
+        leave_library(thread, hazards, page + forward.REWOUND_OFFSET)
+    for address, data in patches.items():
+        main.write(address, data)
+
+
+def _plan(
+    main: Tracee, mappings: list[Mapping], code: Mapping, page: int
+) -> tuple[bytes, dict[int, bytes], list[range]]:
+    """The contents of the `page`, the jumps to it by address, and the addresses at which no thread may continue."""
+    try:
+        found = find_functions(main.read, mappings, code, (*_CALLED, *_CONTINUED, *_REPLACED))
+        content = struct.pack("=8x3Q", *(found[name].start for name in _CALLED)).ljust(_SLOT_BYTES, b"\0")
+        replaced = [found[name][1:] for name in _REPLACED]
+        for name in _CONTINUED:
+            function = found[name]
+            length, trampoline = relocate(main.read(function.start, len(function)), function.start, page + len(content))
+            content += trampoline.ljust(_SLOT_BYTES, b"\xcc")
+            replaced.append(function[1:length])
+        if any(len(found[name]) < JUMP_BYTES for name in _REPLACED):
+            raise ValueError("a function is too short")
+    except ValueError as error:
+        raise ValueError(f"it shares POSIX semaphores, and its C library cannot be redirected ({error})") from error
+    entries = {found[name].start: page + offset for name, offset in (_CONTINUED | _REPLACED).items()}
+    return content + forward.CODE, {at: relative(JUMP, at, target) for at, target in entries.items()}, replaced

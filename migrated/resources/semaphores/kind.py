@@ -1,0 +1,42 @@
+"""The resource kind for named POSIX semaphores that processes outside the tree use too."""
+
+from __future__ import annotations
+
+import contextlib
+
+from migrated.core.errors import ProcessGone
+from migrated.linux.cached_stat import stat_cached
+from migrated.probe.fds import Descriptor
+from migrated.probe.maps import MapsLine, read_layout
+from migrated.probe.status import ProcessFacts
+from migrated.resources.interface import Check, Resource
+from migrated.resources.semaphores.guest_side import GuestSemaphores
+from migrated.resources.semaphores.home_side import HomeSemaphores
+from migrated.resources.semaphores.hooks import NO_LIBRARY
+from migrated.resources.semaphores.library import library_code
+from migrated.resources.semaphores.mappings import SEMAPHORE_BYTES, file_id, mapped_elsewhere, semaphores_of
+
+
+class SemaphoresCheck(Check):
+    def process_reasons(self, facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
+        """Refuse a process that shares a semaphore and might reach it otherwise than through the hooks."""
+        lines = semaphores_of(facts.pid)
+        with contextlib.suppress(ProcessGone, FileNotFoundError, ProcessLookupError):  # it has ended, or closed one
+            has_library = not lines or library_code(read_layout(facts.pid)) is not None
+            reasons = {
+                file_id(line): reason
+                for line in lines
+                if (reason := _obstacle(facts.pid, line, descriptors) or ("" if has_library else NO_LIBRARY))
+            }
+            return [reasons[file] for file in mapped_elsewhere(self.pids, set(reasons), facts.ppid)] if reasons else []
+        return []
+
+
+def _obstacle(pid: int, line: MapsLine, descriptors: list[Descriptor]) -> str:
+    """sem_open(3) leaves no descriptor, and its file has one size.  Anything else is ordinary shared memory."""
+    status = stat_cached(f"/proc/{pid}/map_files/{line.map_file}")
+    is_open = any((entry.device, entry.inode) == (status.st_dev, status.st_ino) for entry in descriptors)
+    return "monkey" if is_open or status.st_size != SEMAPHORE_BYTES else ""
+
+
+SEMAPHORES = Resource("semaphores", SemaphoresCheck, HomeSemaphores, GuestSemaphores)

@@ -1,0 +1,75 @@
+"""Looks up functions of the GNU C library in the memory of a process.
+
+Sources: elf(5); the layout of DT_GNU_HASH in glibc's elf/dl-lookup.c.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from migrated.probe.maps import Mapping
+
+_NAME: Final = re.compile(r"/libc\.so\.6( \(deleted\))?$")
+"""Since glibc 2.34.  Earlier versions have another file name, and keep the semaphores in libpthread."""
+_HEADER: Final = struct.Struct("=32xQ16xH")  # e_phoff, e_phnum
+_SEGMENT: Final = struct.Struct("=I12xQ16xQ8x")  # p_type, p_vaddr, p_memsz
+_DYNAMIC: Final = struct.Struct("=qQ")
+_SYMBOL: Final = struct.Struct("=IB3xQQ")  # st_name, st_info, st_value, st_size
+_PT_DYNAMIC, _DT_STRTAB, _DT_SYMTAB, _DT_GNU_HASH, _STT_FUNC = 2, 5, 6, 0x6FFFFEF5, 2
+_DYNAMIC_BYTES_MAX, _CHAIN_MAX = 4096, 256
+
+
+def library_code(mappings: Iterable[Mapping]) -> Mapping | None:
+    """The code of the process's C library; None unless it has exactly one, of glibc 2.34 or later."""
+    found = [one for one in mappings if one.flags == "r-xp" and _NAME.search(one.name)]
+    return found[0] if len(found) == 1 else None
+
+
+def find_functions(
+    read: Callable[[int, int], bytes], mappings: list[Mapping], code: Mapping, names: Iterable[str]
+) -> dict[str, range]:
+    """The addresses that each of these functions of the library `code` occupies.
+
+    Raises ValueError if one is missing or the tables are damaged, and what `read` raises.
+    """
+    try:
+        base = max(one.start for one in mappings if one.name == code.name and not one.offset and one.end <= code.end)
+        tables = _tables(read, base)
+        found = {name: _lookup(read, base, tables, name) for name in names}
+    except (struct.error, KeyError, ZeroDivisionError, OverflowError) as error:
+        raise ValueError("its symbol table cannot be read") from error
+    for name, place in found.items():
+        if not code.start <= place.start < place.stop <= code.end:
+            raise ValueError(f"it has no {name}")
+    return found
+
+
+def _tables(read: Callable[[int, int], bytes], base: int) -> dict[int, int]:
+    """The addresses in the dynamic section, by tag.  The loader may or may not have relocated them."""
+    offset, count = _HEADER.unpack(read(base, _HEADER.size))
+    segments = {kind: place for kind, *place in _SEGMENT.iter_unpack(read(base + offset, count * _SEGMENT.size))}
+    address, size = segments[_PT_DYNAMIC]
+    entries = _DYNAMIC.iter_unpack(read(base + address, min(size, _DYNAMIC_BYTES_MAX)))
+    return {tag: value if value >= base else base + value for tag, value in entries}
+
+
+def _lookup(read: Callable[[int, int], bytes], base: int, tables: dict[int, int], name: str) -> range:
+    def word(address: int) -> int:
+        return int.from_bytes(read(address, 4), "little")
+
+    wanted, hashed = name.encode() + b"\0", 5381
+    for byte in name.encode():
+        hashed = (hashed * 33 + byte) & 0xFFFF_FFFF
+    bucket_count, first, filter_words = struct.unpack("=3I", read(tables[_DT_GNU_HASH], 12))
+    buckets = tables[_DT_GNU_HASH] + 16 + 8 * filter_words
+    start = word(buckets + 4 * (hashed % bucket_count))
+    for index in range(start, start + _CHAIN_MAX) if start else ():
+        text, info, value, size = _SYMBOL.unpack(read(tables[_DT_SYMTAB] + index * _SYMBOL.size, _SYMBOL.size))
+        if info & 0xF == _STT_FUNC and read(tables[_DT_STRTAB] + text, len(wanted)) == wanted:
+            return range(base + value, base + value + size)
+        if word(buckets + 4 * (bucket_count + index - first)) & 1:  # the end of the chain
+            break
+    return range(0)

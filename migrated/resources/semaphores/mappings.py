@@ -1,0 +1,38 @@
+"""Finds the named POSIX semaphores that a process tree shares with other processes.  Only reads /proc."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Collection
+from typing import Final
+
+from migrated.probe.maps import SEMAPHORE_PREFIX, MapsLine, maps_lines
+
+SEMAPHORE_BYTES: Final = 32
+"""The size of a sem_t, and so of the file of a named semaphore."""
+FileId = tuple[str, str]
+"""Device and inode, as in /proc/PID/maps."""
+
+
+def file_id(line: MapsLine) -> FileId:
+    return line.device, line.inode
+
+
+def semaphores_of(pid: int) -> list[MapsLine]:
+    """The process's mappings of semaphores; none if it has ended."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return [line for line in maps_lines(pid, SEMAPHORE_PREFIX) if line.is_semaphore]
+    return []
+
+
+def mapped_elsewhere(family: Collection[int], wanted: set[FileId], likely: int) -> set[FileId]:
+    """Those of `wanted` that a process outside `family` maps.  The process `likely` is looked at first."""
+    found: set[FileId] = set()
+    for pid in (likely, *(int(name) for name in os.listdir("/proc") if name.isdigit())):
+        if found == wanted:
+            break
+        if pid not in family:
+            with contextlib.suppress(OSError):  # the process has exited
+                found |= wanted.intersection(map(file_id, maps_lines(pid, SEMAPHORE_PREFIX)))
+    return found

@@ -1,0 +1,92 @@
+"""The messages and the section of semaphores that stay at home.  Pure.
+
+Answers are urgent: a move waits for the calls in progress, and so for them.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+from migrated.wire.messages import Delivery, Message, Prepare, Section
+
+RELAY_KIND: Final = "semaphore"
+"""The kind of a RelaySpec without a descriptor.  It makes a host that does not know these messages refuse the move."""
+
+
+class Operation(enum.IntEnum):
+    """What a thread asks of a semaphore.  The values are those of forward.c."""
+
+    POST = 0
+    TRYWAIT = 1
+    GETVALUE = 2
+    LAST_TRY = 3
+    """Like TRYWAIT, and ends the thread's WAIT: it has timed out, or was interrupted."""
+    WAIT = 4
+
+
+class SemaphoresAtHome(Section):
+    """`semaphores`: by PID, the address and the number of each mapping that still needs a substitute.
+
+    `guarded_pipes`: the relays of the pipes that other processes read too.
+    """
+
+    carriers = (Prepare,)
+    semaphores: dict[int, dict[int, int]] = {}
+    guarded_pipes: list[int] = []
+
+
+class SemaphoreCall(Message, tag="SemaphoreCall"):
+    """From the host: a thread, which has at most one call in progress, operates on a semaphore."""
+
+    is_observable = True
+    thread: int
+    semaphore: int
+    operation: Operation
+
+
+class SemaphoreResult(Message, tag="SemaphoreResult"):
+    """From home: the value, or 0, or a negative errno.  After EAGAIN for WAIT or POST, a SemaphoreReady follows.
+
+    `outdated`: the guarded pipes whose copy on the host no longer matches their contents.
+    """
+
+    delivery = Delivery.URGENT
+    is_observable = True
+    thread: int
+    result: int
+    outdated: list[int] = []
+
+
+class SemaphoreReady(Message, tag="SemaphoreReady"):
+    """From home: the threads that wait at this semaphore are to repeat their calls."""
+
+    delivery = Delivery.URGENT
+    semaphore: int
+
+
+class PipeFilled(Message, tag="GuardedPipeFilled"):
+    """From home: a guarded pipe has data.  Not repeated until the next PipeWanted."""
+
+    delivery = Delivery.STREAM
+    relay: int
+
+
+class PipeWanted(Message, tag="GuardedPipeWanted"):
+    """From the host: read up to `count` bytes of a guarded pipe; if that is 0, copy its first bytes and leave them.
+
+    `is_awaited`: an intercepted call waits for the answer.  Other requests get no data during a move.
+    """
+
+    relay: int
+    count: int
+    is_awaited: bool = False
+
+
+class PipeData(Message, tag="GuardedPipeData"):
+    """From home: the answer to PipeWanted, at once and possibly empty."""
+
+    delivery = Delivery.URGENT
+    is_observable = True
+    relay: int
+    data: bytes
