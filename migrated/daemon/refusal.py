@@ -51,6 +51,7 @@ def _shared_memory(pid: int, tree: set[int]) -> str | None:
         (line.device, line.inode): line.name
         for line in maps_lines(pid)
         if line.name and line.is_shared and (line.is_writable or line.name.startswith(("/SYSV", "/dev/", "/memfd:")))
+        if not line.is_semaphore
     }
     for other in (int(name) for name in os.listdir("/proc") if own and name.isdecimal() and int(name) not in tree):
         with contextlib.suppress(OSError, ProcessVanished):

@@ -23,7 +23,7 @@ def mapping_reasons(pid: int, family: set[int]) -> list[str]:
         return ["clone_vm"]
     reasons = []
     own_memory: set[tuple[str, str]] = set()
-    for line in lines:
+    for line in (one for one in lines if not one.is_semaphore):  # see resources/semaphores
         name, shared = line.name, line.is_shared
         if shared and _moves_if_internal(name, is_written=line.is_writable):
             own_memory.add((line.device, line.inode))

@@ -5,6 +5,7 @@ Where the order matters:
 * `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
   back can still fail a return, after which UDP datagrams would have been delivered twice.
 * `anonfd` after any kind for one sort of anonymous descriptor: it judges all that are left.
+* `semaphores` after `pipes`, whose sources it replaces, and before `files`, which must not find them in the images.
 * `files` before `locks`: locks are matched to descriptors by the paths that `files` has corrected.
 * `files` before `inet`: dirty pages reach home before the network stops.
 * `sysv` after the kinds that hold descriptors: it thaws the tree for a moment to inject system calls.
@@ -22,6 +23,7 @@ from migrated.resources.inotify.kind import INOTIFY
 from migrated.resources.locks.kind import LOCKS
 from migrated.resources.names.kind import NAMES
 from migrated.resources.pipes.kind import PIPES
+from migrated.resources.semaphores.kind import SEMAPHORES
 from migrated.resources.signals.kind import SIGNALS
 from migrated.resources.sysv.kind import SYSTEM_V
 from migrated.resources.tty.kind import TERMINALS
@@ -33,6 +35,7 @@ RESOURCES: Final = (
     TERMINALS,
     PIPES,
     UNIX,
+    SEMAPHORES,
     FILES,
     LOCKS,
     INOTIFY,

@@ -26,6 +26,7 @@ GROUPS = {
     "threads": "threads and their synchronisation",
     "memory": "memory contents, layout and mappings",
     "ipc": "System V IPC",
+    "semaphores": "POSIX semaphores shared with a parent at home",
     "files": "open files",
     "locks": "file locks",
     "filesystem": "names, permissions and limits of the file system",

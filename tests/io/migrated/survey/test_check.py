@@ -167,10 +167,11 @@ def test_the_terminal_of_a_session_stays_with_it() -> None:
         assert "holds the terminal of a session" in survey(pid).reasons
 
 
-def test_multiprocessing_locks_move_with_the_whole_tree() -> None:
-    with program("import multiprocessing\nlock = multiprocessing.Lock()\n" + FORK, at_end=END_OF_CHILD) as pid:
+@pytest.mark.parametrize(("shared", "reasons"), [("Lock()", []), ("Value('i')", ["monkey"])])
+def test_a_worker_may_share_semaphores_but_no_other_memory(shared: str, reasons: list[str]) -> None:
+    with program(f"import multiprocessing\nshared = multiprocessing.{shared}\n" + FORK, at_end=END_OF_CHILD) as pid:
         assert survey(pid).reasons == []
-        assert survey(children(pid)[0]).reasons == ["monkey"]
+        assert survey(children(pid)[0]).reasons == reasons
 
 
 def test_system_v_memory_moves_only_with_all_its_users() -> None:
