@@ -9,3 +9,5 @@ from typing import Final
 
 INNER_ROOT: Final = ".openmosix-root"
 """The name of the subdirectory."""
+KERNEL_DIRECTORY: Final = ".openmosix-kernel"
+"""The name, in the root, of the unlisted directory with the sysfs and cgroup files that a guest had open at home."""

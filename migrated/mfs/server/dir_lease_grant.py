@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from migrated.core.fuse_root import INNER_ROOT
+from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.dir_leases import User, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
@@ -41,7 +41,7 @@ _LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F520
 """ext2 to ext4, XFS, btrfs, F2FS, tmpfs: their listings are complete, and only this kernel changes them."""
 _GET_FLAGS: Final = 0x80086601
 _UNLISTED_NAME_FLAGS: Final = 0x40000800  # FS_CASEFOLD_FL, FS_ENCRYPT_FL
-_UNLISTED: Final = (b".", b"..", INNER_ROOT.encode(), DOORS)
+_UNLISTED: Final = (b".", b"..", INNER_ROOT.encode(), KERNEL_DIRECTORY.encode(), DOORS)
 
 
 class GrantOptions(Protocol):

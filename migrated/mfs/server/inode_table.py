@@ -175,7 +175,11 @@ class NodeTable:
 
     def second(self, directory: Node) -> Node:
         """Create a second node for a directory, which the kernel treats as a separate inode. It is never forgotten."""
-        node = Node(self._next, os.dup(directory.fd), (0, 0), _DIRECTORY, None, b"")
+        return self.permanent(os.dup(directory.fd), _DIRECTORY)
+
+    def permanent(self, fd: int, kind: int) -> Node:
+        """Create a node that owns `fd`, has no name at home, and is never closed or forgotten."""
+        node = Node(self._next, fd, (0, 0), kind, None, b"")
         node.refs = _FOR_EVER
         self._next += 1
         self._by_id[node.id] = node

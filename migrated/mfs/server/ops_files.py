@@ -138,11 +138,23 @@ def _push_contents(session: Session, fd: int, node: Node) -> None:
         node.sent = version
 
 
+def _open_kernel_file(session: Session, node: Node, flags: int) -> bytes:
+    """Open one of `session.kernel_files`. Each read must reach home: the size says nothing about the contents."""
+    if flags & (os.O_ACCMODE | os.O_TRUNC):
+        raise OSError(errno.EROFS, "kernel files are served for reading only")
+    handle = session.new_handle()
+    session.files[handle] = OpenFile(os.dup(node.fd), node)
+    node.handles += 1
+    return OPEN_OUT.pack(handle, OpenReply.DIRECT_IO | OpenReply.NOFLUSH, 0)
+
+
 def open_(session: Session, header: Header, body: memoryview) -> bytes:
     args = OPEN_IN.unpack(body)
     flags = _home_flags(session, args.flags)
     asked = flags | args.flags & (FMODE_EXEC | os.O_APPEND)
     node = session.nodes.known(header.nodeid)
+    if node is not None and node in session.kernel_files:
+        return _open_kernel_file(session, node, flags)
     if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
         quickly = session.nodes.open_file(header.nodeid, flags)
         if quickly is not None:

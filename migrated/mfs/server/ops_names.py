@@ -9,7 +9,7 @@ import time
 from typing import Final
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.core.fuse_root import INNER_ROOT
+from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKNOD_IN, RENAME2_IN, RENAME_IN, Header
@@ -28,6 +28,12 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         return session.entry(*doors.lookup(parent, name))
     if doors is not None and name == DIRECTORY and parent is nodes.root:
         return session.entry(*nodes.again(doors.directory))
+    if session.kernel_directory is not None and parent is nodes.root and name == KERNEL_DIRECTORY.encode():
+        return session.entry(*nodes.again(session.kernel_directory))
+    if parent is session.kernel_directory:
+        if not name.isdigit() or int(name) >= len(session.kernel_files):
+            raise OSError(errno.ENOENT, "the guest came with no such kernel file")
+        return session.entry(*nodes.again(session.kernel_files[int(name)]))
     if header.nodeid == ROOT_ID and name == INNER_ROOT.encode():
         name = b"."
     if name == b"." or (name == b".." and parent is nodes.root):

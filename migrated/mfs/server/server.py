@@ -60,6 +60,7 @@ def serve(
     news: InvalidationOrder | None = None,
     common: Sequence[SharedDescription] = (),
     old_events: InotifyBacklog | None = None,
+    kernel_files: Sequence[int] = (),
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -69,6 +70,7 @@ def serve(
     * `before_change` is called before each request that can modify anything at home.
     * `grants` are files that the user may open despite their permissions.
     * `locks` holds the guest's locks; None leaves locking to the host's kernel.
+    * `kernel_files` are open files of sysfs or a cgroup, to be served in KERNEL_DIRECTORY.
     * For `doors`, `news`, `common` and `old_events`, see the modules socket_files, invalidation_order,
       shared_descriptions and inotify_backlog.
     """
@@ -93,6 +95,7 @@ def serve(
     flush = flush_matters if options.flush is None else options.flush
     session = Session(root_fd, options, flush=flush, asker=asker, locks=locks)
     session.common = {file.key: file for file in common}
+    session.add_kernel_files(kernel_files)
     if grants is not None:
         session.nodes.grants = grants
     if old_events is not None:

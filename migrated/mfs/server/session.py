@@ -11,7 +11,7 @@ import os
 import stat
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -141,6 +141,8 @@ class Session:
         self.inotify_log = InotifyLog(self.nodes)
         self.socket_files: SocketFiles | None = None
         self.common: dict[tuple[int, int], SharedDescription] = {}
+        self.kernel_directory: Node | None = None
+        self.kernel_files: list[Node] = []
         self.files: dict[int, OpenFile] = {}
         self.directories: dict[int, OpenDirectory] = {}
         self._next_handle = 1
@@ -181,6 +183,11 @@ class Session:
             self.watch.close()
         if self.dir_leases is not None:
             self.dir_leases.table.close()
+
+    def add_kernel_files(self, fds: Iterable[int]) -> None:
+        """Serve these open files in KERNEL_DIRECTORY, by their index. Takes ownership of them."""
+        self.kernel_files = [self.nodes.permanent(fd, REGULAR) for fd in fds]
+        self.kernel_directory = self.nodes.second(self.nodes.root) if self.kernel_files else None
 
     @property
     def is_arriving(self) -> bool:
