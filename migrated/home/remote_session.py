@@ -28,6 +28,7 @@ from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.probe.status import descendants
+from migrated.resources.interface import FileServerArguments
 from migrated.wire.link import connect
 from migrated.wire.messages import Hello
 from migrated.wire.tls_streams import dial, notice_outages
@@ -124,7 +125,9 @@ def _serve_files(shim: HomeState, session: HostSession, hello: Hello) -> int:
     paths = [use.path for use in in_use if not (use.path.startswith(local) or use.path.endswith(DELETED))]
     foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
     options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
-    arguments = {name: value for kind in shim.kinds for name, value in kind.file_server_arguments(session).items()}
+    arguments = FileServerArguments()
+    for kind in shim.kinds:
+        arguments.update(kind.file_server_arguments(session))
     # Export the whole file system even for a chrooted process: its copy gets its root directory from the images.
     serve(
         stream,

@@ -12,6 +12,7 @@ from migrated.probe.tree import Survey
 
 _COMPARING_PROGRAMS = frozenset({"xz", "unxz", "lzma", "unlzma"})
 """Programs that check, before they remove their input, that its device number has not changed since they opened it."""
+_KERNEL_TYPES = frozenset({"sysfs", "cgroup", "cgroup2"})
 
 
 def compares_devices(pids: Iterable[int]) -> bool:
@@ -31,6 +32,11 @@ def kinds_of_mounts(pid: int) -> dict[str, str]:
 def devices_of_mounts(pid: int) -> dict[str, int]:
     """The device number of each mount point, as in stat(2) except for subvolumes; empty if the process has ended."""
     return {point: device for point, (device, _) in _mounts(pid).items()}
+
+
+def kernel_file_systems() -> dict[int, str]:
+    """The type of each sysfs and cgroup file system that is mounted here, by device number.  Raises OSError."""
+    return {mount.device: mount.kind for mount in read_mounts("self") if mount.kind in _KERNEL_TYPES}
 
 
 def known_devices(found: Survey) -> KnownDevices | None:

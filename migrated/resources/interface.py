@@ -7,13 +7,15 @@ says otherwise, a hook may raise MosixError or OSError, and the process then sta
 
 from __future__ import annotations
 
+import abc
+import asyncio
 import contextlib
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol, TypedDict
 
 from migrated.core.refusals import listed
 from migrated.criu.dump import DumpRequest
@@ -26,6 +28,9 @@ from migrated.jail.jail import Jail
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
 from migrated.linux.seccomp_notify import InterceptedCall
+from migrated.mfs.server.inotify_backlog import InotifyBacklog
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessFacts
 from migrated.probe.tree import Survey
@@ -68,12 +73,12 @@ class NotInPlace(MosixError):
         self.reasons = reasons
 
 
-class Pinned(MosixError):
+class Pinned(MosixError, abc.ABC):
     """The process holds something that cannot be handed over, but that programs usually hold only briefly."""
 
+    @abc.abstractmethod
     async def until_released(self, timeout_s: float) -> bool:
         """Wait until the move is worth another attempt; False if that takes too long."""
-        raise NotImplementedError
 
 
 class Check:
@@ -129,6 +134,16 @@ class Move:
     dumped: Dumped | None = None
 
 
+class FileServerArguments(TypedDict, total=False):
+    """The arguments of `mfs.server.server.serve` that the kinds provide, each by one kind."""
+
+    common: Sequence[SharedDescription]
+    doors: socket.socket
+    kernel_files: Sequence[int]
+    locks: Locks
+    old_events: InotifyBacklog
+
+
 class Home(Protocol):
     """What a kind may use of the home shim."""
 
@@ -180,6 +195,10 @@ class Home(Protocol):
     def carries_cpu_time(self) -> bool:
         """The setting `carry_cpu_time`."""
 
+    @property
+    def recall_needed(self) -> asyncio.Event:
+        """Set it to have the process brought home, for input that cannot reach its host."""
+
     def local_pids(self) -> list[int]:
         """The processes of a local guest, by their PIDs on this machine."""
 
@@ -223,8 +242,8 @@ class HomeSide:
         """A guest shim is connected.  Returns sockets for its file server, which home closes after the fork."""
         return []
 
-    def file_server_arguments(self, session: Session) -> dict[str, Any]:
-        """In the file server's process, once the tree is frozen: keyword arguments for `mfs.server.server.serve`."""
+    def file_server_arguments(self, session: Session) -> FileServerArguments:
+        """In the file server's process, once the tree is frozen: what this kind gives the server."""
         return {}
 
     def describe(self, prepare: Prepare, move: Move) -> None:

@@ -6,20 +6,21 @@ import contextlib
 import os
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
-from typing import Any
 
 from migrated.core.devices import KnownDevices
 from migrated.criu.dump import DumpRequest
 from migrated.images.ghost_files import ghost_directories
+from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
 from migrated.probe.mounts import devices_of_mounts, kinds_of_mounts, known_devices
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.files.final_offsets import apply_final_offsets
+from migrated.resources.files.kernel_files import KernelFiles
 from migrated.resources.files.messages import FilePlan, OffsetMoved, SeenDevices
 from migrated.resources.files.renamed import Names, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
-from migrated.resources.interface import Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.interface import FileServerArguments, Home, HomeSide, Images, Move, Return, ReturnSide, Session
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.relay_spec import RelaySpec
 
@@ -30,14 +31,19 @@ class HomeFiles(HomeSide):
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self._files = SharedFiles(home.pid, home.run_dir)
+        self._kernel = KernelFiles(home.pid)
         self._names_before: Names = set()
         self._images: Images = {}
         self._handed: list[RelaySpec] = []
         self._ghosts: dict[Session, list[str]] = {}
         """Directories that a restore creates at home for a moment, to open deleted files in them."""
 
+    async def before_freeze(self) -> None:
+        self._kernel.note_ignored(self.home.tree)
+
     def take(self, freezer: Freezer) -> None:
         self._files.take(self.home.tree, self.home.user)
+        self._kernel.take(self.home.tree)
 
     def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
         self._names_before = self._names(None)
@@ -47,8 +53,8 @@ class HomeFiles(HomeSide):
         if move is not None:
             self._names_before = self._names(move.source)
 
-    def file_server_arguments(self, session: Session) -> dict[str, Any]:
-        return {"common": self._files.for_server()}
+    def file_server_arguments(self, session: Session) -> FileServerArguments:
+        return {"common": self._files.for_server(), "kernel_files": self._kernel.for_server()}
 
     def edit_images(self, images: Images, move: Move) -> Images:
         if move.source is None:
@@ -56,17 +62,23 @@ class HomeFiles(HomeSide):
         else:
             if move.source.file_server is not None:
                 self._files.reselect_deleted(move.source.file_server.pid, self.home.user)
+            else:
+                self._kernel.take_from_local_guest(self.home.local_pids())
             images = self._files.rewrite_paths(images)
         self._ghosts[move.target] = ghost_directories(images)
         self._images, self._handed = images, []
+        images = self._kernel.with_aliases(images)
         if not move.target.has_file_server:
             images, self._handed = self._files.pass_to_local_guest(images)
+            images, kernel_files = self._kernel.pass_to_local_guest(images)
+            self._handed += kernel_files
         return images
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         files, dumped = self._files, move.dumped
         tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
-        prepare.add(FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, kinds_of_mounts(self.home.pid)))
+        file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
+        prepare.add(FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems))
         devices = known_devices(self.home.tree) if dumped is None else dumped.section(SeenDevices).devices
         if dumped is not None and devices is not None and not devices.home:
             devices = KnownDevices(devices_of_mounts(self.home.pid), devices.instead)
@@ -90,8 +102,14 @@ class HomeFiles(HomeSide):
     def updates(self) -> Iterable[Message]:
         return self._files.offsets.changes()
 
+    def poll(self) -> None:
+        session = self.home.session
+        is_on_a_host = self.home.is_away and session is not None and session.has_file_server
+        if is_on_a_host and self._kernel.is_recall_due(now()):
+            self.home.recall_needed.set()
+
     def returning(self, back: Return) -> ReturnSide:
-        return ReturningFiles(self.home, back, self._files)
+        return ReturningFiles(self.home, back, self._files, self._kernel)
 
     def exited(self, ended: BodyEnded) -> None:
         apply_final_offsets(self.home.tree, self._files, ended.offsets)
@@ -99,6 +117,7 @@ class HomeFiles(HomeSide):
 
     def close(self) -> None:
         self._files.close()
+        self._kernel.close()
 
     def _names(self, source: Session | None) -> Names:
         """The files that the tree has open or mapped, by the names that they have at home now."""

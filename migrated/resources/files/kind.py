@@ -2,15 +2,32 @@
 
 from __future__ import annotations
 
+import os
+from functools import cached_property
+
+from migrated.probe.fds import Descriptor
+from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.other_holders import is_held_elsewhere
 from migrated.probe.tree import Survey
 from migrated.resources.files.guest_side import GuestFiles
 from migrated.resources.files.home_side import HomeFiles
+from migrated.resources.files.kernel_files import kernel_file_reasons
 from migrated.resources.files.memfd import PREFIX
 from migrated.resources.interface import Check, Resource
 
 
 class FilesCheck(Check):
+    @cached_property
+    def _kernel_file_systems(self) -> dict[int, str]:
+        return kernel_file_systems()
+
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+        """Judge files of the kernel: those of sysfs and cgroups, and of debugfs and the others below /sys."""
+        if entry.kind not in ("file", "deleted", "directory") or os.major(entry.device):  # on a disk
+            return None
+        file_system = self._kernel_file_systems.get(entry.device, "")
+        return kernel_file_reasons(pid, entry, file_system) if file_system or entry.target.startswith("/sys/") else None
+
     def tree_reasons(self, tree: list[Survey]) -> list[str]:
         """Refuse a tree that shares a memfd with a process outside it, because a memfd moves as a copy."""
         everything = (entry for one in tree for entry in one.descriptors)

@@ -19,8 +19,10 @@ from migrated.images.open_files import regular_files
 from migrated.mfs.server.open_fd_access import served_files
 from migrated.probe.fds import read_descriptors
 from migrated.probe.maps import read_layout
+from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.other_holders import identity
 from migrated.ptrace.process_state import BodyState
+from migrated.resources.files.kernel_files import is_alias
 from omprotocol.errors import MosixError
 
 Names = set[tuple[int, str]]
@@ -40,8 +42,9 @@ def names_held(pids: Iterable[int]) -> Names:
 
 
 def names_served(server: int) -> Names:
-    """The files that the file server with PID `server` holds for a tree that is away.  Raises OSError."""
-    return {(inode, use.path) for (_, inode), uses in served_files(server).items() for use in uses}
+    """The files that the file server with PID `server` holds by name for a tree that is away.  Raises OSError."""
+    served, aliased = served_files(server), kernel_file_systems()
+    return {(inode, use.path) for (device, inode), uses in served.items() if device not in aliased for use in uses}
 
 
 def check_names(pid: int, changed: Names, images: dict[str, bytes]) -> None:
@@ -69,6 +72,7 @@ def update_paths(pid: int, server: int, states: Sequence[BodyState]) -> None:
         (inode, path): paths[inode]
         for inode, path in reported - served
         if inode in paths
+        and not is_alias(path)
         and not (path.endswith(DELETED) and paths[inode].endswith(DELETED))
         and identity(root + path)[1] != inode
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.final_offsets import merged_offset
+from migrated.resources.files.kernel_files import KernelFiles, is_alias
 from migrated.resources.files.messages import MemoryFiles, SeenDevices
 from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
@@ -12,9 +13,10 @@ from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide
 
 
 class ReturningFiles(ReturnSide):
-    def __init__(self, home: Home, back: Return, shared: SharedFiles) -> None:
+    def __init__(self, home: Home, back: Return, shared: SharedFiles, kernel: KernelFiles) -> None:
         super().__init__(home, back)
         self._shared = shared
+        self._kernel = kernel
         self._server = back.source.file_server.pid if back.source.file_server is not None else None
         self._nameless: DeletedFiles | None = None
         self._inodes: dict[int, int] = {}
@@ -35,6 +37,7 @@ class ReturningFiles(ReturnSide):
         assert self._nameless is not None
         process.injected |= self._shared.logs_to_inject(process.files)
         self._keep_home_offsets(process)
+        process.injected |= self._kernel.to_inject(process.files)
         process.state.mappings, process.mapped = self._nameless.rename(process.state)
         self._inodes = {entry.fd: entry.inode for entry in process.present}
 
@@ -52,5 +55,8 @@ class ReturningFiles(ReturnSide):
         here = {entry.fd: entry for entry in process.present}
         for file in process.state.files:
             before, after = departed.get(file.fd), here.get(file.fd)
-            if before is not None and after is not None and file.link == after.target:
+            if before is None or after is None:
+                continue
+            is_shared_alias = is_alias(file.link) and file.inode == after.inode and str(file.fd) in self._shared.tracked
+            if file.link == after.target or is_shared_alias:
                 file.offset = merged_offset(self._shared.agreed_offset(before), after.position, file.offset)

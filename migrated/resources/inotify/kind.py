@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import WATCH, InterceptedCall
 from migrated.mfs.server.inotify_backlog import InotifyBacklog
@@ -11,7 +9,16 @@ from migrated.probe.maps import read_status
 from migrated.probe.status import descendants
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.inotify.watches import GuestWatches
-from migrated.resources.interface import Departure, Guest, GuestSide, Home, HomeSide, Resource, Session
+from migrated.resources.interface import (
+    Departure,
+    FileServerArguments,
+    Guest,
+    GuestSide,
+    Home,
+    HomeSide,
+    Resource,
+    Session,
+)
 
 
 class HomeInotify(HomeSide):
@@ -24,7 +31,7 @@ class HomeInotify(HomeSide):
     def take(self, freezer: Freezer) -> None:
         self._backlog = InotifyBacklog.take(one.facts.pid for one in self.home.tree.all_processes)
 
-    def file_server_arguments(self, session: Session) -> dict[str, Any]:
+    def file_server_arguments(self, session: Session) -> FileServerArguments:
         pids = [self.home.pid, *descendants(self.home.pid)]
         return {"old_events": InotifyBacklog.take(pids, is_news=not self.home.local_pids())}
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from typing import Any
 
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
@@ -16,6 +15,7 @@ from migrated.images.file_locks import has_file_locks, with_file_locks
 from migrated.images.open_files import DumpedFile, opened_files
 from migrated.inplace.shared_descriptions import with_first_holder
 from migrated.resources.interface import (
+    FileServerArguments,
     Home,
     HomeSide,
     Images,
@@ -59,7 +59,7 @@ class HomeFileLocks(HomeSide):
         self.sessions[session] = locks = SessionLocks(lambda: self.home.deputies, self.home.mark_effect)
         return [locks.server_end]
 
-    def file_server_arguments(self, session: Session) -> dict[str, Any]:
+    def file_server_arguments(self, session: Session) -> FileServerArguments:
         return {"locks": self.sessions[session].for_server()}
 
     def edit_images(self, images: Images, move: Move) -> Images:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from typing import Any
 
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import bind_location, unix_sockets
 from migrated.ptrace.freezer import Freezer
 from migrated.relay.home_end import listens
 from migrated.relay.messages import Closed
-from migrated.resources.interface import Home, HomeSide, Return, ReturnSide, Session
+from migrated.resources.interface import FileServerArguments, Home, HomeSide, Return, ReturnSide, Session
 from migrated.resources.unix.connect_home import HomeProxies
 from migrated.resources.unix.home_sockets import HomeSockets
 from migrated.resources.unix.messages import (
@@ -44,14 +43,11 @@ class HomeUnix(HomeSide):
         self._proxies: dict[Session, HomeProxies] = {}
         self._server_ends: dict[Session, socket.socket] = {}
         self._attached: HomeProxies | None = None
-
-    @property
-    def _sockets(self) -> HomeSockets:
-        user = self.home.user
-        return HomeSockets(self.home.relays, (self.home.pid, user.uid, user.gid))
+        self._sockets: HomeSockets  # from `take` on: the user is known only once the tree is frozen
 
     def take(self, freezer: Freezer) -> None:
-        relays = self.home.relays
+        relays, user = self.home.relays, self.home.user
+        self._sockets = HomeSockets(relays, (self.home.pid, user.uid, user.gid))
         for relay in relays.of("unix"):
             relay.is_shared = bool(relays.other_ends.get(relay.descriptor.key))
             if listens(relay.fd) and not relay.is_shared:
@@ -64,7 +60,7 @@ class HomeUnix(HomeSide):
         self._proxies[session] = HomeProxies(ours, session.link.post)
         return [self._server_ends[session]] if ours is not None else []
 
-    def file_server_arguments(self, session: Session) -> dict[str, Any]:
+    def file_server_arguments(self, session: Session) -> FileServerArguments:
         return {"doors": self._server_ends[session]}
 
     def attach(self, session: Session) -> None:
