@@ -26,12 +26,13 @@ class Rule(NamedTuple):
 
     `text`: the explanation for the user; {name} is the file's name.  `error`: the system call's errno if the process
     cannot come home, or 0 to let the call run on the host.  `is_retried`: whether the process first waits for further
-    attempts to bring it home.
+    attempts to bring it home.  `is_optional`: most programs that make the call can do without it, so they wait less.
     """
 
     text: str
     error: int
     is_retried: bool
+    is_optional: bool = False
 
 
 RULES: Final = {
@@ -39,7 +40,7 @@ RULES: Final = {
     Cause.MAPPED: Rule("another process opened {name}, which it has mapped shared and writable", 0, True),
     Cause.SYSTEM_V: Rule("it was about to look up a System V object of its home node", errno.ENOSYS, True),
     Cause.MESSAGE_QUEUE: Rule("it was about to use the name of a POSIX message queue", errno.ENOSYS, True),
-    Cause.IO_URING: Rule("it was about to create an io_uring", 0, False),
+    Cause.IO_URING: Rule("it was about to create an io_uring", errno.ENOSYS, True, is_optional=True),
     Cause.AMX: Rule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP, True),
     Cause.PROGRAM_32_BIT: Rule("it was about to start the 32-bit program {name}", 0, False),
     Cause.COMMAND: Rule("it started the openMosix command {name}", errno.EREMOTE, False),

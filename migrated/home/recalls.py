@@ -34,6 +34,7 @@ _log = logging.getLogger(__name__)
 REQUEST_TIMEOUT_S = scaled(60.0)
 RETRY_TIMEOUT_S = scaled(20.0)
 """How long a recall is retried before the system call that caused it fails."""
+OPTIONAL_RETRY_TIMEOUT_S = scaled(2.0)
 _PAUSE_S: Final = 1.0
 """The pause between two attempts, each of which stops the process."""
 _OUTAGES: Final = frozenset({"no-daemon", "bad-answer", "timeout", "waiting"})
@@ -131,7 +132,8 @@ class HomeRecalls:
         """Bring the process home.  Returns the errno for the system call that caused the recall, or 0 to let it run."""
         rule = RULES[wanted.cause]
         why = rule.text.format(name=wanted.name[:_NAME_CHARACTERS])
-        deadline = asked_at + (RETRY_TIMEOUT_S if rule.is_retried else 0.0)
+        retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional else RETRY_TIMEOUT_S
+        deadline = asked_at + (retry_s if rule.is_retried else 0.0)
         obstacle = "an attempt has just failed"
         while self._shim.state is not State.DEAD:  # if DEAD, only orphans are left, and they never move
             if now() >= self._failed_at + _PAUSE_S:
@@ -141,7 +143,7 @@ class HomeRecalls:
                 self._failed_at = now()
                 obstacle = failure.message if failure is not None else "it cannot come any nearer"
                 if failure is not None and failure.code in _OUTAGES and rule.is_retried:
-                    deadline = now() + RETRY_TIMEOUT_S
+                    deadline = now() + retry_s
             if now() >= deadline:
                 break
             await asyncio.sleep(_PAUSE_S)
