@@ -15,6 +15,7 @@ from typing import Any
 from moscmd.command import CommandParser, run
 from moscmd.mosctl_request import problems_of_nodes
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
+from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
 from omprotocol.at_home import NotAtHome, require_home
@@ -58,7 +59,8 @@ def parser() -> CommandParser:
         has_json=False,
     )
     arg_parser.usage = (
-        "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] PROGRAM [ARG ...]"
+        "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
+        "PROGRAM [ARG ...]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -84,6 +86,9 @@ def parser() -> CommandParser:
     other.add_argument("-R", action="store_true", help="children inherit the decay setting")
     other.add_argument("-z", action="store_true", help="the argument after program becomes its argv[0]")
     other.add_argument("--mpi", action="store_true", help="for mpirun: let its ranks migrate separately; implies -l")
+    other.add_argument(
+        "--no-io-uring", action="store_true", help="let Node.js and Julia migrate; implies -l unless a node is given"
+    )
     return arg_parser
 
 
@@ -94,6 +99,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
     options = parse_wishes(list(arguments))
     if options.is_mpi:
         os.environ.update(MPI_ENVIRONMENT | os.environ)
+    if not options.has_io_uring:
+        preload()
     try:
         require_home()
         _prepare(options)

@@ -39,6 +39,7 @@ class Wishes:
     is_inherited: bool | None = None
     hosts: list[str] = field(default_factory=list)
     is_mpi: bool = False
+    has_io_uring: bool = True
 
     @property
     def names_a_node(self) -> bool:
@@ -60,6 +61,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
         letter, rest = word[1], word[2:]
         if word == "--mpi":
             result.is_mpi = True
+        elif word == "--no-io-uring":
+            result.has_io_uring = False
         elif word == "--node":
             if position >= len(arguments):
                 raise usage("--node needs a node")
@@ -180,7 +183,7 @@ def _custom_decay(result: Wishes, letter: str, text: str) -> None:
 def _lock(result: Wishes, letter: str | None) -> bool | None:
     if letter is not None:
         return None if letter == "k" else letter == "L"
-    if result.is_mpi:  # the ranks inherit the lock
+    if result.is_mpi or not (result.has_io_uring or result.is_home or result.names_a_node):  # meant to migrate
         return False
     # As in openMosix: lock the process if a placement is given, or if no decay option is given.
     return True if result.is_home or result.names_a_node or result.decay is None else None

@@ -91,6 +91,28 @@ async def test_mpi_ranks_are_unlocked_and_use_tcp_unless_told_otherwise(bench: C
     assert await sh("UCX_TLS=own mosrun --mpi printenv OMPI_MCA_btl UCX_TLS") == (0, "self,tcp\nown\n")
 
 
+async def test_without_io_uring_only_that_system_call_fails(
+    bench: CommandBench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    (tmp_path / "pages").write_bytes(b"a" * 4096 + b"b" * 4096)
+    program = f"""
+import ctypes, errno, os
+call = ctypes.CDLL(None, use_errno=True).syscall
+call.restype, call.argtypes = ctypes.c_long, [ctypes.c_long]
+for number in 425, 3:
+    print(call(number, -1, 0), errno.errorcode[ctypes.get_errno()])
+mmap_arguments = 0, 4096, 1, 2, os.open("{tmp_path}/pages", os.O_RDONLY), 4096
+print(ctypes.string_at(call(9, *map(ctypes.c_long, mmap_arguments)), 1), len(os.environ["LD_PRELOAD"].split()))"""
+    said = await sh(f"mosrun --no-io-uring mosrun --no-io-uring {sys.executable} -c '{program}'")
+    assert said == (0, "-1 ENOSYS\n-1 EBADF\nb'b' 1\n")
+    assert (await rules_of_a_job(bench, "mosrun --no-io-uring"))["lock"] is False
+    for unusable in (tmp_path / "pages", tmp_path / "a b"):
+        status, text = await sh(f"XDG_CACHE_HOME='{unusable}' mosrun --no-io-uring echo ran")
+        assert (status, text.count("\n")) == (125, 1)
+        assert "Set XDG_CACHE_HOME" in text
+
+
 async def test_settings_reach_the_program_and_its_children(bench: CommandBench) -> None:
     assert (await rules_of_a_job(bench, "mosrun"))["lock"] is True
     assert (await rules_of_a_job(bench, "mosrun -l -c"))["decay"] == "cpujob"
