@@ -28,6 +28,7 @@ _ADVICE = (
     ("^root may not access", "It can move if root may search the directories on that path and read its programs."),
     ("^it shares the ", "Try the parent of all processes under that limit."),
     ("monkey|shares POSIX semaphores", "Processes that share memory can only move together: try their common parent."),
+    ("io_uring", "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring."),
     ("mmap_dev|direct_io", "It can move once it has closed the device."),
     ("clone_vm|is making a connection|is about to|on its way|not received yet", "Try again in a moment."),
     ("rt_sched", "It can move with a normal policy: chrt --other --pid 0 {pid}."),

@@ -30,6 +30,8 @@ def mapping_reasons(pid: int, family: set[int]) -> list[str]:
         elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
             if name not in ("/dev/zero", "/dev/null"):
                 reasons.append("mmap_dev")
+        elif name == "anon_inode:[io_uring]":
+            reasons.append("it has an io_uring mapped")
         elif shared and name.startswith(("/memfd:", "/dev/zero", "anon_inode:")):
             reasons.append("monkey")
     if own_memory and _mapped_elsewhere(family, own_memory):

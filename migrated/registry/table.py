@@ -21,6 +21,7 @@ from migrated.resources.files.kind import FILES
 from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
 from migrated.resources.locks.kind import LOCKS
+from migrated.resources.mpi.kind import MPI
 from migrated.resources.names.kind import NAMES
 from migrated.resources.pipes.kind import PIPES
 from migrated.resources.semaphores.kind import SEMAPHORES
@@ -43,4 +44,5 @@ RESOURCES: Final = (
     INET,
     SYSTEM_V,
     CPU_TIME,
+    MPI,
 )

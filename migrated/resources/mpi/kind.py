@@ -1,0 +1,26 @@
+"""The resource kind for MPI ranks.  It only adds to the refusal of a rank that shares memory what would prevent it."""
+
+from __future__ import annotations
+
+import contextlib
+
+from migrated.linux.procfs import read_proc
+from migrated.probe.tree import Survey
+from migrated.resources.interface import Check, Resource
+
+_OF_A_RANK = {b"PMI_RANK", b"PMIX_RANK", b"OMPI_COMM_WORLD_RANK"}
+_OF_MOSRUN = {b"MPIR_CVAR_NOLOCAL", b"OMPI_MCA_btl"}
+"""Two of the variables that `mosrun --mpi` sets."""
+
+
+class MpiCheck(Check):
+    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+        if "monkey" in tree[0].reasons:
+            with contextlib.suppress(OSError):  # it has ended
+                names = {line.partition(b"=")[0] for line in read_proc(tree[0].facts.pid, "environ").split(b"\0")}
+                if names & _OF_A_RANK and not names >= _OF_MOSRUN:
+                    return ["it is an MPI rank, which can move by itself if the job is started with mosrun --mpi"]
+        return []
+
+
+MPI = Resource("mpi", check=MpiCheck)
