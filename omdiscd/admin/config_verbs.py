@@ -13,12 +13,23 @@ from typing import Any
 import msgspec
 
 from omdiscd.admin.service import AdminService
-from omdiscd.config import Config, read_toml
+from omdiscd.balancing.settings import BalancingForm
+from omdiscd.cluster_files import FilesForm
+from omdiscd.config import Config, Hpc, read_toml
 from omdiscd.control.registry import Caller
 from omdiscd.core.admin import to_plain
+from omdiscd.migration import MigrationForm
 from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
+
+_FORMS: dict[str, type[msgspec.Struct]] = {
+    "balancing": BalancingForm,
+    "migration": MigrationForm,
+    "mfs": FilesForm,
+    "hpc": Hpc,
+}
+"""The sections that `Config` holds as they were written, without their defaults."""
 
 
 class ConfigVerbs:
@@ -37,7 +48,8 @@ class ConfigVerbs:
         written = _keys_in(self._paths.config_file)
         values = []
         for section, fields in msgspec.to_builtins(self._config).items():
-            for key, value in fields.items():
+            implied = msgspec.to_builtins(_FORMS[section]()) if section in _FORMS else {}
+            for key, value in (implied | fields).items():
                 name = f"{section}.{key}"
                 origin = str(self._paths.config_file) if name in written else "default"
                 values.append({"key": name, "value": json.dumps(value), "origin": origin})

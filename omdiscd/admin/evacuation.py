@@ -27,21 +27,29 @@ async def nobody_listens(_body: dict[str, Any]) -> None:
 
 
 class Evacuation:
-    """Moves many processes at once. `spawn` starts a task that the daemon's task group owns."""
+    """Moves many processes at once. `spawn` starts a task that the daemon's task group owns.
+
+    `own_node` returns this node's number.
+    """
 
     def __init__(
         self,
         migration: MigrationControl,
         spawn: Callable[[Awaitable[None]], asyncio.Task[None]],
+        own_node: Callable[[], int] = lambda: 0,
     ) -> None:
+        self._own_node = own_node
         self._migration = migration
         self._spawn = spawn
         self._slots = asyncio.Semaphore(MOVES_AT_ONCE)
 
     async def expel(self, progress: Progress = nobody_listens) -> int:
-        """Send every guest home and return how many left. Raises MosixError if any remain."""
+        """Send every guest home and return how many left. Raises MosixError if any remain.
+
+        A local guest, which is a process of this node in a jail, is already home.
+        """
         return await self._empty(
-            lambda: [guest.pid for guest in self._migration.guests()],
+            lambda: [guest.pid for guest in self._migration.guests() if guest.home != self._own_node()],
             lambda pid: self._migration.send_guest(pid, "home"),
             "guest",
             progress,

@@ -71,7 +71,7 @@ class AdminService:
         self.placement = Placement(migration)
         self.find_node: Callable[[str], int] = _no_names
         """Returns the number of the node with an address or a host name. Raises MosixError."""
-        self._evacuation = Evacuation(migration, self._spawn)
+        self._evacuation = Evacuation(migration, self._spawn, lambda: cluster.own_node)
 
     @property
     def settings(self) -> admin.AdminSettings:

@@ -133,6 +133,13 @@ async def test_expel_sends_all_away_and_goes_on_blocking(bench: Bench) -> None:
     assert bench.migration.guest_list == []
 
 
+async def test_expel_leaves_a_local_guest_alone(bench: Bench) -> None:
+    local = GuestHere(10, bench.cluster.own_node, 9, 1000)
+    bench.migration.guest_list = [local, GuestHere(11, 2, 11, 1000)]
+    assert await bench.ask("admin.expel") == {"moved": 1}
+    assert bench.migration.guest_list == [local]
+
+
 async def test_expel_names_the_guests_that_could_not_leave(bench: Bench) -> None:
     bench.migration.guest_list = [GuestHere(10, 2, 10, 1000), GuestHere(11, 2, 11, 1000)]
     bench.migration.immovable = {11: "its home does not answer"}
