@@ -12,6 +12,8 @@ from tests.e2e.test_recall import where, why_it_came
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 PROGRAM = PYTHON, "/tmp/recalled.py"
+ADDRESS = "/sys/class/net/eth1/address"
+"""A file of sysfs that differs between the nodes."""
 SYSFS_MAGIC = 0x62656572
 
 
@@ -34,7 +36,6 @@ def groups(home: Node) -> Iterator[dict[int, str]]:
 def test_open_kernel_files_are_read_at_home(home: Node, groups: dict[int, str]) -> None:
     names = {1: "cpu.cfs_period_us", 2: "cgroup.max.descendants"}
     paths = [f"{group}/{names[version]}" for version, group in groups.items()]
-    (address,) = (path for path in home.path_of("/sys/class/net").glob("*/address") if path.parent.name != "lo")
 
     def write(value: int) -> None:
         for path in paths:
@@ -43,7 +44,7 @@ def test_open_kernel_files_are_read_at_home(home: Node, groups: dict[int, str]) 
     with start(home, *PROGRAM, user="om") as process:
         write(123456)
         ask(process, f"(polled := [os.open(path, os.O_RDONLY) for path in {paths}])")
-        ask(process, f"(address := os.open('/sys/class/net/{address.parent.name}/address', os.O_RDONLY))")
+        ask(process, f"(address := os.open('{ADDRESS}', os.O_RDONLY))")
         ask(process, f"(begun := os.open('{paths[-1]}', os.O_RDONLY))")
         links = "[os.readlink(f'/proc/self/fd/{fd}') for fd in (*polled, address, begun)]"
         before = ask(process, links)
@@ -54,7 +55,7 @@ def test_open_kernel_files_are_read_at_home(home: Node, groups: dict[int, str]) 
             for value in (7000 + digit, 80000 + digit):
                 write(value)
                 assert ask(process, "{int(os.pread(fd, 64, 0)) for fd in polled}") == str({value})
-            assert ask(process, "os.pread(address, 64, 0)") == str(address.read_bytes())
+            assert ask(process, "os.pread(address, 64, 0)") == str(home.path_of(ADDRESS).read_bytes())
             assert ask(process, "os.read(begun, 1)") == f"b'{digit}'", "a read goes on in the text that it has begun"
             assert where(home, process) == (0 if node == "home" else node)
 
