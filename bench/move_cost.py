@@ -1,0 +1,204 @@
+"""What one move of a small busy process costs each node, beside CRIU's dump and restore by hand.
+
+    python -m bench.move_cost [--rounds N] [--only NAME]
+
+The jobs are awk in a loop and gcc's cc1 on a long file.  Each is the grandchild of a session leader, as under make or
+xargs.  "ours" sends the request that `migrate` sends, and then ends the job with SIGTERM; the measurement lasts until
+the last helper has exited.  The job belongs to an ordinary user and writes to a pipe.  "by hand" is `criu dump` and
+`criu restore` of root's job, which writes to /dev/null; copying the images is not counted.
+
+CPU time is that of a node's cgroup, without the job's own.  Memory is the peak increase in that cgroup, on the host
+without the job's own.  The methods alternate, and the figures are medians.  Needs root, gcc and cgroup version 2.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import signal
+import statistics
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import astuple, dataclass
+from pathlib import Path
+
+from bench.daemon_overhead import family, wait_for_fingerprints, wait_for_map
+from migrated.criu.locate import find_criu
+from migrated.linux.procfs import innermost_id, status_fields
+from omlab import cgroups
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.node_root import ORDINARY_USER
+from omlab.process import NULL, PIPE
+from omprotocol.control import request
+from omprotocol.paths import Paths
+
+IMAGES, SOURCE = "/dev/shm/by-hand", "/dev/shm/long.c"
+TIMEOUT_S = 120.0
+AGE_S = 0.15
+"""The CPU time that a job has used when it is moved."""
+FIRST_PID, PID_STEP = 20_000, 50
+"""Plain CRIU needs the PID to be free on the other node, so each job gets a new high PID."""
+_FUNCTION = "int f{0}(int *a, int n) {{ int s = 0; while (n--) s += a[n] * {0} % (s | 1); return s; }}\n"
+_POLL_S = 0.001
+
+
+@dataclass(frozen=True)
+class Cost:
+    """The cost of one move."""
+
+    home_ms: float
+    host_ms: float
+    home_mb: float
+    host_mb: float
+
+
+class NodeMeter:
+    """The CPU time and the peak memory of a node's cgroup, counted from the creation of this object."""
+
+    def __init__(self, node: Node) -> None:
+        self._groups = [group / f"node{node.number}" for group in cgroups.lab_groups(node.lab)]
+        self.unified = next(group for group in self._groups if (group / "cgroup.controllers").exists())
+        peak = self._file("memory.max_usage_in_bytes", "memory.peak")
+        self._peak = peak.open("r+b", buffering=0)  # in version 2 a reset holds for this descriptor only
+        self._peak.write(b"0")
+        self._bytes = int(self._file("memory.usage_in_bytes", "memory.current").read_text())
+        self._ms = group_cpu_ms(self.unified)
+
+    def finish(self) -> tuple[float, float]:
+        """Return the CPU time in milliseconds and the peak increase in MB."""
+        with self._peak:
+            peak = int(os.pread(self._peak.fileno(), 64, 0))
+        return group_cpu_ms(self.unified) - self._ms, (peak - self._bytes) / 1e6
+
+    def _file(self, *names: str) -> Path:
+        return next(group / name for name in names for group in self._groups if (group / name).exists())
+
+
+def group_cpu_ms(group: Path) -> float:
+    """The CPU time of a version 2 cgroup."""
+    words = (group / "cpu.stat").read_text().split()
+    return int(words[words.index("usage_usec") + 1]) / 1e3
+
+
+def process_cpu_ms(pid: int) -> float:
+    """The CPU time of a single-threaded process."""
+    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e6
+
+
+def anonymous_mb(pid: int) -> float:
+    """The memory that a move of the process copies."""
+    return int(status_fields(pid)["RssAnon"].split()[0]) * 1024 / 1e6
+
+
+@contextlib.contextmanager
+def started(node: Node, argv: list[str], first_pid: int, *, is_plain: bool) -> Iterator[int]:
+    """Run a job until it is AGE_S old, and yield its PID outside the node.  `is_plain`: CRIU can move it unaided."""
+    node.run(["/bin/sh", "-c", f"echo {first_pid} > /proc/sys/kernel/ns_last_pid"])
+    shell = ["/bin/sh", "-c", '"$@"; exit', "sh"]
+    user, output = (None, NULL) if is_plain else (ORDINARY_USER, PIPE)
+    with node.popen([*shell, *shell, *argv], user=user, stdout=output, stderr=output, directory="/") as leader:
+        job: int = node.wait_for(lambda: family(leader.host_pid)[2], "the job")
+        node.wait_for(lambda: process_cpu_ms(job) > AGE_S * 1e3, "the job to work")
+        yield job
+
+
+def by_hand(home: Node, host: Node, job: int) -> Cost:
+    """Move `job` with plain CRIU, and kill both copies."""
+    pid, job_mb = str(innermost_id(job)), anonymous_mb(job)
+    criu, options = find_criu().command(), ["-D", IMAGES, "--shell-job", "--leave-stopped"]
+    home.path_of(IMAGES).mkdir()
+    job_ms, meter = process_cpu_ms(job), NodeMeter(home)
+    home.run([*criu, "dump", "-t", pid, *options], timeout_s=TIMEOUT_S)
+    job_ms = process_cpu_ms(job) - job_ms
+    home_ms, home_mb = meter.finish()
+    os.kill(job, signal.SIGKILL)
+    shutil.move(home.path_of(IMAGES), host.path_of(IMAGES))
+    meter = NodeMeter(host)
+    host.run([*criu, "restore", "-d", *options], timeout_s=TIMEOUT_S)
+    host_ms, host_mb = meter.finish()
+    host.run(["/bin/sh", "-c", f"kill -9 {pid}; rm -r {IMAGES}"])
+    return Cost(home_ms - job_ms, host_ms, home_mb, host_mb - job_mb)
+
+
+def ours(home: Node, host: Node, job: int) -> Cost:
+    """Move `job`, end it, and wait until both nodes have cleaned up."""
+    order, job_mb = {"pid": innermost_id(job), "to": host.number}, anonymous_mb(job)
+    before = {node: set(node.processes()) for node in (home, host)}
+    job_ms, at_home, at_host = process_cpu_ms(job), NodeMeter(home), NodeMeter(host)
+    request("migrate", order, timeout_s=TIMEOUT_S, paths=Paths(run_dir=home.path_of("/run/openmosix")))
+    job_ms = process_cpu_ms(job) - job_ms
+    (body,) = at_host.unified.rglob("openmosix-guest-*")  # it enters this group when it has been restored
+    body_ms, end_s = group_cpu_ms(body), time.monotonic() + TIMEOUT_S
+    os.kill(job, signal.SIGTERM)
+    with contextlib.suppress(OSError):  # the group is removed some milliseconds after the body has ended
+        while time.monotonic() < end_s:
+            body_ms = group_cpu_ms(body)
+            time.sleep(_POLL_S)
+    for node, known in before.items():
+        node.wait_for(lambda node=node, known=known: known.issuperset(node.processes()), "the helpers to exit")
+    time.sleep(0.1)  # the daemons clean up after them
+    (home_ms, home_mb), (host_ms, host_mb) = at_home.finish(), at_host.finish()
+    return Cost(home_ms - job_ms, host_ms - body_ms, home_mb, host_mb - job_mb)
+
+
+def jobs() -> dict[str, list[str]]:
+    """The command of each job."""
+    cc1 = subprocess.run(["gcc", "-print-prog-name=cc1"], capture_output=True, text=True, check=True).stdout.strip()
+    return {"awk": ["awk", "BEGIN { while (1) n++ }"], "cc1": [cc1, "-quiet", "-O3", SOURCE, "-o", "-"]}
+
+
+def measure(cluster: Cluster, chosen: dict[str, list[str]], rounds: int) -> dict[tuple[str, str], list[Cost]]:
+    """All costs, by job and method.  An extra first round fills the caches and is not counted."""
+    home, host = cluster.nodes[1], cluster.nodes[2]
+    methods: dict[str, Callable[[Node, Node, int], Cost]] = {"by hand": by_hand, "ours": ours}
+    costs: dict[tuple[str, str], list[Cost]] = defaultdict(list)
+    pids = iter(range(FIRST_PID, 1 << 15, PID_STEP))
+    for _ in range(1 + rounds):
+        for name, argv in chosen.items():
+            for method, move in methods.items():
+                with started(home, argv, next(pids), is_plain=move is by_hand) as job:
+                    costs[name, method].append(move(home, host, job))
+    return {key: found[1:] for key, found in costs.items()}
+
+
+def prepare(cluster: Cluster) -> None:
+    """Turn the balancer off, install the source file, and wait until the nodes have finished starting."""
+    for node in cluster.nodes.values():
+        node.run(["mosctl", "stay"])
+        node.path_of(SOURCE).write_text("".join(map(_FUNCTION.format, range(3000))))
+    for node in cluster.nodes.values():
+        wait_for_map(node, len(cluster.nodes))
+        wait_for_fingerprints(node)
+
+
+def main() -> int:
+    """Print the table."""
+    parser = argparse.ArgumentParser(prog="python -m bench.move_cost", description=__doc__.splitlines()[0])
+    parser.add_argument("--rounds", type=int, default=15, help="1 to 50 (default: 15)")
+    parser.add_argument("--only", choices=("awk", "cc1"), help="one job only")
+    options = parser.parse_args()
+    if not 1 <= options.rounds <= 50:
+        parser.error("--rounds must be from 1 to 50")
+    if os.geteuid() != 0 or not shutil.which("gcc") or all(one.version != 2 for one in cgroups.hierarchies()):
+        parser.error("this needs root, gcc, and cgroup version 2 (alone or beside version 1)")
+    chosen = {name: argv for name, argv in jobs().items() if options.only in (None, name)}
+    with Cluster(2) as cluster:
+        prepare(cluster)
+        costs = measure(cluster, chosen, options.rounds)
+    print("| job | method | CPU at home, ms | CPU at the host, ms | memory at home, MB | memory at the host, MB |")
+    print("|---" * 6 + "|")
+    for key, found in costs.items():
+        medians = (statistics.median(column) for column in zip(*map(astuple, found), strict=True))
+        print(f"| {' | '.join([*key, *(f'{value:.0f}' for value in medians)])} |")
+    print(f"Load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores.", file=sys.stderr)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
