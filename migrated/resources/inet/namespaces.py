@@ -11,7 +11,6 @@ import fcntl
 import os
 import socket
 import struct
-import subprocess
 from pathlib import Path
 
 import msgspec
@@ -23,8 +22,9 @@ from migrated.linux.netns import inside, open_current
 from migrated.probe.inet_diag import open_diag
 from migrated.probe.sockstat import SocketCounts
 from migrated.probe.unix_diag import attributes, dump
-from migrated.resources.inet.loopback import Loopback, redirect_commands
+from migrated.resources.inet.loopback import Loopback
 from migrated.resources.inet.multicast import MulticastGroups
+from migrated.resources.inet.rtnetlink import LOCAL_TABLE, MAIN_TABLE, Rtnetlink
 from omprotocol.timeouts import scaled
 
 _INTERFACES_MAX = 16
@@ -42,12 +42,10 @@ _FIRST_ADDRESS, _OWN_ADDRESS = 1, 2
 _SETTINGS = {"accept_local": "1", "route_localnet": "1", "rp_filter": "0"}
 _UNREAD_BYTES = f"4096 131072 {2 << 20}"
 """The value of tcp_rmem.  It limits a connection's unread data, all of which is copied at each move."""
-_OUTGOING = "rule add pref 10 iif lo lookup 10\nrule add pref 100 lookup local\nrule del pref 0"
-_INCOMING = "rule add pref 10 iif world lookup 10\nrule add pref 100 lookup local\nrule del pref 0"
 OWN_KERNEL = "127.255.255.254"
 """Packets for this address do not enter the tunnel: the host's kernel answers them."""
-_TO_KERNEL = [f"rule add pref 5 {side} {OWN_KERNEL} lookup local" for side in ("from", "to")]
-_LOOPBACK_6 = "route add local ::1 dev lo table 10"
+_TABLE = 10
+_EVERYWHERE = {socket.AF_INET: "0.0.0.0/0", socket.AF_INET6: "::/0"}
 
 
 class BodyNetwork(msgspec.Struct):
@@ -88,21 +86,27 @@ def home_addresses() -> Addresses:
 
 
 def configure_body_network(namespace: int, addresses: Addresses) -> BodyNetwork:
-    """Configure the body's new network namespace.  Blocks for about 10 ms.  Raises OSError."""
-    names = list(addresses.interfaces) or ["eth0"]
-    route = f"dev {names[0]} table 10"
-    with inside(namespace):
-        names = _make_room(names, addresses)
-        up = [line for name in names for line in _up(name)]
-        devices = [_open_tunnel(name) for name in names]
+    """Configure the body's new network namespace.  Blocks for a few milliseconds.  Raises OSError."""
+    with inside(namespace), Rtnetlink() as network:
+        names = _make_room(network, list(addresses.interfaces) or ["eth0"], addresses)
+        devices, tunnel = [_open_tunnel(name) for name in names], names[0]
         _set_sysctls(names)
-        loopback = f"route add 127.0.0.0/8 {route} src 127.0.0.1"
-        _ip("-4", ["link set lo up", *up, _OUTGOING, *_TO_KERNEL, *_address_commands(addresses, "4", route), loopback])
-        _route_ipv6(names[0], [_OUTGOING, *_address_commands(addresses, "6", route), _LOOPBACK_6])
-        return BodyNetwork(devices[0], devices[1:], open_diag(), SocketCounts(), Loopback(), MulticastGroups(names[0]))
+        network.set_up("lo")
+        for name in names:
+            _set_up(network, name)
+        for family in _families():
+            _route_first(network, family, "lo")
+            _add_addresses(network, family, addresses, tunnel)
+        network.add_rule(socket.AF_INET, 5, LOCAL_TABLE, source=OWN_KERNEL)
+        network.add_rule(socket.AF_INET, 5, LOCAL_TABLE, target=OWN_KERNEL)
+        network.add_route("127.0.0.0/8", tunnel, _TABLE, source="127.0.0.1")
+        if has_ipv6():
+            network.add_route("::1", "lo", _TABLE, is_local=True)
+            network.redirect_ipv6("lo", "::1", tunnel)
+        return BodyNetwork(devices[0], devices[1:], open_diag(), SocketCounts(), Loopback(), MulticastGroups(tunnel))
 
 
-def _make_room(names: list[str], addresses: Addresses) -> list[str]:
+def _make_room(network: Rtnetlink, names: list[str], addresses: Addresses) -> list[str]:
     """The names of home's interfaces that need a TUN device in the current namespace.
 
     Tunnel drivers add an undeletable device to every new namespace (sit0, tunl0, gre0).  It represents home's device of
@@ -110,40 +114,46 @@ def _make_room(names: list[str], addresses: Addresses) -> list[str]:
     """
     present = {name: index for index, name in socket.if_nameindex()}
     needed = [name for name in names if name not in present or name == names[0] or addresses.interfaces[name]]
-    if renames := [f"link set dev {name} name unused{present[name]}" for name in needed if name in present]:
-        _ip("-4", renames)
+    for name in present.keys() & needed:
+        network.rename(name, f"unused{present[name]}")
     return needed
 
 
-def _up(name: str) -> list[str]:
-    no_link_local = "addrgenmode none " if has_ipv6() else ""
-    quiet = f"link set {name} {no_link_local}mtu {_MTU_BYTES} txqueuelen {_QUEUE_PACKETS}"
-    return [quiet, f"link set {name} up"]
+def _families() -> list[socket.AddressFamily]:
+    return [socket.AF_INET, socket.AF_INET6] if has_ipv6() else [socket.AF_INET]
 
 
-def _route_ipv6(device: str, lines: list[str]) -> None:
+def _set_up(network: Rtnetlink, device: str) -> None:
     if has_ipv6():
-        _ip("-6", lines)
-        _configure(["tc"], redirect_commands(device))
+        network.omit_link_local(device)
+    network.set_sizes(device, _MTU_BYTES, _QUEUE_PACKETS)
+    network.set_up(device)
 
 
-def _address_commands(addresses: Addresses, version: str, route: str) -> list[str]:
-    """The ip(8) commands that add home's addresses of one IP version, and routes with the right source address."""
-    lines = []
+def _route_first(network: Rtnetlink, family: socket.AddressFamily, incoming: str) -> None:
+    """Route packets from this device ("lo": those sent here) by our table, even if they are for a local address."""
+    network.add_rule(family, 10, _TABLE, incoming=incoming)
+    network.add_rule(family, 100, LOCAL_TABLE)
+    network.delete_rule(family, 0)
+
+
+def _add_addresses(network: Rtnetlink, family: socket.AddressFamily, addresses: Addresses, tunnel: str) -> None:
+    """Add home's addresses of one family, and routes into the tunnel with the right source address."""
+    is_6 = family == socket.AF_INET6
     for name, known in addresses.interfaces.items():
         for address in known:
             host = address.split("/")[0]
-            if (":" in host) == (version == "6"):
-                lines.append(f"addr add {address} dev {name}{' nodad' if version == '6' else ''}")
-                lines.append(f"route add {host} {route} src {host}")
-    source = addresses.outside.get(version)
-    return [*lines, f"route add default {route} src {source}"] if source else lines
+            if (":" in host) == is_6:
+                network.add_address(name, address)
+                network.add_route(host, tunnel, _TABLE, source=host)
+    if source := addresses.outside.get("6" if is_6 else "4"):
+        network.add_route(_EVERYWHERE[family], tunnel, _TABLE, source=source)
 
 
 def create_proxy_namespace() -> tuple[int, int, Loopback]:
     """Create a proxy namespace, and return its descriptor, its TUN device and its injector for ::1.
 
-    Blocks for about 10 ms.  Raises OSError.
+    Blocks for a few milliseconds.  Raises OSError.
     """
     own = open_current()
     try:
@@ -151,17 +161,27 @@ def create_proxy_namespace() -> tuple[int, int, Loopback]:
         try:
             device = _open_tunnel("world")
             _set_sysctls(["world"])
-            # The address only serves to enable IPv4 on the device.
-            routes = ["route add local default dev world table 10", "route add default dev world"]
-            _ip("-4", [*_up("world"), "addr add 192.0.0.8/32 dev world", _INCOMING, *routes])
-            # Packets for 127.0.0.1 must go to the body, although `lo` has that address.
-            _ip("-4", ["rule add pref 50 iif lo lookup main", "link set lo up"])
-            _route_ipv6("world", [_INCOMING, *routes])
+            with Rtnetlink() as network:
+                _route_proxy(network, "world")
             return open_current(), device, Loopback()
         finally:
             syscalls.set_namespace(own, syscalls.CLONE_NEWNET)
     finally:
         os.close(own)
+
+
+def _route_proxy(network: Rtnetlink, tunnel: str) -> None:
+    _set_up(network, tunnel)
+    network.add_address(tunnel, "192.0.0.8/32")  # it only serves to enable IPv4 on the device
+    network.set_up("lo")
+    for family in _families():
+        _route_first(network, family, tunnel)
+        network.add_route(_EVERYWHERE[family], tunnel, _TABLE, is_local=True)
+        network.add_route(_EVERYWHERE[family], tunnel, MAIN_TABLE)
+    # Packets for 127.0.0.1 must go to the body, although `lo` has that address.
+    network.add_rule(socket.AF_INET, 50, MAIN_TABLE, incoming="lo")
+    if has_ipv6():
+        network.redirect_ipv6("lo", "::1", tunnel)
 
 
 def _open_tunnel(name: str) -> int:
@@ -181,23 +201,6 @@ def _set_sysctls(names: list[str]) -> None:
             Path(f"/proc/sys/net/ipv4/conf/{name}/{setting}").write_text(value)
     if has_ipv6():  # the namespace may have inherited this machine's setting, but it is home's network that counts
         Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("0")
-
-
-def _ip(family: str, lines: list[str]) -> None:
-    _configure(["ip", family], lines)
-
-
-def _configure(command: list[str], lines: list[str]) -> None:
-    done = subprocess.run(
-        [*command, "-batch", "-"],
-        input="\n".join(lines) + "\n",
-        capture_output=True,
-        text=True,
-        timeout=_TIMEOUT_S,
-        check=False,
-    )
-    if done.returncode:
-        raise OSError(f"the network of the process could not be made: {done.stderr.strip()}")
 
 
 def _source_towards(family: socket.AddressFamily, far: str) -> str:
