@@ -2,18 +2,18 @@
 
 The kernel resolves these paths relative to the reader's root.  Read from outside a jail, a file on one of the jail's
 mounts would get its path within that file system, which is correct only if the machine has a single file system.  So a
-forked child reads them from the process's own root, which blocks for a few milliseconds.  No child is needed for a
-process in the caller's mount namespace.  Read-only.
+short-lived thread reads them from the process's own root, while the caller waits.  No thread is needed for a process in
+the caller's mount namespace.  Read-only.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-
-import msgspec
+from concurrent.futures import ThreadPoolExecutor
 
 from migrated.core.errors import ProcessGone
+from migrated.linux import syscalls
 
 _READ_BYTES = 1 << 16
 
@@ -55,27 +55,16 @@ def _read(directory: int, links: Sequence[str], texts: Sequence[str]) -> list[by
 
 
 def _read_in_its_root(pid: int, directory: int, links: Sequence[str], texts: Sequence[str]) -> list[bytes]:
-    reader, writer = os.pipe2(os.O_CLOEXEC)
-    child = os.fork()
-    if child == 0:
-        status = 1
+    def read() -> list[bytes]:
+        syscalls.unshare(syscalls.CLONE_FS)  # the other threads keep their root
+        os.chroot(f"/proc/{pid}/root")
+        return _read(directory, links, texts)
+
+    with ThreadPoolExecutor(1) as thread:
         try:
-            os.chroot(f"/proc/{pid}/root")
-            rest = msgspec.msgpack.encode(_read(directory, links, texts))
-            while rest:
-                rest = rest[os.write(writer, rest) :]
-            status = 0
-        finally:
-            os._exit(status)
-    os.close(writer)
-    try:
-        answer = _read_all(reader)
-    finally:
-        os.close(reader)
-        _, status = os.waitpid(child, 0)
-    if status != 0:
-        raise ProcessGone(pid)
-    return msgspec.msgpack.decode(answer, type=list[bytes])
+            return thread.submit(read).result()
+        except OSError as error:
+            raise ProcessGone(pid) from error
 
 
 def _read_all(descriptor: int) -> bytes:

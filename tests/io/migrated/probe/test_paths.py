@@ -1,5 +1,6 @@
 """Names of files of a process in another mount namespace, as that process sees them."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -46,6 +47,7 @@ def test_a_file_on_a_mount_of_its_own_has_its_own_name(tmp_path: Path) -> None:
         assert str(point / "data") in {mapping.name for mapping in read_mappings(holder.pid)}
         assert {entry.fd: entry.link for entry in read_open_files(holder.pid)}[held] == str(point / "data")
         assert read_own_links(holder.pid, ["cwd"]) == [str(point)]
+        assert os.listdir(point) == []  # the caller has kept its own root
     finally:
         holder.communicate()
     with pytest.raises(ProcessGone):
