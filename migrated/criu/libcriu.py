@@ -1,6 +1,6 @@
 """ctypes bindings for libcriu.
 
-Only for short-lived processes: libcriu keeps process-global state and blocks.  It is always given a running worker
+Only one request at a time: libcriu keeps process-global state and blocks.  It is always given a running worker
 (`criu_local_set_service_fd`), because its own fork offers no choice of the worker's loader, PID and configuration.
 The library is loaded by absolute path, once per process.
 """

@@ -51,6 +51,7 @@ class CriuInstallation:
         environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
             "LC_ALL": "C",
+            "GNUTLS_NO_IMPLICIT_INIT": "1",  # saves a millisecond at each start
             "GNUTLS_SYSTEM_PRIORITY_FILE": "/dev/null",  # GnuTLS is linked but unused; it would read this from home
         }
         if self.plugins is not None:

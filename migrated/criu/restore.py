@@ -1,9 +1,10 @@
 """Restore a process tree inside the jail, and hold it at a barrier before it runs.
 
-`start_restore` forks two children.  The worker is a `criu swrk`; the restored root becomes its sibling, and so a child
-of the caller.  The driver makes the libcriu call and handles CRIU's notifications.  At `post-restore` the tree is
-complete and has not run one instruction: the driver sends "gate" and waits.  Only the answer GO lets the tree run.
-Anything else, including a closed socket, makes CRIU kill what it has restored.
+`start_restore` starts a worker and a driver.  The worker is a `criu swrk`; the restored root becomes its sibling, and
+so a child of the caller.  The driver, a child or a thread of the caller, makes the libcriu call and handles CRIU's
+notifications.  At `post-restore` the tree is complete and has not run one instruction: the driver sends "gate" and
+waits.  Only the answer GO lets the tree run.  Anything else, including a closed socket, makes CRIU kill what it has
+restored.
 
 Driver to caller, JSON datagrams: {"at":"gate","pid":n,"helpers":[worker, driver]}, then {"at":"done","pid":n} or
 {"at":"failed","ret":n,"errno":n,"function":s}.  Caller to driver: GO or REFUSE, once.
@@ -17,6 +18,7 @@ import json
 import os
 import signal
 import socket
+import threading
 from collections.abc import Callable
 
 import msgspec
@@ -54,7 +56,7 @@ class RestoreRequest(msgspec.Struct, kw_only=True):
 
 
 class RunningRestore(msgspec.Struct):
-    """A restore in progress.  The caller reaps the two children."""
+    """A restore in progress.  The caller reaps the worker, and the driver unless that is a thread (PID 0)."""
 
     worker_pid: int
     driver_pid: int
@@ -67,13 +69,16 @@ def start_restore(
     driver_end: socket.socket,
     choose_pid: Callable[[], None] = lambda: None,
     started_by: Callable[[Callable[[], int]], int] = lambda start: start(),
+    *,
+    in_thread: bool = False,
 ) -> RunningRestore:
     """Start the restore.  libcriu must have been loaded before the root directory was changed.
 
     `driver_end`: one end of a SEQPACKET socketpair; the driver's messages arrive at the other.
-    `choose_pid`: called before each of the two children is created, to avoid the PIDs in the images.
+    `choose_pid`: called before the worker and before the driver is created, to avoid the PIDs in the images.
     `started_by`: calls the function that starts the worker, and returns its result.  The guest inherits whatever it
     has changed in the calling thread.
+    `in_thread`: make the driver a thread, which saves a fork.  The caller must then live until the restore is over.
     """
     library = libcriu.load(place.library)
     images_fd = os.open(request.images_dir, os.O_RDONLY | os.O_DIRECTORY)
@@ -96,12 +101,20 @@ def start_restore(
         os.close(fd)
         request = msgspec.structs.replace(request, session_tty_fd=fd)  # the worker's number for it
     choose_pid()
+    if in_thread:
+        arguments = (request, library, ours, driver_end.dup(), images_fd, worker)
+        threading.Thread(target=_drive, args=arguments, name="restore driver", daemon=True).start()
+        return RunningRestore(worker, 0, images_fd)
     driver = os.fork()
     if driver == 0:
         try:
+            keep = {0, 1, 2, ours.fileno(), driver_end.fileno()}
+            if request.foreground_tty_fd is not None:
+                keep.add(request.foreground_tty_fd)
+            syscalls.close_descriptors_except(keep)  # a copy here would keep a pipe of the guest open
             _drive(request, library, ours, driver_end, images_fd, worker)
         finally:
-            os._exit(1)
+            os._exit(0)
     ours.close()
     return RunningRestore(worker, driver, images_fd)
 
@@ -114,13 +127,10 @@ def _drive(
     images_fd: int,
     worker_pid: int,
 ) -> None:
+    """Carry out the restore, and close both sockets."""
     # An inherited signal handler would interrupt libcriu, which then fails.  This process is in the guest's process
     # group and gets its SIGWINCH, and SIGTTOU would keep it from setting the terminal's foreground group.
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    keep = {0, 1, 2, service.fileno(), control.fileno()}
-    if request.foreground_tty_fd is not None:
-        keep.add(request.foreground_tty_fd)
-    syscalls.close_descriptors_except(keep)  # a copy here would keep a pipe of the guest open
 
     def report(message: dict[str, object]) -> None:
         try:
@@ -141,7 +151,7 @@ def _drive(
         return 0
 
     try:
-        with libcriu.Request(library, service.detach()) as call:
+        with libcriu.Request(library, os.dup(service.fileno())) as call:
             call.call("set_images_dir_fd", images_fd)
             call.call("set_log_file", LOG_FILE)
             call.call("set_log_level", request.log_level)
@@ -156,8 +166,10 @@ def _drive(
             advance_clocks(request.images_dir, request.clocks_ahead_ns)
             pid = call.perform("restore")
         report({"at": "done", "pid": pid})
-        os._exit(0)
     except CriuError as error:
         report({"at": "failed", "ret": error.ret, "errno": error.errno, "function": error.function})
     except (OSError, ValueError) as error:
         report({"at": "failed", "ret": -1, "errno": getattr(error, "errno", 0) or 0, "function": str(error)})
+    finally:
+        with service, control:
+            service.shutdown(socket.SHUT_RDWR)  # ends a worker that has got no request; libcriu has not closed its copy

@@ -45,7 +45,7 @@ class Launch:
         self._holder_pid = holder_pid
 
     def receive(self) -> dict[str, Any]:
-        """Return the next message of the process that drives CRIU (criu/restore.py), or {} if it has exited."""
+        """Return the next message of the driver (criu/restore.py), or {} if it has ended."""
         raw = self.control.recv(4096)
         message = json.loads(raw) if raw else {}
         return message if isinstance(message, dict) else {}
@@ -137,7 +137,7 @@ def launch(
     if joins and spec.pgid not in (1, spec.ppid, spec.sid):
         holder = fork_group_leader(spec.pgid)
     clear = partial(keep_clear_of, taken, spec.children_from)
-    running = start_restore(request, place, theirs, clear, started_by)
+    running = start_restore(request, place, theirs, clear, started_by, in_thread=True)
     theirs.close()
     return Launch(ours, running.worker_pid, running.images_fd, holder)
 
@@ -181,7 +181,7 @@ def _start_launcher(
 def _start(chain: AncestorChain, start: Callable[[], int]) -> int:
     """Start CRIU and set what the guest is to inherit from it.
 
-    There is no race: CRIU is idle until the process that drives it, which is forked later, sends a request.
+    There is no race: CRIU is idle until its driver, which is started later, sends a request.
     """
     worker = start()
     # CRIU restores oom_score_adj only if it is not 0, so the guest would keep the daemon's value.  A container may
