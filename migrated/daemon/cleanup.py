@@ -38,7 +38,6 @@ def forget_guest(directory: Path) -> None:
         if not guest_cgroup.end(directory.name, _CGROUP_TIMEOUT_S):
             _log.error("guest.cgroup_busy", extra={"migration": directory.name})
     shutil.rmtree(directory, ignore_errors=True)  # the jail may have written there until it was killed
-    _remove_old_outcomes(directory.parent)
 
 
 def guest_names(run_dir: Path) -> set[str]:
@@ -85,9 +84,10 @@ def sweep_away(run_dir: Path, known: set[int]) -> None:
             shutil.rmtree(core_dir, ignore_errors=True)
 
 
-def _remove_old_outcomes(directory: Path) -> None:
+def remove_old_outcomes(run_dir: Path) -> None:
+    """Remove the outcome files that are older than OUTCOME_KEPT_S.  Looks at every one, so call it seldom."""
     oldest = time.time() - OUTCOME_KEPT_S
-    for path in directory.glob("*.fate"):
+    for path in (run_dir / "guests").glob("*.fate"):
         with contextlib.suppress(OSError):
             if path.stat().st_mtime < oldest:
                 path.unlink()

@@ -12,6 +12,7 @@ import contextlib
 import functools
 import json
 import logging
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,7 +25,7 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import Incompatible
 from migrated.core.lease import LeaseTerms, certain_after_s
 from migrated.daemon.admission import admit
-from migrated.daemon.cleanup import forget_guest, guest_names, sweep_away, sweep_guests
+from migrated.daemon.cleanup import forget_guest, guest_names, remove_old_outcomes, sweep_away, sweep_guests
 from migrated.daemon.daemon_interface import Node, home_spec
 from migrated.daemon.recovery import recover
 from migrated.daemon.shim_client import Progress, Sequel, ShimExited, ShimStatus, ask_shim
@@ -54,6 +55,7 @@ STATUS_TIMEOUT_S = scaled(5.0)
 _UNLOCK_TIMEOUT_S = scaled(5.0)
 _RECOVERY_TIMEOUT_S = scaled(60.0)
 _STARTING_S = scaled(60.0)
+_PRUNING_S = 60.0
 _RETRY_S = 0.5
 _POLL_S = 0.01
 
@@ -87,6 +89,7 @@ class MigrationService:
         self._unreadable_shims: set[int] = set()  # already logged; kept only while the shim is being polled
         self._outcomes: dict[int, str] = {}
         self._recovering: set[int] = set()
+        self._next_pruning_s = 0.0
         self._terms = terms or LeaseTerms()
         self._ports = ports
         self._background: asyncio.TaskGroup | None = None
@@ -348,6 +351,10 @@ class MigrationService:
         if self._background is not None:
             ending = asyncio.to_thread(forget_guest, directory)
             self._background.create_task(ending, name=f"end of guest {directory.name}")
+            if time.monotonic() >= self._next_pruning_s:
+                self._next_pruning_s = time.monotonic() + _PRUNING_S
+                pruning = asyncio.to_thread(remove_old_outcomes, self._node.paths.run_dir)
+                self._background.create_task(pruning, name="old outcomes")
 
     async def _adopt(self, pid: int, start_ticks: int) -> bool:
         """Take over a shim that an earlier daemon started.  Returns False if it gives no usable status."""

@@ -92,7 +92,8 @@ def known_guests(run_dir: Path) -> list[Guest]:
     """Like `read_guests`, but include guests that are still arriving."""
     found = []
     try:
-        names = os.listdir(run_dir / "guests")
+        # Each guest of the last hour has left an outcome file, and there may be thousands.
+        names = [name for name in os.listdir(run_dir / "guests") if not name.endswith(".fate")]
     except FileNotFoundError:
         return []
     for name in names:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import time
 from pathlib import Path
 
 import pytest
 
-from migrated.daemon.cleanup import guest_names, sweep_guests
+from migrated.daemon.cleanup import OUTCOME_KEPT_S, guest_names, remove_old_outcomes, sweep_guests
 
 RECORD_OF_AN_ENDED_SHIM = b'{"pid":9,"home":1,"uid":0,"command":"job","shim_pid":1,"shim_start_ticks":-1}'
 
@@ -35,3 +37,12 @@ def test_a_guest_whose_record_cannot_be_read_is_reported_and_left_running(record
     assert [(line.message, str(directory) in line.why) for line in caplog.records] == [
         ("guest.record_unreadable", True)
     ]
+
+
+def test_only_old_outcome_files_are_removed(tmp_path: Path) -> None:
+    (guests := tmp_path / "guests").mkdir()
+    for name, age_s in (("0a.fate", 2 * OUTCOME_KEPT_S), ("0b.fate", OUTCOME_KEPT_S / 2), ("0c", 2 * OUTCOME_KEPT_S)):
+        (guests / name).touch()
+        os.utime(guests / name, (time.time() - age_s,) * 2)
+    remove_old_outcomes(tmp_path)
+    assert sorted(os.listdir(guests)) == ["0b.fate", "0c"]
