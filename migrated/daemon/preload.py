@@ -17,11 +17,8 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.criu import libcriu
 from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import find_criu
-from migrated.deputy.create import Deputy
-from migrated.home.journal import Record
-from migrated.home.state import Destination, HomeSpec
-from migrated.jail.guest_records import GuestSpec
-from migrated.jail.spec import JailSpec
+from migrated.linux.libc import libc
+from migrated.probe.maps import read_layout
 from migrated.resources.cputime import hooks
 from migrated.survey.check import survey
 from migrated.wire.link import Connection, Link
@@ -29,6 +26,7 @@ from migrated.wire.messages import Hello, LeaseAsked
 from omprotocol.certificates import Identity, client_context, node_name, server_context
 from omprotocol.errors import MosixError
 
+_MADV_COLLAPSE = 25
 _ROUNDS = 20
 """The interpreter specializes code after it has run eight times."""
 
@@ -41,11 +39,28 @@ def warm_up() -> None:
         ensure_kdat(place)
         hooks.own_library()
         hooks.clock_offset()
-    for kind in (HomeSpec, GuestSpec, Destination, Record, JailSpec, Deputy):
-        msgspec.json.Decoder(kind)
+    _resolve_annotations(msgspec.Struct)
     for _ in range(_ROUNDS):
         survey(os.getpid())
     asyncio.run(_exercise_link())
+
+
+def use_huge_pages() -> None:
+    """Move this process's heap into huge pages, which halves the kernel's work at each fork and each exit.
+
+    A write still copies 4 KB only.  The kernel refuses if it has no huge pages, and then nothing changes.
+    """
+    for one in read_layout(os.getpid()):
+        if one.flags == "rw-p" and one.name in ("", "[heap]"):
+            libc.madvise(one.start, one.end - one.start, _MADV_COLLAPSE)
+
+
+def _resolve_annotations(base: type[msgspec.Struct]) -> None:
+    """Have msgspec compile the annotations of all loaded subclasses, as it would before it first decodes each."""
+    for kind in base.__subclasses__():
+        with contextlib.suppress(TypeError, NameError):  # it has a field that msgspec cannot decode
+            msgspec.msgpack.Decoder(kind)
+        _resolve_annotations(kind)
 
 
 async def _exercise_link() -> None:

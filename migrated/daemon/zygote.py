@@ -24,7 +24,7 @@ import msgspec
 
 from migrated.clusterfs import client_main, server_main
 from migrated.daemon import suspend_main
-from migrated.daemon.preload import warm_up
+from migrated.daemon.preload import use_huge_pages, warm_up
 from migrated.guest import main as guest_main
 from migrated.home import main as home_main
 from migrated.linux.cgroups import leave_service, remove_unmanaged
@@ -62,6 +62,7 @@ def main() -> int:
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the daemon watches shims by pidfd and needs no exit status
     gc.collect()
     gc.freeze()
+    use_huge_pages()
     requests = socket.socket(fileno=os.dup(0))
     while True:
         name, descriptors, _, _ = socket.recv_fds(requests, _REQUEST_BYTES, 2)

@@ -39,7 +39,8 @@ def groups_of(pid: int | str = "self") -> list[Group]:
         if kind == "cgroup2" and "" in own:
             found.append(Group(2, [], point, _below(point, top, own[""])))
         elif kind == "cgroup":
-            names = [name for name in own if name and set(name.split(",")) <= set(options)]
+            # A controller, or a name, belongs to one hierarchy only.
+            names = [name for name in own if name.partition(",")[0] in options]
             found += [Group(1, name.split(","), point, _below(point, top, own[name])) for name in names]
     return sorted(found, key=lambda group: -group.version)
 

@@ -6,6 +6,7 @@ Source: proc_pid_stat(5) and the related pages.
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 from collections.abc import Iterable
@@ -73,8 +74,12 @@ def file_position(task: Task, fd: int | str) -> int:
 
 def fields_of(lines: Iterable[str]) -> dict[str, str]:
     """Parse lines of the form "name: value".  If a name repeats, the last value counts."""
-    pairs = (line.split(":", 1) for line in lines if ":" in line)
-    return {name: value.strip() for name, value in pairs}
+    found = {}
+    for line in lines:
+        name, colon, value = line.partition(":")
+        if colon:
+            found[name] = value.strip()
+    return found
 
 
 def cgroup_paths(task: Task) -> dict[str, str]:
@@ -101,6 +106,11 @@ def open_own_mountinfo(proc_fd: int | None = None) -> BinaryIO:
 
 def parse_mounts(mountinfo: bytes, kind_prefix: str = "") -> list[Mount]:
     """Like `read_mounts`, for lines of mountinfo that have been read already."""
+    return list(_parsed_mounts(mountinfo, kind_prefix))
+
+
+@functools.lru_cache(maxsize=4)  # mounts seldom change, and a shim inherits the zygote's result
+def _parsed_mounts(mountinfo: bytes, kind_prefix: str) -> tuple[Mount, ...]:
     found = []
     for line in _lines(mountinfo):
         before, _, after = line.partition(" - ")
@@ -109,7 +119,7 @@ def parse_mounts(mountinfo: bytes, kind_prefix: str = "") -> list[Mount]:
             kind, _, options = after.split(" ")[:3]
             major, minor = map(int, device.split(":"))
             found.append(Mount(os.makedev(major, minor), _unescape(root), _unescape(point), kind, options.split(",")))
-    return found
+    return tuple(found)
 
 
 def _lines(content: bytes) -> list[str]:

@@ -6,6 +6,7 @@ Only reads; raises ProcessGone when the process has ended, unless a function say
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 from collections.abc import Container, Iterable, Iterator
@@ -127,7 +128,7 @@ def read_mappings(pid: int) -> list[Mapping]:
 
 
 def read_layout(pid: int) -> list[Mapping]:
-    """Like `read_mappings`, but never forks.  For a body in a jail only the last component of a path is reliable."""
+    """Like `read_mappings`, but cheaper.  For a body in a jail only the last component of a path is reliable."""
     return parse_mappings(read_text(pid, "maps"))
 
 
@@ -151,6 +152,11 @@ def read_flagged(pid: int, flags: Container[str]) -> list[tuple[str, int, int]]:
 
 def parse_mappings(text: str) -> list[Mapping]:
     """Parse the text of /proc/PID/maps."""
+    return list(_parsed_mappings(text))
+
+
+@functools.lru_cache(maxsize=1)  # a move reads the unchanged file some ten times
+def _parsed_mappings(text: str) -> tuple[Mapping, ...]:
     found = []
     for line in filter(None, text.split("\n")):  # not splitlines(): a name may contain other line separators
         columns = _maps_line(line)
@@ -159,7 +165,7 @@ def parse_mappings(text: str) -> list[Mapping]:
             name = columns.name.replace("\\012", "\n")
             name = SHARED_ANONYMOUS if name == _AS_RESTORED else name
             found.append(Mapping(start, end, columns.permissions, int(columns.offset, 16), int(columns.inode), name))
-    return found
+    return tuple(found)
 
 
 def read_memory_totals(pid: int) -> dict[str, int]:
