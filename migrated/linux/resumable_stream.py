@@ -24,6 +24,7 @@ RETAINED_BYTES: Final = 6 * _SOCKET_BUFFER_BYTES
 """How much sent data is kept: a send buffer, a receive buffer, and a margin for one write and what TLS holds."""
 _WRITE_BYTES: Final = _SOCKET_BUFFER_BYTES
 """The most that is given to TLS at once."""
+_RECORD_BYTES: Final = 16 << 10
 EXCHANGE_TIMEOUT_S: Final = scaled(20.0)
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _TOTALS: Final = struct.Struct("!QQ")
@@ -107,8 +108,7 @@ class ResumableStream:
             self._unfinished, self._written = min(len(data), _WRITE_BYTES), 0
             self._retain(memoryview(data)[: self._unfinished])
         try:
-            while self._written < self._unfinished:
-                self._written += self._connection.send(memoryview(data)[self._written : self._unfinished])
+            self._write(memoryview(data)[: self._unfinished])
         except _WOULD_BLOCK:
             raise
         except OSError:
@@ -126,6 +126,17 @@ class ResumableStream:
         """End the connection."""
         self._connection.close()
         os.close(self._fd)
+
+    def _write(self, data: memoryview) -> None:
+        """TLS gives the kernel one record at a time.  Corked, they share packets, and wake the peer less often."""
+        if is_long := len(data) > _RECORD_BYTES:
+            self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        try:
+            while self._written < len(data):
+                self._written += self._connection.send(data[self._written :])
+        finally:
+            if is_long:
+                self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
     def _retain(self, data: memoryview) -> None:
         while data:

@@ -13,6 +13,7 @@ import os
 import resource
 import select
 import socket
+import ssl
 import time
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -118,7 +119,7 @@ def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> Serve
     poller = _poller(stream, connection.session)
     try:
         while True:
-            while not filled and (late := connection.late()):  # not after each TLS record of a long request
+            while late := connection.late():
                 stream.sendall(late)
             if connection.session.walk.next is not None and not (filled or poller.poll(0)):
                 heartbeat.served += 1
@@ -128,9 +129,7 @@ def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> Serve
                 finally:
                     lock.acquire()
                 continue
-            _await_request(stream, connection, poller)
-            count = stream.recv_into(window[filled:])
-            if count == 0:
+            if (count := _receive_request(stream, connection, poller, window[filled:])) == 0:
                 return ServeEnd.GUEST_GONE
             filled += count
             start = 0
@@ -138,8 +137,12 @@ def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> Serve
                 length = message_length(window, start)
                 if not HEADER_BYTES <= length <= connection.max_message:
                     return ServeEnd.BROKEN
-                if filled - start < length:
+                if start and filled - start < length:
                     break
+                while filled < length:  # the rest of a long request is on its way, one TLS record at a time
+                    if (count := stream.recv_into(window[filled:])) == 0:
+                        return ServeEnd.GUEST_GONE
+                    filled += count
                 heartbeat.served += 1
                 lock.release()
                 try:
@@ -167,7 +170,7 @@ def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> Serve
 def _poller(stream: Stream, session: Session) -> select.poll:
     watch, locks, doors = session.watch, session.locks, session.socket_files
     poller = select.poll()
-    poller.register(stream, select.POLLIN)
+    poller.register(stream, select.POLLIN | select.POLLRDHUP)
     if watch is not None:
         poller.register(watch.fd, select.POLLIN)
         if watch.order is not None:
@@ -181,11 +184,11 @@ def _poller(stream: Stream, session: Session) -> select.poll:
     return poller
 
 
-def _await_request(stream: Stream, connection: Connection, poller: select.poll) -> None:
-    """Wait for the next request. Meanwhile, send invalidations, deferred replies and heartbeats."""
+def _receive_request(stream: Stream, connection: Connection, poller: select.poll, room: memoryview) -> int:
+    """Receive the next bytes; 0 at the end. Meanwhile, send invalidations, deferred replies and heartbeats."""
     watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.socket_files
     interval_s, rosters = connection.session.options.heartbeat_s, connection.session.dir_leases
-    sent_at = time.monotonic()
+    sent_at, stream_fd = time.monotonic(), stream.fileno()
     while not pending(stream):
         if watch is not None and doors is not None:
             doors.tell_renamed(watch.take_renamed())
@@ -193,9 +196,10 @@ def _await_request(stream: Stream, connection: Connection, poller: select.poll) 
         timeout_s = connection.session.attr_leases.wait_s(time.monotonic())
         if waits_s:
             timeout_s = min(one for one in (*waits_s, timeout_s) if one is not None)
-        ready = [fd for fd, _ in poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)]
-        if ready == [stream.fileno()] and not waits_s:
-            return
+        events = poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)
+        if events == [(stream_fd, select.POLLIN)] and not waits_s:
+            break
+        ready = dict(events)
         if watch is not None and watch.order is not None and watch.order.asked in ready:
             watch.answer(watch.order)
         elif watch is not None and watch.fd in ready:
@@ -210,8 +214,20 @@ def _await_request(stream: Stream, connection: Connection, poller: select.poll) 
         if late:
             stream.sendall(late)
             sent_at = time.monotonic()
-        if stream.fileno() in ready:
-            return
+        if stream_fd in ready and (count := _receive_if_any(stream, room)) is not None:
+            return count
+    return stream.recv_into(room)
+
+
+def _receive_if_any(stream: Stream, room: memoryview) -> int | None:
+    """Receive without waiting for data. A stream that was readable because it broke may have none after it resumes."""
+    stream.settimeout(0)
+    try:
+        return stream.recv_into(room)
+    except (BlockingIOError, ssl.SSLWantReadError):
+        return None
+    finally:
+        stream.settimeout(None)
 
 
 def _make_room_for_descriptors(any_fd: int) -> None:

@@ -1,14 +1,24 @@
 """A resumable stream delivers every byte once, wherever in a write its connection breaks."""
 
 import os
+import signal
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from migrated.linux.poll import readable
 from migrated.linux.resumable_stream import ResumableStream
+from migrated.linux.syscalls import set_parent_death_signal
+from migrated.mfs.protocol.fuse_constants import ROOT_ID, Notify, Opcode
+from migrated.mfs.protocol.fuse_structs import REPLY_HEADER
+from migrated.mfs.protocol.fuse_wire import request
+from migrated.mfs.server.export import Export
+from migrated.mfs.server.server import serve
+from migrated.mfs.server.session import ServerOptions
 from omprotocol.certificates import Identity, client_context, node_name, server_context
+from tests.support.mfs_lab import HOME, in_lab
 
 KEY = bytes(32)
 WRITE_BYTES = 400_000
@@ -61,3 +71,39 @@ def test_a_write_that_was_delivered_in_part_is_completed_on_the_new_connection(n
         assert early + rest.result(30) == data
     sender.close()
     receiver.close()
+
+
+@pytest.mark.root
+def test_a_file_server_goes_on_with_its_own_work_after_a_reconnection(tmp_path):
+    """It must not wait for the next request: invalidations, for example, are due without one."""
+
+    def work():
+        first, second = tls_pair(), tls_pair()
+        home = ResumableStream(first[0], lambda: second[0], leads=True)
+        host = ResumableStream(first[1], lambda: second[1], leads=False)
+        (HOME / "file").touch()
+        if os.fork() == 0:
+            try:
+                set_parent_death_signal(signal.SIGKILL)
+                serve(home, Export(root=str(HOME)), ServerOptions(600.0, 600.0, watch=True, posix_acl=False))
+            finally:
+                os._exit(0)
+
+        def next_header():
+            header = REPLY_HEADER.unpack(receive(host, REPLY_HEADER.size))
+            receive(host, header.length - REPLY_HEADER.size)
+            return header
+
+        host.sendall(request(Opcode.LOOKUP, 2, ROOT_ID, b"file\0"))
+        assert next_header()[1:] == (0, 2)
+        with socket.socket(fileno=os.dup(first[1].fileno())) as plain:
+            plain.shutdown(socket.SHUT_RDWR)
+        host.settimeout(0)
+        with pytest.raises(ssl.SSLWantReadError):
+            receive(host, 1)
+        (HOME / "file").chmod(0o600)
+        assert readable([host.fileno()], 60)
+        host.settimeout(60)
+        assert next_header().error == Notify.INVAL_INODE
+
+    in_lab(tmp_path, work)
