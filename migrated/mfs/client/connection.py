@@ -1,8 +1,8 @@
 """The client side of an MFS connection: forwards FUSE messages between the kernel and a file server.
 
 Used by the FUSE proxy and by /mfs. It buffers both directions and tracks unanswered requests. Where home has allowed
-it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases and write_behind in mfs/protocol). Never
-blocks: the caller polls the descriptors.
+it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases, write_behind and local_close in mfs/protocol).
+Never blocks: the caller polls the descriptors.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_wire import NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
 from migrated.mfs.protocol.invalidation_order import ECHO
+from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.sequence import Counts
 from migrated.mfs.protocol.write_behind import CREDIT, DONE, MAX_MERGED_BYTES, WriteBehind
@@ -33,9 +34,10 @@ MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
 """Largest message in either direction: the kernel's largest write plus its headers."""
 BATCH_BYTES: Final = 4 * MAX_REQUEST_BYTES
 LAZY_S, _LAZY_BYTES = 0.002, 4096
-"""FORGETs wait this long, up to this many bytes, to be sent with the next request and save home a wake-up."""
+"""FORGETs and some RELEASEs wait, up to this many bytes, for the next request. That saves home a wake-up."""
 _RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
 """Answered locally: no process waits for these replies, and the kernel ignores their contents."""
+_LOCKS: Final = (Opcode.SETLK, Opcode.SETLKW)
 _FUSE_GONE: Final = (errno.ENODEV, errno.ENOTCONN, errno.ECONNABORTED, errno.EPERM, errno.EBADF)
 _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
@@ -96,6 +98,7 @@ class ProxyConnection:
         self._xattr_opcodes = {Opcode.GETXATTR} if for_everybody else {Opcode.GETXATTR, Opcode.LISTXATTR}
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
+        self._local_close = LocalClose()
         self._write_behind = WriteBehind(order) if order is not None else None
 
     def has_room(self) -> bool:
@@ -107,7 +110,7 @@ class ProxyConnection:
         return self._out[self._out_end :]
 
     def is_lazy(self) -> bool:
-        """Whether there are FORGETs to send. They are not urgent and may wait for LAZY_S."""
+        """Whether there are requests to send that are not urgent, and may wait for LAZY_S or more."""
         return self._lazy_bytes > 0 or self._dir_leases.has_unused()
 
     def is_urgent(self) -> bool:
@@ -146,6 +149,7 @@ class ProxyConnection:
             self._received_at = now
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
+            self._local_close.acknowledged(request)
             self._out_end = write_behind.append(self._out, self._out_end, self._out_end + count)
             self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
             return False
@@ -155,10 +159,14 @@ class ProxyConnection:
         if opcode in _RELEASES:
             self._write(reply(unique))
             _REQUEST.pack_into(request, 0, count, opcode, NO_ANSWER, node_id)
-        elif opcode not in UNANSWERED:
+            may_wait = self._local_close.may_wait(request)
+        elif opcode in UNANSWERED:
+            may_wait = opcode == Opcode.FORGET
+        else:
+            self._local_close.has_locked |= opcode in _LOCKS
             self._pending.add(unique)
             return len(self._pending) > 1
-        elif opcode == Opcode.FORGET and self._lazy_bytes < _LAZY_BYTES:
+        if may_wait and self._lazy_bytes < _LAZY_BYTES:
             self._lazy_bytes += count
         return True
 
@@ -222,6 +230,8 @@ class ProxyConnection:
             return self._xattrs.answer(opcode, unique, node_id, request, now)
         if opcode == Opcode.IOCTL:  # MFS has no ioctls, and Python calls isatty() on every file
             return error_reply(unique, errno.ENOTTY)
+        if opcode == Opcode.FLUSH:
+            return reply(unique) if self._local_close.answers(request) else b""
         if self._prefetched and (answer := self._prefetched.answer(opcode, unique, node_id, request, now)):
             return answer
         return self._dir_leases.answer(opcode, unique, node_id, request, now) if self._dir_leases else b""
@@ -260,6 +270,8 @@ class ProxyConnection:
             self._write_behind.done(message)
         elif code == CREDIT and self._write_behind:
             self._write_behind.record(message, time.monotonic())
+        elif code == LOCAL_CLOSE:
+            self._local_close.is_allowed = True
         elif code == PREFETCH:
             self._prefetched.record(message, time.monotonic())
         elif code == DIR_LEASE:

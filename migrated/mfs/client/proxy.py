@@ -15,13 +15,15 @@ from typing import Final, NoReturn
 
 from migrated.linux.resumable_stream import pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
-from migrated.mfs.client.connection import LAZY_S, Ended, ProxyConnection, ProxyEndReason, Stream
+from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import SOON_S
 from omprotocol.timeouts import scaled
 
 STALL_S: Final = scaled(30.0)
 """Default for how long home may stay silent while a reply is outstanding."""
+_LAZY_MS: Final = 10
+"""How long requests that are not urgent wait for company: longer than a short command takes to start the next."""
 _READ_AGAIN: Final = (errno.ENOENT, errno.EINTR)
 
 
@@ -116,7 +118,7 @@ def _run(
 
 def _wait_ms(connection: ProxyConnection, stall_s: float | None) -> float | None:
     if connection.is_lazy():
-        return LAZY_S * 1e3
+        return _LAZY_MS
     if stall_s is None or (silent_s := connection.silent_s()) is None:
         return None
     return max(0.0, stall_s - silent_s) * 1e3 + 1

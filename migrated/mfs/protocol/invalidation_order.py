@@ -11,10 +11,10 @@ from __future__ import annotations
 import contextlib
 import mmap
 import os
+import select
 import struct
 from typing import Final
 
-from migrated.linux.poll import readable
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
@@ -46,6 +46,7 @@ class InvalidationOrder(Order):
         """An eventfd that is readable when the shim has requested a flush."""
         self._shared = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("i")
         self._shared[_WATCH_FD] = self._watch_fd = -1
+        self._poller = select.poll()
         self._has_invalidations = False
         self._last_echo = 0
 
@@ -57,7 +58,8 @@ class InvalidationOrder(Order):
         if self._watch_fd < 0 <= self._shared[_WATCH_FD]:
             with contextlib.suppress(OSError):  # the server has exited, and the guest will follow
                 self._watch_fd = copy_descriptor(self.server_pid, self._shared[_WATCH_FD])
-        if self._watch_fd >= 0 and (readable([self._watch_fd], 0) or self._shared[_IS_UNSETTLED]):
+                self._poller.register(self._watch_fd, select.POLLIN)
+        if self._watch_fd >= 0 and (self._poller.poll(0) or self._shared[_IS_UNSETTLED]):
             self.begins(1)
             os.eventfd_write(self.asked, 1)
 

@@ -1,9 +1,10 @@
-"""Write-behind: the proxy acknowledges small writes before home has carried them out.
+"""Write-behind: the proxy acknowledges writes before home has carried them out.
 
-Otherwise a program that writes 4 KiB at a time would wait for a round trip each time. Home grants a short-lived credit
-of bytes when a file is opened and with its reply to a write. Whatever the program does next reaches home after its
-writes: this connection is ordered, and the shim holds its messages until the writes are done (`Order`). If a write
-fails nevertheless, the file's next write, fsync or close reports the error, as on a local disk.
+Otherwise each write would wait for a round trip, and the two nodes would take turns instead of working at the same
+time. Home grants a short-lived credit of bytes when a file is opened and with its reply to a write. Whatever the
+program does next reaches home after its writes: this connection is ordered, and the shim holds its messages until the
+writes are done (`Order`). If a write fails nevertheless, the file's next write, fsync or close reports the error, as on
+a local disk.
 
 Below /mfs there is no shim to keep that order. A write reaches the other node shortly, and certainly by fsync or close.
 """
@@ -28,6 +29,7 @@ ANSWERED: Final = 1 << 31
 """Write flag: the proxy has already replied."""
 CREDIT_LIFETIME_S: Final = 0.25
 SMALL_BYTES: Final = 32 << 10
+"""Writes up to this size wait for the next one if they come in a burst."""
 MAX_MERGED_BYTES: Final = 128 << 10
 """Consecutive writes are merged up to this size."""
 MAX_IN_FLIGHT_BYTES: Final = 1 << 20
@@ -88,12 +90,12 @@ class WriteBehind:
         if now >= until_s or args.size > left:
             del self._credits[args.fh]
             return b""
-        if args.size > SMALL_BYTES or args.write_flags & WRITE_CACHE or args.flags & _WAITS_FOR_DISK:
+        if args.write_flags & WRITE_CACHE or args.flags & _WAITS_FOR_DISK:
             return b""
         if self._order.behind > MAX_IN_FLIGHT_BYTES:
             return b""
         self._credits[args.fh] = left - args.size, until_s
-        self.more_soon = now - self._answered_s < SOON_S
+        self.more_soon = args.size <= SMALL_BYTES and now - self._answered_s < SOON_S
         self._answered_s = now
         self._order.begins(args.size)
         return reply(unique, WRITE_OUT.pack(args.size))

@@ -33,8 +33,10 @@ from migrated.mfs.protocol.fuse_wire import (
     changes_something,
     error_reply,
     invalidate_pages,
+    notification,
     reply,
 )
+from migrated.mfs.protocol.local_close import LOCAL_CLOSE
 from migrated.mfs.protocol.write_behind import done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
@@ -277,6 +279,8 @@ class Connection:
             ),
         )
         self.session.maps_uncached = InitFlag.DIRECT_IO_ALLOW_MMAP in agreement.flags
+        if options.ahead and not self.session.close_reports_errors:
+            self.session.after_reply += notification(LOCAL_CLOSE)
         if options.foretold:
             prefetch_paths(self.session, options.foretold)
         return agreement.body

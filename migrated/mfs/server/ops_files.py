@@ -45,7 +45,7 @@ from migrated.mfs.protocol.fuse_structs import (
 )
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, notification, pack_entry
 from migrated.mfs.protocol.inode import Node
-from migrated.mfs.protocol.write_behind import ANSWERED, SMALL_BYTES
+from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.open_file import OpenFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
 from migrated.mfs.server.session import REGULAR, AnsweredLater, Operation, Session, checked_name
@@ -293,7 +293,7 @@ def write(session: Session, header: Header, body: memoryview) -> bytes:
     written = file.write(data, args.offset, how)
     if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
-    if session.credits is not None and args.size <= SMALL_BYTES:
+    if session.credits is not None:
         session.ahead += session.credits.of(args.fh, file, time.monotonic())
     return WRITE_OUT.pack(written)
 

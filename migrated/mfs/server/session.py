@@ -65,7 +65,7 @@ class ServerOptions:
       unique.
     * watch: invalidate the kernel's cache when files change at home.
     * foretold: paths to prefetch (see lookup_prefetch).
-    * ahead: allow write-behind.
+    * ahead: allow write-behind, and closes without a round trip (see local_close).
     """
 
     entry_timeout_s: float = 1.0

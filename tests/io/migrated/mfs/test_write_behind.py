@@ -1,4 +1,4 @@
-"""Write-behind acknowledges small writes early, without any visible difference."""
+"""Write-behind acknowledges writes early, without any visible difference."""
 
 import asyncio
 import errno
@@ -66,7 +66,7 @@ def test_what_home_must_answer() -> None:
     assert with_credit(order).answer(2, write(0, b"data"), 0.1)
     assert not with_credit(order).answer(2, write(0, b"data"), 9.0), "an old one"
     assert not with_credit(order, 3).answer(2, write(0, b"data"), 0.1), "more than there is room for"
-    assert not with_credit(order).answer(2, write(0, bytes(SMALL_BYTES + 1)), 0.1), "a large one"
+    assert with_credit(order).answer(2, write(0, bytes(256 << 10)), 0.1), "a large one"
     assert not with_credit(order).answer(2, write(0, b"data", os.O_SYNC), 0.1), "it wants to wait for the disk"
     ahead = with_credit(order, 8 << 20)
     while ahead.answer(2, write(0, bytes(SMALL_BYTES)), 0.1):
