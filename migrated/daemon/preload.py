@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import socket
 
 import msgspec
 
@@ -21,9 +20,10 @@ from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout
 from migrated.resources.cputime import hooks
 from migrated.survey.check import survey
-from migrated.wire.link import Connection, Link
+from migrated.wire.connection import connected_pair
+from migrated.wire.link import Link
 from migrated.wire.messages import Hello, LeaseAsked
-from omprotocol.certificates import Identity, client_context, node_name, server_context
+from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
 _MADV_COLLAPSE = 25
@@ -65,17 +65,8 @@ def _resolve_annotations(base: type[msgspec.Struct]) -> None:
 
 async def _exercise_link() -> None:
     """Exchange a few messages over a TLS link within this process."""
-    identity = Identity.create(bytes(32), 1)
-    ours, theirs = socket.socketpair()
-    loop = asyncio.get_running_loop()
-    reader = asyncio.StreamReader()
-    protocol = asyncio.StreamReaderProtocol(reader)
-    serving = loop.connect_accepted_socket(lambda: protocol, theirs, ssl=server_context(identity))
-    connecting = asyncio.open_connection(sock=ours, ssl=client_context(identity), server_hostname=node_name(1))
-    (transport, _), (near, writer) = await asyncio.gather(serving, connecting)
     hello = Hello("", "", PROTOCOL)
-    home = Link(Connection(near, writer), hello)
-    guest = Link(Connection(reader, asyncio.StreamWriter(transport, protocol, reader, loop)), hello)
+    home, guest = (Link(end, hello) for end in await connected_pair(Identity.create(bytes(32), 1), 1))
     for number in range(_ROUNDS):
         await home.send(LeaseAsked(number=number))
         await guest.send(await guest.receive())

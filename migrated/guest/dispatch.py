@@ -36,10 +36,8 @@ class Dispatcher:
         """Read messages until cancelled.  An error is queued, and `order` raises it after the earlier messages."""
         try:
             while True:
-                message = await self._guest.link.receive()
-                if self._may_overtake(message):
-                    self._handle(message)
-                else:
+                message = await self._guest.link.receive(self._overtake)
+                if not self._overtake(message):
                     self._is_idle = False
                     self._holds_packets |= message.holds_packets
                     await self._waiting.put(message)
@@ -63,6 +61,12 @@ class Dispatcher:
                     await kind.obey(message)
             else:
                 return message
+
+    def _overtake(self, message: Message) -> bool:
+        """Handle the message now, if it need not wait for earlier orders."""
+        if may := self._may_overtake(message):
+            self._handle(message)
+        return may
 
     def _may_overtake(self, message: Message) -> bool:
         if message.delivery is Delivery.PACKET and not self._holds_packets:

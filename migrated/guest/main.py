@@ -38,7 +38,8 @@ from migrated.memory.stream import stream_keys
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.sequence import Order
-from migrated.wire.link import Connection, Link, has_expected_hello, peers_count
+from migrated.wire.connection import Connection, serve
+from migrated.wire.link import Link, has_expected_hello, peers_count
 from migrated.wire.messages import Hello
 from migrated.wire.tls_streams import answer, join, notice_outages, tune
 from omprotocol.certificates import Identity, server_context
@@ -115,13 +116,12 @@ async def _serve(
 ) -> None:
     first: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
 
-    async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection = Connection(reader, writer)
+    async def accepted(connection: Connection) -> None:
         try:
             if not await has_expected_hello(connection, spec.home, hello) or first.cancelled():
                 connection.abort()
                 return
-            tune(writer.get_extra_info("socket"))
+            tune(connection.socket)
             if first.done():
                 first.result().resume(connection, await peers_count(connection))
             else:
@@ -130,7 +130,7 @@ async def _serve(
             _log.info("link.not_restored", extra={"pid": spec.pid, "why": str(error)})
             connection.abort()
 
-    server = await asyncio.start_server(accepted, sock=listener, ssl=server_context(identity))
+    server = await serve(listener, identity, accepted)
     try:
         if (await asyncio.wait({first}, timeout=CONNECT_TIMEOUT_S))[0]:
             await GuestShim(spec, identity, directory, first.result(), files, memory).run()

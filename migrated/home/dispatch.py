@@ -84,7 +84,7 @@ class Dispatcher:
             while True:
                 try:
                     async with asyncio.timeout(self._silence_timeout_s) as self._limit:
-                        message = await self._link.receive()
+                        message = await self._link.receive(self._take_at_once)
                 finally:
                     self._limit = None
                 await self._take(message)
@@ -141,13 +141,21 @@ class Dispatcher:
             dropped.get_nowait()
         self._link.post(Resume())
 
+    def _take_at_once(self, message: Message) -> bool:
+        """While silence is limited, every message must reach `run`, which restarts the timer."""
+        return self._silence_timeout_s is None and self._call_handlers(message)
+
+    def _call_handlers(self, message: Message) -> bool:
+        """Returns whether the message has any."""
+        handlers = self._handlers.get(type(message), ())
+        if handlers and message.is_effect:  # before any handler, so that a process can never run twice
+            self._shim.lock.effect()
+        for handler in handlers:
+            handler(message)
+        return bool(handlers)
+
     async def _take(self, message: Message) -> None:
-        if handlers := self._handlers.get(type(message)):
-            if message.is_effect:  # before any handler, so that a process can never run twice
-                self._shim.lock.effect()
-            for handler in handlers:
-                handler(message)
-        elif not self._resuming:
+        if not self._call_handlers(message) and not self._resuming:
             if isinstance(message, Failed):
                 self._why_failed = message.why
             await self._answers.put(message)

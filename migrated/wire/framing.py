@@ -15,7 +15,7 @@ from migrated.wire.messages import BadMessage, Message, Section, Sectioned
 FRAME_LIMIT_BYTES = 16 << 20
 """Longest frame between shims: the small CRIU images of a process with many mappings travel in one."""
 
-_LENGTH_BYTES = 4
+LENGTH_BYTES = 4
 
 
 def pack(message: Message) -> bytes:
@@ -23,7 +23,7 @@ def pack(message: Message) -> bytes:
     body = encode(_flattened(message) if isinstance(message, Sectioned) else message)
     if len(body) > FRAME_LIMIT_BYTES:
         raise BadMessage(f"{type(message).__name__} of {len(body)} bytes is longer than {FRAME_LIMIT_BYTES}")
-    return len(body).to_bytes(_LENGTH_BYTES, "big") + body
+    return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
 
 def unpack(body: bytes | memoryview) -> Message:

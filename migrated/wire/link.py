@@ -1,6 +1,6 @@
 """The link: the connection between a home shim and a guest shim, as an ordered stream of messages.
 
-Wraps an asyncio TLS stream.  `send` waits for buffer space, so a slow peer causes backpressure and buffers stay
+Runs over a TLS `Connection`.  `send` waits for buffer space, so a slow peer causes backpressure and buffers stay
 bounded.  Each end keeps the messages that the other has not acknowledged.  Before Go, a broken connection ends the
 link.  After Go, home reconnects, both ends state how many messages they have received, and each resends the rest.
 """
@@ -8,32 +8,34 @@ link.  After Go, home reconnects, both ends state how many messages they have re
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
 from typing import Any
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.mfs.protocol.sequence import Order
-from migrated.wire.framing import frame_length, pack, unpack
+from migrated.wire.connection import Connection, dial
+from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
 from migrated.wire.messages import BadMessage, Hello, LeaseAsked, LeaseGranted, Message
 from migrated.wire.tls_streams import notice_outages, tune
 from migrated.wire.write_barrier import WriteBarrier
-from omprotocol.certificates import Identity, client_context, node_name, peer_node
+from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError, PeerRefused, PeerUnreachable
 from omprotocol.timeouts import scaled
 
 CONNECT_TIMEOUT_S = scaled(10.0)
 SEND_TIMEOUT_S = scaled(30.0)
 """How long a send may stall before the link counts as lost.  Does not apply once the link survives outages."""
-_HEAD_BYTES = 4
 _FULL_BYTES = 1 << 20
-_ACKNOWLEDGED_BYTES = 256 << 10
+_ACKNOWLEDGED_BYTES = 512 << 10
 """An acknowledgement is sent after this many received bytes."""
 Recover = Callable[[], Coroutine[Any, Any, str]]
 """Runs while the link is disconnected, and is cancelled on reconnection.  Returns the reason to give up, if any."""
+Handle = Callable[[Message], bool]
+"""Handles a message without waiting and returns True, or leaves it and returns False.  May run outside any task."""
 
 
 class LinkLost(MosixError):
@@ -45,43 +47,6 @@ class LinkLost(MosixError):
 
 class ReservationCancelled(LinkLost):
     """Home has cancelled its reservation, because the process turned out to be unable to move."""
-
-
-class Connection:
-    """One TLS connection of a link."""
-
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.writer = writer
-        self._reader = reader
-        self._length: int | None = None
-
-    @property
-    def peer(self) -> int:
-        """The node number in the other end's certificate."""
-        return peer_node(self.writer.get_extra_info("ssl_object"))
-
-    async def read(self) -> bytes:
-        """The body of the next frame; nothing is lost when this is cancelled.  Raises LinkLost, BadMessage."""
-        try:
-            if self._length is None:
-                self._length = frame_length(await self._reader.readexactly(_HEAD_BYTES))
-            body = await self._reader.readexactly(self._length)
-        except asyncio.IncompleteReadError:
-            raise LinkLost("the other side ended it") from None
-        except OSError as error:
-            raise LinkLost(error.strerror or str(error)) from None
-        self._length = None
-        return body
-
-    def write(self, frame: bytes) -> None:
-        """Queue a frame, unless the connection is gone."""
-        if not self.writer.is_closing():
-            self.writer.write(frame)
-
-    def abort(self) -> None:
-        """Drop the connection at once."""
-        with contextlib.suppress(AttributeError):  # a TLS transport that is torn down has nothing left to abort
-            self.writer.transport.abort()
 
 
 class Link:
@@ -107,6 +72,7 @@ class Link:
         self._acknowledged = 0
         self._acknowledge_at_bytes = _ACKNOWLEDGED_BYTES
         self._recover: Recover | None = None
+        self._next: Message | Exception | None = None
         self._is_interrupted = False
         self._is_closed = False
         self._changed = asyncio.Event()
@@ -114,12 +80,12 @@ class Link:
     @property
     def is_closed(self) -> bool:
         """Whether the link is closed for good."""
-        return self._is_closed or (self._recover is None and self._connection.writer.is_closing())
+        return self._is_closed or (self._recover is None and self._connection.is_closing)
 
     @property
     def is_connected(self) -> bool:
         """Whether it has a connection that is not known to be broken."""
-        return not (self._is_interrupted or self._connection.writer.is_closing())
+        return not (self._is_interrupted or self._connection.is_closing)
 
     @property
     def is_full(self) -> bool:
@@ -127,13 +93,13 @@ class Link:
         waiting_bytes = self._behind.waiting_bytes if self._behind is not None else 0
         if not self.is_connected:
             return self._unacknowledged_bytes + waiting_bytes > _FULL_BYTES
-        return self._connection.writer.transport.get_write_buffer_size() + waiting_bytes > _FULL_BYTES
+        return self._connection.unsent_bytes + waiting_bytes > _FULL_BYTES
 
     def survive_outages(self, recover: Recover) -> None:
         """From now on, wait for a reconnection when the connection breaks, if the peer's protocol supports it."""
         if self._acknowledges and not self.is_closed:
             self._recover = recover
-            notice_outages(self._connection.writer.get_extra_info("socket"))
+            notice_outages(self._connection.socket)
 
     async def send(self, message: Message) -> None:
         """Send, and wait for buffer space, even during an outage if the link survives outages.  Raises LinkLost."""
@@ -143,7 +109,7 @@ class Link:
         try:
             async with asyncio.timeout(SEND_TIMEOUT_S if self._recover is None else None):
                 if self.is_connected:
-                    await self._connection.writer.drain()
+                    await self._connection.drain()
         except OSError as error:  # TimeoutError is one
             if self._recover is None:
                 self.close()
@@ -161,31 +127,31 @@ class Link:
         for first in self.updates() if message.is_observable else ():
             self.post(first)
         frame = pack(message)
-        if self._behind is not None and not isinstance(message, LeaseAsked | LeaseGranted):
+        if self._behind is not None and not isinstance(message, (LeaseAsked, LeaseGranted)):
             self._behind.post(frame)
         else:
             self._write(frame)
         self.bytes_sent += len(frame)
 
-    async def receive(self) -> Message:
-        """Receive the next message.  Raises LinkLost at the end of the link, and BadMessage for invalid data."""
-        while True:
-            body = await self._next_frame()
-            message = unpack(body)
-            if isinstance(message, Received):
-                self._forget_up_to(message.count)
-                continue
-            if isinstance(message, Goodbye):
-                self._end()
-                raise LinkLost("the other side ended it")
-            self.received += 1
-            self.bytes_received += len(body)
-            is_request = isinstance(message, AckRequest)
-            if is_request or (self._acknowledges and self.bytes_received >= self._acknowledge_at_bytes):
-                self._acknowledge_at_bytes = self.bytes_received + _ACKNOWLEDGED_BYTES
-                self._connection.write(pack(Received(self.received)))
-            if not is_request:
-                return message
+    async def receive(self, handle: Handle | None = None) -> Message:
+        """Receive the next message.  Raises LinkLost at the end of the link, and BadMessage for invalid data.
+
+        Each message is first offered to `handle`, which saves a turn of the loop.  What that raises is raised here.
+        Nothing is lost when this is cancelled.
+        """
+        while self._next is None:
+            if self._is_interrupted:
+                await self._wait_out_outage()
+            connection = self._connection
+            await connection.until(partial(self._consume, connection, handle))
+            if self._next is None and connection is self._connection and (error := connection.error) is not None:
+                if self._recover is None:
+                    raise _lost(error)
+                self.interrupt()
+        taken, self._next = self._next, None
+        if isinstance(taken, Exception):
+            raise taken
+        return taken
 
     def interrupt(self) -> None:
         """Drop the current connection, with any unread data in it."""
@@ -202,7 +168,7 @@ class Link:
             raise LinkLost("it is closed")
         self._forget_up_to(peer_received)
         self.interrupt()
-        notice_outages(connection.writer.get_extra_info("socket"))
+        notice_outages(connection.socket)
         self._connection, self._is_interrupted = connection, False
         for frame in (pack(Received(self.received)), *self._unacknowledged):
             connection.write(frame)
@@ -239,10 +205,7 @@ class Link:
             async with asyncio.timeout(timeout_s):
                 await self.caught_up()
                 self._say_goodbye()
-                writer = self._connection.writer
-                await writer.drain()
-                writer.close()
-                await writer.wait_closed()
+                await self._connection.finish()
         except (OSError, TimeoutError):
             self.close()
 
@@ -276,21 +239,38 @@ class Link:
             self._changed.clear()
             await self._changed.wait()
 
-    async def _next_frame(self) -> bytes:
-        while True:
-            if self._is_interrupted:
-                await self._wait_out_outage()
-            connection = self._connection
-            try:
-                body = await connection.read()
-            except LinkLost:
-                if self._recover is None:
-                    raise
-                if connection is self._connection:
-                    self.interrupt()
-            else:
-                if connection is self._connection and not self._is_interrupted:  # else it will be sent again
-                    return body
+    def _consume(self, connection: Connection, handle: Handle | None) -> bool:
+        """Take the frames that have arrived, until one is for the caller of `receive`.  Returns whether one is.
+
+        The frames of an interrupted connection are left, since the peer will send them again.
+        """
+        try:
+            while connection is self._connection and not self._is_interrupted and (body := connection.take()):
+                message = self._count(body)
+                if message is not None and not (handle is not None and handle(message)):
+                    self._next = message
+                    return True
+        except Exception as error:
+            self._next = error
+            return True
+        return False
+
+    def _count(self, body: bytes) -> Message | None:
+        """Decode and acknowledge a frame.  Returns None for the link's own messages.  Raises LinkLost, BadMessage."""
+        message = unpack(body)
+        if isinstance(message, Received):
+            self._forget_up_to(message.count)
+            return None
+        if isinstance(message, Goodbye):
+            self._end()
+            raise LinkLost("the other side ended it")
+        self.received += 1
+        self.bytes_received += len(body)
+        is_request = isinstance(message, AckRequest)
+        if is_request or (self._acknowledges and self.bytes_received >= self._acknowledge_at_bytes):
+            self._acknowledge_at_bytes = self.bytes_received + _ACKNOWLEDGED_BYTES
+            self._connection.write(pack(Received(self.received)))
+        return None if is_request else message
 
     async def _wait_out_outage(self) -> None:
         if self._recover is None:
@@ -345,15 +325,19 @@ async def _first_message(connection: Connection) -> Message:
             return unpack(await connection.read())
     except TimeoutError:
         raise LinkLost("no answer in time") from None
+    except OSError as error:
+        raise _lost(error) from None
+
+
+def _lost(error: OSError) -> LinkLost:
+    return LinkLost(error.strerror or str(error))
 
 
 async def _open(address: str, port: int, identity: Identity, node: int, hello: Hello) -> Connection:
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(
-                address, port, ssl=client_context(identity), server_hostname=node_name(node)
-            )
-        tune(writer.get_extra_info("socket"))
+            connection = await dial(address, port, identity, node)
+        tune(connection.socket)
     except ssl.SSLError as error:
         raise PeerRefused(
             "peer-refused", f"Node {node} ({address}) refused the connection: {error.reason}.", 3
@@ -361,6 +345,5 @@ async def _open(address: str, port: int, identity: Identity, node: int, hello: H
     except OSError as error:
         why = error.strerror or "no answer in time"
         raise PeerUnreachable("peer-unreachable", f"Node {node} ({address}) cannot be reached: {why}.", 4) from None
-    connection = Connection(reader, writer)
     connection.write(pack(hello))
     return connection

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,7 +15,8 @@ from migrated.home.dispatch import Dispatcher
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState
 from migrated.resources.interface import Session
-from migrated.wire.link import Connection, Link
+from migrated.wire.connection import connected_pair
+from migrated.wire.link import Link
 from migrated.wire.messages import Hello, LeaseAsked, LeaseGranted, Pages, Resume, Resumed
 from omprotocol.certificates import Identity
 
@@ -36,7 +36,7 @@ def shim(tmp_path: Path) -> Iterator[HomeState]:
 
 
 async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim: HomeState) -> None:
-    ours, theirs = [Link(Connection(*await asyncio.open_connection(sock=end)), HELLO) for end in socket.socketpair()]
+    ours, theirs = [Link(end, HELLO) for end in await connected_pair(shim.identity, 1)]
     dispatcher = Dispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
     reading = asyncio.create_task(dispatcher.run())
     for address in range(100):
@@ -56,7 +56,7 @@ async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim:
 
 
 async def test_a_new_silence_timeout_applies_to_the_receive_in_progress(shim: HomeState) -> None:
-    ours, theirs = [Link(Connection(*await asyncio.open_connection(sock=end)), HELLO) for end in socket.socketpair()]
+    ours, theirs = [Link(end, HELLO) for end in await connected_pair(shim.identity, 1)]
     dispatcher = Dispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
     dispatcher.silence_timeout_s = 0.1
     reading = asyncio.create_task(dispatcher.run())
