@@ -1,8 +1,8 @@
 """The two ends of a relay: a Source reads a descriptor and sends Data, a Sink writes that Data to a descriptor.
 
-Input has its Source at home and its Sink on the host, and output the reverse.  At most WINDOW_BYTES of a relay are in
-flight; the Sink acknowledges what it has written with `Taken`.  O_NONBLOCK is never set on an open file description of
-the process itself: callers pass in separate descriptions.
+Input has its Source at home and its Sink on the host, and output the reverse.  A Source stops reading while a window
+of bytes is in flight; the Sink acknowledges what it has written with `Taken`.  O_NONBLOCK is never set on an open file
+description of the process itself: callers pass in separate descriptions.
 """
 
 from __future__ import annotations
@@ -20,6 +20,11 @@ from migrated.relay.reopen import read_nonblocking, reopen_nonblocking
 from migrated.wire.messages import Message
 
 WINDOW_BYTES = 128 << 10
+"""The window of a terminal, and of every relay in the first release."""
+BULK_WINDOW_BYTES = 256 << 10
+"""The window of a pipe or socket."""
+_BULK_WRITE_BYTES = 32 << 10
+"""Writes of this size are acknowledged together: an acknowledgement costs nearly as much as the data."""
 _READ_BYTES = 64 << 10
 Post = Callable[[Message], None]
 
@@ -32,6 +37,7 @@ class Source:
         self.fd = fd
         self._post = post
         self._terminal = terminal
+        self._window_bytes = WINDOW_BYTES if terminal else BULK_WINDOW_BYTES
         self._in_flight = 0
         self._paused = paused
         self._watched = False
@@ -86,7 +92,7 @@ class Source:
         self._watched = wanted
 
     def _may_read(self) -> bool:
-        return not (self._paused or self.ended) and self._in_flight < WINDOW_BYTES
+        return not (self._paused or self.ended) and self._in_flight < self._window_bytes
 
     def _readable(self) -> None:
         self._read_once()
@@ -132,6 +138,8 @@ class Sink:
         self._end_wanted = False
         self._watched = self._watches_readers = False
         self._unacknowledged = 0
+        self._delayed_bytes = 0
+        self._delays = not os.isatty(fd)  # home needs the exact count of a terminal's input in flight
         self.broken = False
         self._loop = asyncio.get_running_loop()
         self._empty = asyncio.Event()
@@ -178,8 +186,7 @@ class Sink:
         """Empty the queue, acknowledge its bytes and return them."""
         rest = b"".join(self._buffer)
         self._buffer.clear()
-        if len(rest) > self._unacknowledged:
-            self._post(Taken(relay=self.relay, count=len(rest) - self._unacknowledged))
+        self._acknowledge(max(0, len(rest) - self._unacknowledged))
         self._unacknowledged = 0
         self._watch(False)
         self._empty.set()
@@ -222,6 +229,7 @@ class Sink:
         """Drop the queue and close the descriptor."""
         if self.fd < 0:
             return
+        self._acknowledge(0)
         self._drop_queue()
         os.close(self.fd)
         self.fd = -1
@@ -254,8 +262,10 @@ class Sink:
                 return
             silent = min(count, self._unacknowledged)
             self._unacknowledged -= silent
-            if count > silent:
-                self._post(Taken(relay=self.relay, count=count - silent))
+            if self._delays and count - silent >= _BULK_WRITE_BYTES and self._delayed_bytes + count < WINDOW_BYTES:
+                self._delayed_bytes += count - silent  # less than any window, so the Source keeps reading
+            else:
+                self._acknowledge(count - silent)
             if count < len(self._buffer[0]):
                 self._buffer[0] = self._buffer[0][count:]
             else:
@@ -263,6 +273,12 @@ class Sink:
         self._watch(False)
         self._empty.set()
         self._finish_if_done()
+
+    def _acknowledge(self, count: int) -> None:
+        """Acknowledge `count` bytes, and those whose acknowledgement was delayed."""
+        count, self._delayed_bytes = count + self._delayed_bytes, 0
+        if count:
+            self._post(Taken(relay=self.relay, count=count))
 
     def _report_broken(self) -> None:
         self._post(Broken(relay=self.relay))

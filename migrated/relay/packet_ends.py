@@ -10,8 +10,10 @@ import fcntl
 import os
 from select import PIPE_BUF
 
+from migrated.linux.queues import unread_bytes
 from migrated.relay.ends import Sink, Source
-from migrated.relay.packet_framing import HEAD_BYTES, framed, unframed
+from migrated.relay.packet_framing import HEAD_BYTES, framed, framed_pieces, unframed
+from migrated.relay.reopen import read_nonblocking, size_of
 
 _PAGES = 16
 """Pages per read: the default capacity of a pipe."""
@@ -22,6 +24,11 @@ class PacketSource(Source):
 
     def _read(self) -> bytes:
         frames: list[bytes] = []
+        if unread_bytes(self.fd) == size_of(self.fd):  # every page is full, so the boundaries are known
+            pages = read_nonblocking(self.fd, _PAGES * PIPE_BUF)
+            if len(pages) > PIPE_BUF:
+                return framed_pieces(pages, PIPE_BUF)
+            frames += [framed(pages)] if pages else []  # in packet mode, a read returns one page
         reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BUF)  # so that splice(2) moves one page at a time
