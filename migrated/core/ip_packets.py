@@ -7,6 +7,7 @@ Sources: include/uapi/linux/virtio_net.h, RFC 791, 8200, 9293, 768, 792, 4443.
 
 from __future__ import annotations
 
+import functools
 import struct
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
@@ -48,12 +49,17 @@ class Packet(NamedTuple):
     @property
     def origin(self) -> Address:
         """The source address in the socket module's form."""
-        return str(ip_address(self.source)), self.source_port
+        return _text_of(self.source), self.source_port
 
     @property
     def destination(self) -> Address:
         """The target address in the socket module's form."""
-        return str(ip_address(self.target)), self.target_port
+        return _text_of(self.target), self.target_port
+
+
+@functools.lru_cache(maxsize=256)
+def _text_of(host: bytes) -> str:
+    return str(ip_address(host))
 
 
 def parse(frame: bytes) -> Packet | None:

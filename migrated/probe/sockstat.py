@@ -12,6 +12,7 @@ import re
 _FILES = ("sockstat", "sockstat6")
 _BYTES = 4096
 _IN_USE = re.compile(rb"^(?:TCP|UDP)6?: inuse [1-9]", re.MULTILINE)
+_UDP_IN_USE = re.compile(rb"^UDP6?: inuse [1-9]", re.MULTILINE)
 
 
 class SocketCounts:
@@ -25,6 +26,11 @@ class SocketCounts:
     def any_in_use(self) -> bool:
         """Whether any socket is listening, connected, or able to receive a datagram."""
         return any(_IN_USE.search(os.pread(file, _BYTES, 0)) for file in self._files)
+
+    @property
+    def udp_in_use(self) -> bool:
+        """Whether any socket is able to receive a datagram."""
+        return any(_UDP_IN_USE.search(os.pread(file, _BYTES, 0)) for file in self._files)
 
     def close(self) -> None:
         """Close the files, which releases the namespace."""

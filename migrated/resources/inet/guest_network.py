@@ -247,6 +247,11 @@ class GuestNetwork:
             self._bound = present
             self._link.post(PortsBound(sockets=present))
 
+    def report_ports_before_output(self) -> None:
+        """As `report_ports`, but cheap if there were none: listen(2) causes its own report, so only UDP can be new."""
+        if self._bound != [] or (self._network is not None and self._network.counts.udp_in_use):
+            self.report_ports()
+
     def _sockets(self, *, connections: bool = False) -> list[InetSocket]:
         if self._network is None or not self._network.counts.any_in_use:
             return []

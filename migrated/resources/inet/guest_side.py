@@ -83,7 +83,7 @@ class GuestInet(GuestSide):
         return self._ports.is_busy
 
     def before_output(self) -> None:
-        self._network.report_ports()  # the output may say that the body listens now
+        self._network.report_ports_before_output()  # the output may say that the body listens now
 
     async def obstacle(self, pids: list[int]) -> str:
         await self._network.drain()

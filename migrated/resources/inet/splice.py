@@ -35,6 +35,7 @@ class OneWaySplice:
         self._ended = False
         self._paused = True
         self._is_greedy = False
+        self._is_reading = self._is_writing = False
         self.finished = False
 
     @property
@@ -48,13 +49,13 @@ class OneWaySplice:
         if self._waiting or self._ended:
             self._write()
         else:
-            self._loop.add_reader(self._source.fileno(), self._read)
+            self._watch_source(True)
 
     def read_all(self) -> None:
         """Read without backpressure until `resume`, buffering what cannot be written yet."""
         self._is_greedy = True
         if not self._ended:
-            self._loop.add_reader(self._source.fileno(), self._read)
+            self._watch_source(True)
 
     def put_in_front(self, data: bytes, *, has_ended: bool) -> None:
         """Preload `data`, before the first read.  With `has_ended`, end of file follows it."""
@@ -68,12 +69,26 @@ class OneWaySplice:
     def pause(self) -> None:
         """Stop reading.  Buffered data is still written."""
         self._paused = True
-        self._loop.remove_reader(self._source.fileno())
+        self._watch_source(False)
 
     def stop(self) -> None:
         """Stop reading and writing."""
         self.pause()
-        self._loop.remove_writer(self._sink.fileno())
+        self._watch_sink(False)
+
+    def _watch_source(self, wanted: bool) -> None:
+        if wanted and not self._is_reading:
+            self._loop.add_reader(self._source.fileno(), self._read)
+        elif self._is_reading and not wanted:
+            self._loop.remove_reader(self._source.fileno())
+        self._is_reading = wanted
+
+    def _watch_sink(self, wanted: bool) -> None:
+        if wanted and not self._is_writing:
+            self._loop.add_writer(self._sink.fileno(), self._write)
+        elif self._is_writing and not wanted:
+            self._loop.remove_writer(self._sink.fileno())
+        self._is_writing = wanted
 
     def _read(self) -> None:
         try:
@@ -85,9 +100,9 @@ class OneWaySplice:
             return
         self._ended = not data
         self._waiting += data
-        if self._ended or not self._is_greedy:
-            self._loop.remove_reader(self._source.fileno())
         self._write()
+        if self._ended or (not self._is_greedy and (self._waiting or self._paused)):
+            self._watch_source(False)
 
     def _receive(self) -> bytes:
         return self._source.recv(_CHUNK_BYTES, socket.MSG_DONTWAIT)
@@ -98,12 +113,12 @@ class OneWaySplice:
                 count = self._sink.send(self._waiting, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
                 self._waiting = self._waiting[count:]
         except (BlockingIOError, InterruptedError):
-            self._loop.add_writer(self._sink.fileno(), self._write)
+            self._watch_sink(True)
             return
         except OSError as error:
             self._changed(error)
             return
-        self._loop.remove_writer(self._sink.fileno())
+        self._watch_sink(False)
         if self.finished:
             return
         if self._ended:
@@ -112,7 +127,7 @@ class OneWaySplice:
             self.finished = True
             self._changed(None)
         elif not self._paused:
-            self._loop.add_reader(self._source.fileno(), self._read)
+            self._watch_source(True)
 
 
 class OnDemandSplice(OneWaySplice):
@@ -125,11 +140,11 @@ class OnDemandSplice(OneWaySplice):
         """Read up to `count` bytes, if they are still there."""
         self._wanted_bytes = count
         if not (self._paused or self._waiting or self._ended):
-            self._loop.add_reader(self._source.fileno(), self._read)
+            self._watch_source(True)
 
     def _receive(self) -> bytes:
         if not self._wanted_bytes and self._source.recv(1, socket.MSG_DONTWAIT | socket.MSG_PEEK):
-            self._loop.remove_reader(self._source.fileno())
+            self._watch_source(False)
             self.tell()
             raise BlockingIOError
         count, self._wanted_bytes = min(self._wanted_bytes or _CHUNK_BYTES, _CHUNK_BYTES), 0
