@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import time
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
@@ -21,7 +23,6 @@ from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.recall_causes import cause_of, hpc_entry, mapped_files
 from migrated.linux.seccomp_notify import GETSID, InterceptedCall, answer
 from migrated.probe.maps import read_status
-from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 
@@ -29,11 +30,13 @@ _READING_ALLOWED_S: Final = 1.0
 """How long home's permission to map a file read-only is cached.  Changes at home may take as long to be seen."""
 
 
-class GuestRecalls(PendingSyscalls):
+class GuestRecalls:
     """The recalls of one guest.  Calls run unchecked until `begin`, because CRIU makes them too."""
 
     def __init__(self, post: Callable[[Message], None]) -> None:
-        super().__init__()
+        self._threads = ThreadPoolExecutor(thread_name_prefix="recalls")
+        self._examined: set[int] = set()
+        """The ids of the calls that are neither answered nor held yet.  The threads remove from it too."""
         self._post = post
         self._listener = -1
         self._tree_pids: Callable[[], list[int]] = list
@@ -44,6 +47,11 @@ class GuestRecalls(PendingSyscalls):
         self._declined: dict[RecallWanted, int] = {}
         """Answers that came while their calls were being restarted."""
         self._readable: dict[int, float] = {}
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a call is still being examined."""
+        return bool(self._examined)
 
     def begin(self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool) -> None:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
@@ -59,7 +67,10 @@ class GuestRecalls(PendingSyscalls):
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Handle a system call listed in RECALLING: let it run, or hold it and ask home."""
         if self._listener >= 0 and (self._has_remote_files or call.number == GETSID):
-            self._begin(listener, lambda own: self._examine(own, call), f"call {call.number}")
+            own = os.dup(listener)  # the original may be closed, and its number reused, meanwhile
+            self._examined.add(call.id)
+            examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
+            examining.add_done_callback(Future.result)  # an exception in a callback is logged
         else:
             answer(listener, call, None)
 
@@ -100,15 +111,26 @@ class GuestRecalls(PendingSyscalls):
             elif for_a_move:
                 self._held.pop(wanted)(errno.EINTR)
 
-    async def _examine(self, listener: int, call: InterceptedCall) -> None:
+    def _examine(self, listener: int, call: InterceptedCall, loop: asyncio.AbstractEventLoop) -> None:
+        """In a thread, since it may wait for home.  Nearly every call may run, and then the loop is not woken."""
         wanted = None
         try:
-            wanted = await asyncio.to_thread(_cause_if_any, call)
+            wanted = _cause_if_any(call)
         finally:
+            if wanted is None:
+                self._decide(listener, call, None)
+            else:
+                loop.call_soon_threadsafe(self._decide, listener, call, wanted)
+
+    def _decide(self, listener: int, call: InterceptedCall, wanted: RecallWanted | None) -> None:
+        try:
             if wanted is None or self._listener < 0 or self._may_read(wanted):
                 answer(listener, call, None)
             else:
                 self._hold(wanted, partial(self._end_call, call))
+        finally:
+            os.close(listener)
+            self._examined.discard(call.id)
 
     def _may_read(self, wanted: RecallWanted) -> bool:
         return not wanted.is_writable and self._readable.get(wanted.inode, 0.0) > time.monotonic()
