@@ -25,7 +25,7 @@ _POLLIN = 0x41
 _POLLFD = struct.Struct("=ihh")
 _IOVEC = struct.Struct("=QQ")
 _MAX_BYTES = 64 << 10
-_ONCE_READABLE_BYTES = 4096
+ONCE_READABLE_BYTES = 4096
 """The read size assumed for a thread that only waits for a pipe to become readable."""
 _LIMIT = 1024
 OWN_TERMINAL = os.makedev(5, 0)
@@ -79,14 +79,14 @@ def _awaited_reads(pid: int, number: int, arguments: list[int]) -> Iterator[tupl
     elif number in _POLLS:
         for descriptor, events, _ in _POLLFD.iter_unpack(_memory(pid, first, min(second, _LIMIT) * _POLLFD.size)):
             if descriptor >= 0 and events & _POLLIN:
-                yield descriptor, _ONCE_READABLE_BYTES
+                yield descriptor, ONCE_READABLE_BYTES
     elif number in _SELECTS and second:
         bits = int.from_bytes(_memory(pid, second, (min(first, _LIMIT) + 7) // 8), "little")
-        yield from ((descriptor, _ONCE_READABLE_BYTES) for descriptor in range(first) if bits >> descriptor & 1)
+        yield from ((descriptor, ONCE_READABLE_BYTES) for descriptor in range(first) if bits >> descriptor & 1)
     elif number in _EPOLLS:
         for descriptor, events, _ in epoll_targets(fdinfo_lines(pid, first)):
             if events & _POLLIN:
-                yield descriptor, _ONCE_READABLE_BYTES
+                yield descriptor, ONCE_READABLE_BYTES
 
 
 def _memory(pid: int, address: int, count: int) -> bytes:

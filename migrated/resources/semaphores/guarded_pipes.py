@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterable
 
-from migrated.probe.blocked_reads import wanted_bytes
+from migrated.probe.blocked_reads import ONCE_READABLE_BYTES, wanted_bytes
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import InputAnswer, PeekedInputRead
@@ -121,8 +121,10 @@ class GuardedPipe:
     def _is_served(self) -> bool:
         return bool(self._held_polls) or not self._idle.is_set() or self._plain.is_filled()
 
-    def _for_blocked_thread(self, _: int) -> PipeWanted:
-        return self._request(max((wanted_bytes(pid, self.file, with_polls=False) for pid in self._pids()), default=0))
+    def _for_blocked_thread(self, count: int) -> PipeWanted:
+        if count == ONCE_READABLE_BYTES:  # perhaps only a poll
+            count = max((wanted_bytes(pid, self.file, with_polls=False) for pid in self._pids()), default=0)
+        return self._request(count)
 
     def _request(self, count: int, *, is_awaited: bool = False) -> PipeWanted:
         self.withdraw_copy()

@@ -16,7 +16,7 @@ from migrated.probe.maps import Mapping, read_layout
 from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, map_pages, relative
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.semaphores import forward
-from migrated.resources.semaphores.leave_library import Hazards, leave_library
+from migrated.resources.semaphores.leave_library import Hazards, leave_library, leave_ranges
 from migrated.resources.semaphores.library import find_functions, library_code
 from migrated.resources.semaphores.prologue import relocate
 
@@ -44,20 +44,23 @@ def hook_process(threads: Sequence[Tracee], semaphores: Collection[int]) -> None
     mappings = read_layout(main.tid)
     if (code := library_code(mappings)) is None:
         raise ValueError(NO_LIBRARY)
-    page = find_page(mappings, main.read, _MARK)
-    patches: dict[int, bytes] = {}
-    replaced: list[range] = []
-    if page is None:
-        page = address_near(mappings, code, PAGE_BYTES)
-        content, patches, replaced = _plan(main, mappings, code, page)
-        map_pages(main, page, PAGE_BYTES)
-        main.write(page, content)
-        patches[page] = _MARK  # last, so that only a complete installation is found
-    hazards = Hazards(mappings, [range(code.start, code.end), range(page, page + PAGE_BYTES)], replaced, semaphores)
+    page = find_page(mappings, main.read, _MARK) or _install(threads, mappings, code)
+    hazards = Hazards(mappings, [range(code.start, code.end), range(page, page + PAGE_BYTES)], semaphores)
     for thread in threads:
         leave_library(thread, hazards, page + forward.REWOUND_OFFSET)
-    for address, data in patches.items():
-        main.write(address, data)
+
+
+def _install(threads: Sequence[Tracee], mappings: list[Mapping], code: Mapping) -> int:
+    main, page = threads[0], address_near(mappings, code, PAGE_BYTES)
+    content, jumps, replaced = _plan(main, mappings, code, page)
+    for thread in threads:
+        leave_ranges(thread, mappings, replaced)
+    map_pages(main, page, PAGE_BYTES)
+    main.write(page, content)
+    for address, jump in jumps.items():
+        main.write(address, jump)
+    main.write(page, _MARK)  # last, so that only a complete installation is found
+    return page
 
 
 def _plan(

@@ -23,7 +23,9 @@ _FUTEX, _FUTEX_COMMAND, _FUTEX_WAKE = 202, 0x7F, 1
 _INTERRUPTED: Final = [WORD + 1 - code for code in (errno.EINTR, ERESTARTSYS, ERESTARTNOHAND, ERESTART_RESTARTBLOCK)]
 _NO_VALUE: Final = 0xFFFF_FFFF
 """Above SEM_VALUE_MAX."""
-_STEPS_MAX: Final = 1000
+_STEPS_MAX: Final = 500
+"""Several times what a call on a semaphore takes, unless it has to repeat an atomic instruction."""
+_LOCK_PREFIX: Final = 0xF0
 _SPILLED_BYTES: Final = 256
 """The top of the stack, where a function called by sem_wait may keep the semaphore's address."""
 _HANDLER_BYTES: Final = 256 << 10
@@ -33,54 +35,62 @@ _SEGMENTS: Final = struct.pack("=4H", 0x33, 0, 0, 0x2B)  # what follows them: cs
 
 
 class Hazards(NamedTuple):
-    """The addresses that matter in a process with these `mappings`.
-
-    `code`: the library and the hooks.  `replaced`: code that is about to be overwritten.
-    """
+    """The addresses that matter in a process with these `mappings`.  `code`: the library and the hooks."""
 
     mappings: Sequence[Mapping]
     code: Sequence[range]
-    replaced: Sequence[range]
     semaphores: Collection[int]
 
 
-def leave_library(thread: Tracee, hazards: Hazards, rewound: int) -> None:
-    """Run the prepared thread until it is clear of the `hazards`.  `rewound`: the address of that entry of forward.c.
+def leave_ranges(thread: Tracee, mappings: Sequence[Mapping], replaced: Sequence[range]) -> None:
+    """Run the prepared thread out of code that is about to be `replaced`, and has no system call.
 
     Raises ValueError with a reason to refuse the move, OSError or ProcessGone.
     """
-    registers = _saved(thread)
-    stack = _stack(thread, hazards, registers.rsp, _HANDLER_BYTES)
-    for *general, stack_pointer, address in _interrupted_contexts(stack):
-        if _is_in(address, hazards.replaced) or _may_use(thread, hazards, address, general, stack_pointer):
+    if any(_is_in(address, replaced) for *_, address in _interrupted_contexts(thread, mappings)):
+        raise ValueError(IN_HANDLER)
+    for _ in range(_STEPS_MAX):
+        if not _is_in(_saved(thread).rip, replaced):
+            return
+        if not thread.may_step():
+            break
+        thread.step()
+    raise ValueError(IN_CALL)
+
+
+def leave_library(thread: Tracee, hazards: Hazards, rewound: int) -> None:
+    """Run the prepared thread out of any call on the semaphores.  `rewound`: the address of that entry of forward.c.
+
+    Raises as `leave_ranges` does.
+    """
+    for *general, stack_pointer, address in _interrupted_contexts(thread, hazards.mappings):
+        if _may_use(thread, hazards, address, general, stack_pointer):
             raise ValueError(IN_HANDLER)
+    registers = _saved(thread)
     is_in_call = registers.orig_rax < 1 << 63
     if is_in_call and not (registers.orig_rax in (_FUTEX, RESTARTED) and registers.rdi in hazards.semaphores):
         return
-    may_use = _may_use(thread, hazards, registers.rip, memoryview(bytes(registers)).cast("Q"), registers.rsp)
-    if (may_use or _is_in(registers.rip, hazards.replaced)) and not thread.may_step():
-        raise ValueError(IN_CALL)
-    if may_use:
+    if _may_use(thread, hazards, registers.rip, memoryview(bytes(registers)).cast("Q"), registers.rsp):
+        if not thread.may_step():
+            raise ValueError(IN_CALL)
         is_waiting = is_in_call and registers.rax in _INTERRUPTED
         _finish_call(thread, hazards, rewound, registers.copy() if is_waiting else None)
-    for _ in range(_STEPS_MAX):
-        if not _is_in(_saved(thread).rip, hazards.replaced):
-            return
-        thread.step()
-    raise ValueError(IN_CALL)
 
 
 def _finish_call(thread: Tracee, hazards: Hazards, rewound: int, wait: Registers | None) -> None:
     """Step until the thread leaves the library or makes another system call.  `wait`: the futex call that it is in."""
     if wait is not None:
         _fail_call(_saved(thread))
+    is_atomic = False
     for _ in range(_STEPS_MAX):
         registers = _saved(thread)
         if not _is_in(registers.rip, hazards.code):
             if wait is not None:
                 _wait_again(registers, wait, rewound)
             return
-        if thread.read(registers.rip, len(SYSCALL_INSTRUCTION)) == SYSCALL_INSTRUCTION:
+        instruction = thread.read(registers.rip, len(SYSCALL_INSTRUCTION))
+        is_atomic |= instruction[0] == _LOCK_PREFIX
+        if instruction == SYSCALL_INSTRUCTION:
             if registers.rax not in (_FUTEX, RESTARTED) or registers.rdi not in hazards.semaphores:
                 return
             if registers.rsi & _FUTEX_COMMAND != _FUTEX_WAKE:
@@ -88,7 +98,8 @@ def _finish_call(thread: Tracee, hazards: Hazards, rewound: int, wait: Registers
                 registers.rip += len(SYSCALL_INSTRUCTION)
                 _fail_call(registers)
         thread.step()
-    raise ValueError(IN_CALL)
+    if is_atomic or wait is not None:  # otherwise it is some long function, such as memcpy
+        raise ValueError(IN_CALL)
 
 
 def _fail_call(registers: Registers) -> None:
@@ -108,20 +119,20 @@ def _may_use(thread: Tracee, hazards: Hazards, address: int, general: Iterable[i
     """Whether code at `address` may be working on a semaphore.  The functions that do have no symbols."""
     if not _is_in(address, hazards.code):
         return False
-    spilled = memoryview(_stack(thread, hazards, stack_pointer, _SPILLED_BYTES)).cast("Q")
+    spilled = memoryview(_stack(thread, hazards.mappings, stack_pointer, _SPILLED_BYTES)).cast("Q")
     return any(value in hazards.semaphores for value in (*general, *spilled))
 
 
-def _interrupted_contexts(stack: bytes) -> Iterator[tuple[int, ...]]:
+def _interrupted_contexts(thread: Tracee, mappings: Sequence[Mapping]) -> Iterator[tuple[int, ...]]:
     """The registers in each signal frame on the stack, which may include remains of handlers that have returned."""
-    at = _CONTEXT.size - 1
+    stack, at = _stack(thread, mappings, _saved(thread).rsp, _HANDLER_BYTES), _CONTEXT.size - 1
     while (at := stack.find(_SEGMENTS, at + 1)) >= 0:
         yield _CONTEXT.unpack_from(stack, at - _CONTEXT.size)
 
 
-def _stack(thread: Tracee, hazards: Hazards, pointer: int, most_bytes: int) -> bytes:
+def _stack(thread: Tracee, mappings: Sequence[Mapping], pointer: int, most_bytes: int) -> bytes:
     pointer &= ~7
-    end = next((one.end for one in hazards.mappings if one.start <= pointer < one.end), pointer)
+    end = next((one.end for one in mappings if one.start <= pointer < one.end), pointer)
     return thread.read(pointer, min(most_bytes, end - pointer)) if end > pointer else b""
 
 

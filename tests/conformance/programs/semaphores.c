@@ -224,6 +224,21 @@ ROW(ended_waiters, "forks", "a forked child uses them too, and killed or cancell
     CHECK(value_of(first) == 0 && value_of(second) == 0);
 }
 
+static void keep_a_child(void) {
+    pid_t child = 0;
+    while (step("")) {
+        if (!child && (child = fork()) == 0)
+            for (;;) CHECK(sem_wait(first) == 0 && sem_post(second) == 0);
+        CHECK(kill(getppid(), SIGUSR1) == 0 && sem_wait(second) == 0);
+    }
+    CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, 0) == child);
+}
+ROW(own_child, "forks", "a child that was forked away moves along, waits, and gets the posts of home") {
+    first = named(0, 0), second = named(0, 0);
+    apart(keep_a_child, NULL);
+    CHECK(value_of(first) == 0 && value_of(second) == 0);
+}
+
 static char much[1 << 20];
 static void *write_much(void *unused) {
     CHECK(write(ring[1], much, sizeof much) == sizeof much);
