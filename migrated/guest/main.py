@@ -1,8 +1,8 @@
 """Entry point of a guest shim: `python -m migrated.guest.main`, with a GuestSpec as JSON on standard input.
 
 Opens three listeners on this node's cluster address (control, pages, files) and prints their ports as one JSON line.
-Then it forks the page receiver and the FUSE proxy, and serves the guest until that is gone.  The outcome stays in the
-run directory, where the daemon reads it to answer home's `guest-fate` request.
+Then it forks the jail's init, the page receiver and the FUSE proxy, and serves the guest until that is gone.  The
+outcome stays in the run directory, where the daemon reads it to answer home's `guest-fate` request.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from migrated.guest.reconnect import accept_reconnection
 from migrated.guest.root import GuestRoot
 from migrated.guest.shim import GuestShim
 from migrated.jail.guest_records import GuestSpec, write_guest
+from migrated.jail.init_process import InitProcess
 from migrated.linux.fork_child import Child, fork_child
 from migrated.linux.process_title import set_title
 from migrated.linux.resumable_stream import ResumableStream, Stream
@@ -65,6 +66,7 @@ def main() -> int:
     identity = spec.identity
     listeners = {name: _listen(spec.address, spec.ports) for name in ("control", "pages", "files")}
     answer_daemon(json.dumps({name: listener.getsockname()[1] for name, listener in listeners.items()}))
+    init = _fork_init()
     hello = Hello(migration_id=spec.migration_id, token=spec.token, protocol=spec.protocol)
     server_context(identity)  # cached before the forks, so that the children inherit it
     fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
@@ -95,7 +97,7 @@ def main() -> int:
         listeners["pages"].close()
     write_guest(directory, spec, os.getpid(), 0)
     try:
-        files_of_home = GuestRoot(fuse_fd, proxy, tell_mounted)
+        files_of_home = GuestRoot(fuse_fd, proxy, tell_mounted, init=init)
         asyncio.run(_serve(spec, identity, hello, listeners["control"], directory, files_of_home, memory, order))
     finally:
         fate = RAN if (directory / "ran").exists() else NEVER_RAN
@@ -188,6 +190,13 @@ def _run_fuse_proxy(
         extra={"pid": spec.pid, "why": end.reason.value, "requests": end.requests},
     )
     return 0
+
+
+def _fork_init() -> InitProcess | None:
+    try:
+        return InitProcess()
+    except OSError:
+        return None  # `Jail.start` tries again, and then home learns the reason
 
 
 def _listen(address: str, ports: tuple[int, int]) -> socket.socket:

@@ -9,6 +9,7 @@ import signal
 import time
 from dataclasses import dataclass
 
+from migrated.jail.init_process import InitProcess
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import Child
 from migrated.linux.procfs import status_fields
@@ -24,7 +25,7 @@ class GuestRoot:
     """The root file system of one guest.
 
     `device`: /dev/fuse, to be mounted in the jail; None for a local guest.  `tell_mounted`: a pipe to the FUSE proxy,
-    which starts on the first byte and stops on EOF.
+    which starts on the first byte and stops on EOF.  `init`: the process that is to mount it, if forked in advance.
     """
 
     device: int | None
@@ -32,6 +33,7 @@ class GuestRoot:
     tell_mounted: int = -1
     killed_since_s: float | None = None
     root: str = ""
+    init: InitProcess | None = None
 
     def mounted(self, jail: Jail) -> None:
         """Tell the FUSE proxy that the file system is mounted in `jail`, so that it starts serving.  Idempotent."""
@@ -73,12 +75,14 @@ class GuestRoot:
                     await asyncio.to_thread(os.statvfs, self.root)
 
     def end(self) -> None:
-        """Stop the FUSE proxy and close all descriptors.  Idempotent."""
+        """Stop the FUSE proxy and an unused init, and close all descriptors.  Idempotent."""
         if self.tell_mounted >= 0:
             os.close(self.tell_mounted)
             self.tell_mounted = -1
         if self.proxy is not None:
             self.proxy.kill(after_s=STOP_TIMEOUT_S if self.root else 0.0)
+        if self.init is not None:
+            self.init.dismiss()
         self.close_device()
 
 

@@ -189,7 +189,7 @@ class GuestShim:
             kind.prepare(arrival)
         spec = jail_spec(self._spec, prepare.jail, str(self._directory / "jail"), arrival.images_dir)
         guest.started_jail = Jail.start(
-            spec, self._root.device, guest.relays.slave if guest.relays.slave >= 0 else None
+            spec, self._root.device, guest.relays.slave if guest.relays.slave >= 0 else None, init=self._root.init
         )
         self._root.close_device()
         self._events = JailEvents(guest.jail, self._root.mounted, self._calls.listen)

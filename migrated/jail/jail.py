@@ -1,6 +1,6 @@
 """The handle by which the supervisor (the guest shim) starts and controls a jail.
 
-`Jail.start` forks the jail and returns at once, because the jail's FUSE root works only after the caller has started
+`Jail.start` returns before the jail is built, because the jail's FUSE root works only after the caller has started
 the FUSE proxy.  Requests and events then travel as JSON, with descriptors attached, on the SEQPACKET socket
 `jail.sock`.  The interface is synchronous: a caller with an event loop watches `jail.sock` and calls `receive` when it
 is readable.  Killing the supervisor kills the jail.
@@ -23,12 +23,10 @@ import msgspec
 from migrated.criu import libcriu
 from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import CriuInstallation, find_criu
-from migrated.jail.ancestors import AncestorChain, fork_init, run_init
-from migrated.jail.criu_runtime import criu_in_jail, prepare_runtime
-from migrated.jail.rootfs import IMAGES_DIR, WORK_DIR
+from migrated.jail.criu_runtime import prepare_runtime
+from migrated.jail.init_process import BuildOrder, InitProcess
 from migrated.jail.spec import JailSpec
-from migrated.jail.subreaper import Subreaper
-from migrated.linux import seqpacket, syscalls
+from migrated.linux import seqpacket
 from migrated.linux.cgroup_limits import GuestLimits
 from migrated.linux.guest_cgroup import GuestCgroup
 from migrated.linux.poll import readable
@@ -36,8 +34,6 @@ from migrated.linux.procfs import innermost_id
 from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
-
-_LOG_FILE = "jail.log"
 
 
 class Jail:
@@ -98,8 +94,10 @@ class Jail:
         tty_slave_fd: int | None = None,
         keep_fds: Sequence[int] = (),
         place: CriuInstallation | None = None,
+        *,
+        init: InitProcess | None = None,
     ) -> Jail:
-        """Fork the jail.  Later failures arrive as the event "failed".
+        """Have the jail built, by `init` or by a new process.  Later failures arrive as the event "failed".
 
         The caller keeps ownership of all descriptors; the jail closes its copy of `fuse_fd` after mounting.  Raises
         ValueError for a bad spec, and MosixError if CRIU is missing or the job's limits cannot be enforced here.
@@ -119,21 +117,12 @@ class Jail:
             os.makedirs(run_dir, 0o755, exist_ok=True)
             runtime_dir = prepare_runtime(place, run_dir)
         libcriu.load(place.library)
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        init_pid = fork_init()
-        if init_pid == 0:
-            try:
-                signal.set_wakeup_fd(-1)
-                keep = {theirs.fileno(), *keep_fds}
-                keep.update(fd for fd in (fuse_fd, tty_slave_fd) if fd is not None)
-                _redirect_stdio(spec.work_dir, keep)
-                limits.join()
-                chain = AncestorChain(spec, theirs, tty_slave_fd, limits.open_memory_group())
-                run_init(chain, fuse_fd, runtime_dir, _subreaper_main(place))
-            finally:
-                os._exit(1)
-        theirs.close()
-        jail = cls(spec, ours, init_pid)
+        init = init or InitProcess(keep_fds)
+        try:
+            init.build(BuildOrder(spec, place, runtime_dir, limits.groups), fuse_fd, tty_slave_fd)
+        finally:
+            init.dismiss()
+        jail = cls(spec, init.sock, init.pid)
         jail._cgroup, jail._limits = cgroup, limits
         return jail
 
@@ -333,22 +322,3 @@ def _cgroup_of(spec: JailSpec, parent: str | None) -> GuestCgroup | None:
         return GuestCgroup.create(spec.mid, parent)
     except OSError:
         return None
-
-
-def _subreaper_main(place: CriuInstallation) -> Any:
-    def run(chain: AncestorChain) -> None:
-        spec = chain.spec
-        if spec.root == "local":
-            Subreaper(chain, place, spec.images_dir, spec.work_dir).run()
-        else:
-            Subreaper(chain, criu_in_jail(place), IMAGES_DIR, WORK_DIR).run()
-
-    return run
-
-
-def _redirect_stdio(work_dir: str, keep: set[int]) -> None:
-    null = os.open("/dev/null", os.O_RDWR)
-    log = os.open(os.path.join(work_dir, _LOG_FILE), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-    for fd, source in ((0, null), (1, log), (2, log)):
-        os.dup2(source, fd)
-    syscalls.close_descriptors_except(keep | {0, 1, 2})

@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Annotated
 
 import msgspec
@@ -66,11 +66,16 @@ _NO_LIMITS = JobLimits()
 class GuestLimits:
     """The cgroups of one jail."""
 
-    def __init__(self, wanted: JobLimits = _NO_LIMITS) -> None:
+    def __init__(self, wanted: JobLimits = _NO_LIMITS, groups: Mapping[str, str] | None = None) -> None:
         self._wanted = wanted
-        self._jails: dict[str, str] = {}  # by controller
+        self._jails = dict(groups or {})
         self.freezer_parent: str | None = None
         """The group in which the guest's freezer group must be created; None if any will do."""
+
+    @property
+    def groups(self) -> dict[str, str]:
+        """The jail's group for each controller."""
+        return dict(self._jails)
 
     @property
     def paths(self) -> list[str]:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from migrated.jail.init_process import InitProcess
 from migrated.jail.jail import Jail
 from migrated.linux.syscalls import user_siginfo
 from tests.support.guest_lab import LIMIT_S, Guest, release, restore, until
@@ -329,3 +330,15 @@ def _alive_in(pid: int, guest: Guest) -> bool:
         return f"\t{guest.pid}\n" in Path(f"/proc/{pid}/status").read_text()
     except OSError:
         return False
+
+
+def test_an_init_that_gets_no_order_holds_no_descriptor_and_is_reaped() -> None:
+    reader, writer = os.pipe()
+    init = InitProcess()
+    os.close(writer)
+    assert select.select([reader], [], [], LIMIT_S)[0] == [reader]  # end of file: init has closed its copy
+    os.close(reader)
+    init.dismiss()
+    init.dismiss()
+    with pytest.raises(ChildProcessError):
+        os.waitpid(init.pid, os.WNOHANG)

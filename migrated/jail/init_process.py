@@ -1,0 +1,102 @@
+"""The process that becomes a jail's init.  It is forked first, and told later which jail to build.
+
+After a fork, parent and child copy each page that they write, also one that the parent had copied from the zygote
+before.  A guest shim therefore forks this process before it does anything else.  Until the order comes, the process
+only waits; it exits when the supervisor closes the socket or dies.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+from collections.abc import Sequence
+from functools import partial
+
+import msgspec
+
+from migrated.criu import libcriu
+from migrated.criu.locate import CriuInstallation
+from migrated.jail.ancestors import AncestorChain, fork_init, run_init
+from migrated.jail.criu_runtime import criu_in_jail
+from migrated.jail.rootfs import IMAGES_DIR, WORK_DIR
+from migrated.jail.spec import JailSpec
+from migrated.jail.subreaper import Subreaper
+from migrated.linux import seqpacket, syscalls
+from migrated.linux.cgroup_limits import GuestLimits
+
+_LOG_FILE = "jail.log"
+
+
+class BuildOrder(msgspec.Struct):
+    """What init needs to build its jail.  `cgroups`: see `GuestLimits.groups`."""
+
+    spec: JailSpec
+    place: CriuInstallation
+    runtime_dir: str | None
+    cgroups: dict[str, str]
+
+
+class InitProcess:
+    """PID 1 of a new PID namespace.  It is killed when the thread that created it exits.
+
+    It keeps the caller's standard streams until its order comes, and `keep_fds` for good.  Raises OSError.
+    """
+
+    def __init__(self, keep_fds: Sequence[int] = ()) -> None:
+        self.sock, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with theirs:
+            self.pid = fork_init()
+            if self.pid == 0:
+                try:
+                    signal.set_wakeup_fd(-1)
+                    syscalls.close_descriptors_except({0, 1, 2, theirs.fileno(), *keep_fds})
+                    _obey(theirs)
+                finally:
+                    os._exit(1)
+        self._has_order = False
+
+    def build(self, order: BuildOrder, fuse_fd: int | None, tty_fd: int | None) -> None:
+        """Send the order, once.  From then on the caller must end and reap the process.  Raises OSError."""
+        fds = {name: fd for name, fd in (("fuse", fuse_fd), ("tty", tty_fd)) if fd is not None}
+        spec = msgspec.structs.replace(order.spec, groups=[])  # init needs none, and there may be too many for a packet
+        message = {"order": msgspec.to_builtins(msgspec.structs.replace(order, spec=spec)), "fds": [*fds]}
+        seqpacket.send(self.sock, message, [*fds.values()])
+        self._has_order = True
+
+    def dismiss(self) -> None:
+        """End and reap the process, unless it has an order.  Idempotent."""
+        if not self._has_order and self.sock.fileno() >= 0:
+            self.sock.close()
+            os.kill(self.pid, signal.SIGKILL)
+            os.waitpid(self.pid, 0)
+
+
+def _obey(sock: socket.socket) -> None:
+    message, received = seqpacket.receive(sock)
+    if message is None:
+        return
+    order, fds = msgspec.convert(message["order"], BuildOrder), dict(zip(message["fds"], received, strict=True))
+    _redirect_stdio(order.spec.work_dir)
+    libcriu.load(order.place.library)  # before the root changes
+    limits = GuestLimits(order.spec.limits, order.cgroups)
+    limits.join()
+    chain = AncestorChain(order.spec, sock, fds.get("tty"), limits.open_memory_group())
+    run_init(chain, fds.get("fuse"), order.runtime_dir, partial(_run_subreaper, order.place))
+
+
+def _run_subreaper(place: CriuInstallation, chain: AncestorChain) -> None:
+    spec = chain.spec
+    if spec.root == "local":
+        Subreaper(chain, place, spec.images_dir, spec.work_dir).run()
+    else:
+        Subreaper(chain, criu_in_jail(place), IMAGES_DIR, WORK_DIR).run()
+
+
+def _redirect_stdio(work_dir: str) -> None:
+    null = os.open("/dev/null", os.O_RDWR)
+    log = os.open(os.path.join(work_dir, _LOG_FILE), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    for fd, source in ((0, null), (1, log), (2, log)):
+        os.dup2(source, fd)
+    os.close(null)
+    os.close(log)
