@@ -92,8 +92,11 @@ def process_cpu_ms(pid: int) -> float:
 
 
 def anonymous_mb(pid: int) -> float:
-    """The memory that a move of the process copies."""
-    return int(status_fields(pid)["RssAnon"].split()[0]) * 1024 / 1e6
+    """The memory that a move of the process copies; 0 if it has ended."""
+    try:
+        return int(status_fields(pid)["RssAnon"].split()[0]) * 1024 / 1e6
+    except (OSError, KeyError):
+        return 0.0
 
 
 @contextlib.contextmanager
@@ -110,12 +113,12 @@ def started(node: Node, argv: list[str], first_pid: int, *, is_plain: bool) -> I
 
 def by_hand(home: Node, host: Node, job: int) -> Cost:
     """Move `job` with plain CRIU, and kill both copies."""
-    pid, job_mb = str(innermost_id(job)), anonymous_mb(job)
+    pid = str(innermost_id(job))
     criu, options = find_criu().command(), ["-D", IMAGES, "--shell-job", "--leave-stopped"]
     home.path_of(IMAGES).mkdir()
     job_ms, meter = process_cpu_ms(job), NodeMeter(home)
     home.run([*criu, "dump", "-t", pid, *options], timeout_s=TIMEOUT_S)
-    job_ms = process_cpu_ms(job) - job_ms
+    job_ms, job_mb = process_cpu_ms(job) - job_ms, anonymous_mb(job)
     home_ms, home_mb = meter.finish()
     os.kill(job, signal.SIGKILL)
     shutil.move(home.path_of(IMAGES), host.path_of(IMAGES))
@@ -128,17 +131,19 @@ def by_hand(home: Node, host: Node, job: int) -> Cost:
 
 def ours(home: Node, host: Node, job: int) -> Cost:
     """Move `job`, end it, and wait until both nodes have cleaned up."""
-    order, job_mb = {"pid": innermost_id(job), "to": host.number}, anonymous_mb(job)
+    order = {"pid": innermost_id(job), "to": host.number}
     before = {node: set(node.processes()) for node in (home, host)}
     job_ms, at_home, at_host = process_cpu_ms(job), NodeMeter(home), NodeMeter(host)
     request("migrate", order, timeout_s=TIMEOUT_S, paths=Paths(run_dir=home.path_of("/run/openmosix")))
     job_ms = process_cpu_ms(job) - job_ms
     (body,) = at_host.unified.rglob("openmosix-guest-*")  # it enters this group when it has been restored
     body_ms, end_s = group_cpu_ms(body), time.monotonic() + TIMEOUT_S
+    body_pid = int((body / "cgroup.procs").read_text())
+    job_mb = anonymous_mb(body_pid)
     os.kill(job, signal.SIGTERM)
     with contextlib.suppress(OSError):  # the group is removed some milliseconds after the body has ended
         while time.monotonic() < end_s:
-            body_ms = group_cpu_ms(body)
+            body_ms, job_mb = group_cpu_ms(body), max(job_mb, anonymous_mb(body_pid))
             time.sleep(_POLL_S)
     for node, known in before.items():
         node.wait_for(lambda node=node, known=known: known.issuperset(node.processes()), "the helpers to exit")
