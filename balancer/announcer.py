@@ -1,7 +1,7 @@
 """Publishes this node's load.
 
-The node's load entry is refreshed every tick and gossiped every period. A node that has just become idle also tells a
-few others immediately.
+The node's load entry is refreshed every tick and gossiped every period. A node on which a CPU has just become idle
+also tells a few others immediately.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from balancer import utilisability
 from balancer.core_state import CoreState
 from balancer.events import Command, SendVector
 from balancer.vector import BLOCK, DRAINING, LSTAY, QUIET, STAY, URGENT, LoadEntry, stamp
+
+ONE_PROCESS = 0.9  # the measured load of a process that is always runnable is a little below 1
 
 
 class Announcer:
@@ -64,7 +66,8 @@ class Announcer:
         load = core.load()
         if load > core.peak_load:
             core.peak_load = load
-        self._idle_now = core.gossip.plan.urgent and self._announced_load - load >= 1 and load < 0.5 * settings.cpus
+        has_idle_cpu = load < max(1.0, settings.cpus) - 0.5
+        self._idle_now = core.gossip.plan.urgent and self._announced_load - load >= ONE_PROCESS and has_idle_cpu
         self.publish(now)
         commands: list[Command] = []
         if settings.quiet or not core.members:
@@ -80,5 +83,5 @@ class Announcer:
             self._announced_load = load
             count = math.isqrt(len(core.members) - 1) + 1
             targets = core.draw.sample(core.members, count)
-            commands.append(SendVector(tuple(targets), tuple(core.gossip.own_entry(now))))
+            commands.append(SendVector(tuple(targets), tuple(core.gossip.own_entry(now)), is_urgent=True))
         return commands

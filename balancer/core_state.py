@@ -11,6 +11,7 @@ from typing import Protocol
 from balancer.draw import Draw
 from balancer.facts import View
 from balancer.gossip import Gossip
+from balancer.history import History
 from balancer.leases import LeaseBook
 from balancer.load import LoadFilters
 from balancer.migration_cost import MoveCost
@@ -38,6 +39,8 @@ class CoreState(Protocol):
     filters: LoadFilters
     efficiency: float
     move_cost: MoveCost
+    history: History
+    share: float  # of a CPU that a runnable process got at the last tick
     ring: DecisionRing
     peak_load: float
     mem_total: float

@@ -86,6 +86,12 @@ class Statistics(msgspec.Struct, gc=False):
         self.io_bytes += max(0.0, io_bytes)
         self.since_decay_s += max(0.0, elapsed_s)
 
+    def fade_io(self, kept: float) -> None:
+        """Lower the weight of the I/O so far in its rate."""
+        self.wall_s *= kept
+        self.io_calls *= kept
+        self.io_bytes *= kept
+
     def decay(self, total_cpu_s: float, kept: float, interval_s: float) -> None:
         """Apply the decays that have become due."""
         if kept >= 1.0 or self.since_decay_s < interval_s:
@@ -94,9 +100,7 @@ class Statistics(msgspec.Struct, gc=False):
         factor = kept**times
         self.since_decay_s -= times * interval_s
         self.discounted_s = total_cpu_s - self.cpu_s(total_cpu_s) * factor
-        self.wall_s *= factor
-        self.io_calls *= factor
-        self.io_bytes *= factor
+        self.fade_io(factor)
 
     def clear(self, total_cpu_s: float) -> None:
         """openMosix's `/proc/PID/clear`: forget everything so far."""

@@ -11,6 +11,7 @@ from balancer.events import AskLease, Command, LeaseAnswered, MoveEnded, Release
 from balancer.facts import Move, ProcessFacts
 from balancer.leases import LEASE_S, LeaseAsk
 from balancer.outgoing import Outgoing
+from balancer.processes import Tracked
 from balancer.ring import Outcome
 
 LANDED_S = 3.0
@@ -27,6 +28,7 @@ class Departures:
         self._core = core
         self._asking: Outgoing | None = None
         self._moving: dict[int, Outgoing] = {}
+        self._tracked: dict[int, Tracked] = {}  # of the moving processes, which drop out of the samples while frozen
         self._backoff_until = 0.0
         self._due_releases: list[tuple[float, ReleaseLease]] = []
 
@@ -40,12 +42,20 @@ class Departures:
             return True
         limits = self._core.settings.limits
         under_way = sum(out.process.rss_bytes for out in self._moving.values())
-        sending_s = under_way * self._core.move_cost.s_per_byte
+        sending_s = under_way * self._core.move_cost.s_per_byte + self._core.move_cost.transfer_s(under_way)
         return len(self._moving) >= limits.moves_at_once or sending_s > limits.sending_s
 
     def may_begin(self, now: float) -> bool:
         """True when a decision may send another process away now."""
         return now >= self._backoff_until and not self.is_full
+
+    def pids(self) -> list[int]:
+        """The processes that are being moved."""
+        return list(self._moving)
+
+    def process_of(self, pid: int) -> Tracked | None:
+        """The last known state of a process that is being moved."""
+        return self._tracked.get(pid)
 
     def load(self) -> float:
         """The load that departing processes still put on this node."""
@@ -93,6 +103,7 @@ class Departures:
     def ended(self, event: MoveEnded, now: float) -> list[Command]:
         """Record the end of a move. Its lease is released at once after a failure, after LANDED_S otherwise."""
         out = self._moving.pop(event.pid, None)
+        self._tracked.pop(event.pid, None)
         release = [ReleaseLease(event.node, out.ask_id)] if out is not None and out.ask_id else []
         if out is not None:
             self._core.ring.note(out.move, _outcome(event))
@@ -126,6 +137,7 @@ class Departures:
         for pid in [pid for pid, out in self._moving.items() if now - out.started_at > settings.move_timeout_s]:
             overdue = Outcome("dropped", f"the move had not ended after {settings.move_timeout_s:.0f} s; see the log")
             self._core.ring.note(self._moving.pop(pid).move, overdue)
+            del self._tracked[pid]
 
     def _ask_next(self, out: Outgoing, now: float) -> list[Command]:
         core = self._core
@@ -145,14 +157,16 @@ class Departures:
             process.rss_bytes + process.soon_bytes,
             core.peers.load_of(node, core.gossip),
             out.move.step,
-            LEASE_S + 3 * core.move_cost.seconds(process.rss_bytes),
+            LEASE_S + 3 * (core.move_cost.seconds(process.rss_bytes) + core.move_cost.transfer_s(process.rss_bytes)),
             process.home,
+            tuple([release.ask_id for _, release in self._due_releases if release.node == node]),
         )
         return [AskLease(node, ask, core.settings.ask_timeout_s)]
 
     def _start(self, out: Outgoing, node: int) -> StartMove:
         process = out.process
         self._moving[process.pid] = out
+        self._tracked[process.pid] = self._core.processes.tracked[process.pid]
         self._core.ring.note(out.move, Outcome("moving", f"moving to node {node}"))
         floors = self._core.peers.floors
         floors[node] = floors.get(node, 0.0) + process.demand
@@ -163,4 +177,5 @@ def _outcome(event: MoveEnded) -> Outcome:
     if not event.ok:
         return Outcome("failed", f"the move to node {event.node} failed: {event.reason}")
     frozen = f", frozen for {event.frozen_s * 1e3:.0f} ms" if event.frozen_s > 0 else ""
-    return Outcome("moved", f"moved to node {event.node}{frozen}")
+    copied = f" after {event.transfer_s:.1f} s of copying" if frozen and event.transfer_s > 0 else ""
+    return Outcome("moved", f"moved to node {event.node}{frozen}{copied}")

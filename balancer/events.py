@@ -28,6 +28,10 @@ class ProcessSample(msgspec.Struct, gc=False):
     decay: DecayChoice = DecayChoice()
     may_hold: bool = True  # can be suspended here
     yields: bool = False  # low priority or short-lived: only its CPU time counts as load, not its run delay
+    program: str = ""  # identifies the user and the program of a job that started here; empty for other processes
+    arguments: int = 0  # a checksum of the job's arguments
+    group: int = 0  # its process group
+    uncounted_s: float = 0.0  # the part of `cpu_s` spent in the kernel on other things than reads, writes and paging
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):
@@ -41,6 +45,9 @@ class AwaySample(msgspec.Struct, frozen=True, gc=False):
     cpu_s: float = 0.0
     run_delay_s: float = 0.0
     is_known: bool = True
+    serving_s: float = 0.0  # CPU time of its home shim
+    age_s: float = 0.0  # since these values were read
+    has_children: bool = False
 
 
 class Tick(msgspec.Struct, frozen=True, gc=False):
@@ -80,7 +87,8 @@ class LeaseAsked(msgspec.Struct, frozen=True, gc=False):
 class ProcessesEnded(msgspec.Struct, frozen=True, gc=False):
     """Processes that have exited since the last tick or since they were placed here.
 
-    The check is cheap, so the caller makes it before each `LeaseAsked` and `PlaceWanted`.
+    The caller reports exits as they happen, including those of its processes away, and checks for others before each
+    `LeaseAsked` and `PlaceWanted`.
     """
 
     pids: tuple[int, ...]
@@ -116,7 +124,11 @@ class GuestArrived(msgspec.Struct, frozen=True, gc=False):
 
 
 class MoveEnded(msgspec.Struct, frozen=True, gc=False):
-    """A move started by `StartMove` has ended. `frozen_s` is how long the process was frozen."""
+    """A move started by `StartMove` has ended.
+
+    `frozen_s`: how long the process stood still. `transfer_s`: how long its memory was copied before that, while it
+    ran. `cpu_s`: the CPU time that the move took on this node, if that was measured.
+    """
 
     pid: int
     node: int
@@ -124,6 +136,8 @@ class MoveEnded(msgspec.Struct, frozen=True, gc=False):
     size_bytes: float = 0.0
     frozen_s: float = 0.0
     reason: str = ""
+    transfer_s: float = 0.0
+    cpu_s: float | None = None
 
 
 class PlaceWanted(msgspec.Struct, frozen=True, gc=False):
@@ -163,11 +177,12 @@ Event = (
 
 
 class SendVector(msgspec.Struct, frozen=True, gc=False):
-    """Send a load vector to the `targets`."""
+    """Send a load vector to the `targets`. `is_urgent`: it is not the periodic one, but says that a CPU is idle."""
 
     targets: tuple[int, ...]
     entries: tuple[Aged, ...]
     wants_answer: bool = False
+    is_urgent: bool = False
 
 
 class AskLease(msgspec.Struct, frozen=True, gc=False):
@@ -228,4 +243,26 @@ class Place(msgspec.Struct, frozen=True, gc=False):
     ask_id: int = 0
 
 
-Command = SendVector | AskLease | AnswerLease | ReleaseLease | StartMove | HoldProcess | ReleaseProcess | Place
+class BringHome(msgspec.Struct, frozen=True, gc=False):
+    """Bring back a process of this node that runs slower on its host, and leave it here for a while."""
+
+    pid: int
+    why: str
+
+
+class TickSoon(msgspec.Struct, frozen=True, gc=False):
+    """Send a `Tick` without waiting for the next regular one. The caller may limit their rate."""
+
+
+Command = (
+    SendVector
+    | AskLease
+    | AnswerLease
+    | ReleaseLease
+    | StartMove
+    | HoldProcess
+    | ReleaseProcess
+    | Place
+    | BringHome
+    | TickSoon
+)

@@ -119,10 +119,11 @@ def _process_line(process: ProcessFacts, view: View) -> str:
     home = "its home" if process.home == view.own.node else f"home is node {process.home}"
     came = f", came from node {process.previous_node}" if process.previous_node else ""
     reason = process_reason(process, view.own, view.move_cost.seconds(process.rss_bytes), view.limits)
+    forecast = "" if process.remaining_s is None else f"; earlier runs suggest {process.remaining_s:.2f} s more"
     return (
         f"Process {process.pid} ({home}{came}, here for {process.here_s:.1f} s): used {process.cpu_s:.1f} CPU seconds, "
         f"wants {100 * process.demand:.0f} % of a CPU, {process.rss_bytes / 1e6:.1f} MB"
-        f"{'; stays: ' + reason if reason else ''}."
+        f"{forecast}{'; stays: ' + reason if reason else ''}."
     )
 
 

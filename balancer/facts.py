@@ -71,6 +71,9 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     held: bool = False  # suspended by the balancer because memory is short
     may_hold: bool = True  # False for a while after a suspension
     soon_bytes: float = 0.0  # expected memory growth during a move
+    remaining_s: float | None = None  # CPU time left to it, by earlier runs of its program; None without any
+    is_sure: bool = False  # those runs are good evidence even for a process that has only just started
+    program_loss: float = 0.0  # seconds that its program loses away per second of CPU time
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):
@@ -98,6 +101,9 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
     hold_s: float = 30.0
     hold_when_short: bool = True
     overcommit: bool = False  # nodes have swap: a node short of memory may send to one that will be short too
+    # A process whose life is known must have this many times the cost of a move left. With its files and its exit, a
+    # short run away costs home up to twice as much as the move.
+    known_kappa: float = 2.0
 
 
 DEFAULT_LIMITS = Limits()

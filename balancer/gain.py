@@ -1,7 +1,7 @@
 """The gain of a move: progress per second, less the cost of system calls served at home, and how long it lasts.
 
-The expected remaining CPU time of a process is what it has used so far (Harchol-Balter and Downey: Pr[life
-> a | life > b] = b / a).
+Without earlier runs of its program, the expected remaining CPU time of a process is what it has used so far
+(Harchol-Balter and Downey: Pr[life > a | life > b] = b / a).
 """
 
 from __future__ import annotations
@@ -38,11 +38,16 @@ def burden(peer: PeerFacts, process: ProcessFacts, nodes: int) -> float:
     return after - before
 
 
+def io_loss_s(calls: float, size_bytes: float, limits: Limits) -> float:
+    """The time that so many calls and bytes take when they are served at home."""
+    return max(calls * limits.rtt_s, size_bytes / limits.home_bytes_per_s)
+
+
 def away_loss(process: ProcessFacts, here: int, there: int, limits: Limits) -> float:
     """Extra seconds per second spent on system calls served at home after the move; negative for a move home."""
     if process.decay_class == CPUJOB:
         return 0.0
-    per_s = process.io_calls_per_s * limits.rtt_s + process.io_bytes_per_s / limits.home_bytes_per_s
+    per_s = io_loss_s(process.io_calls_per_s, process.io_bytes_per_s, limits)
     was_away = here != process.home
     is_away = there != process.home
     return per_s * (is_away - was_away)

@@ -30,6 +30,7 @@ class LeaseAsk(msgspec.Struct, frozen=True, gc=False):
     step: str = "load"
     hold_s: float = LEASE_S
     home: int = 0  # a node takes its own processes back even when it takes no guests
+    landed: tuple[int, ...] = ()  # the requester's earlier leases whose processes have arrived, and may have ended
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False):

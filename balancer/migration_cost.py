@@ -1,7 +1,8 @@
 """The cost of a move, learned from this node's past moves.
 
-Freeze time is modelled as `fixed + bytes / bandwidth`, fitted by a regression in which old moves fade. Two assumed
-moves form the prior: 0.1 s fixed and 80 MB/s. The model is immutable; an update returns a new one.
+The CPU time lost to a move is modelled as `fixed + bytes / bandwidth`, fitted by a regression in which old moves fade.
+Two assumed moves form the prior: 0.1 s fixed and 80 MB/s. The time for which memory is copied while the process still
+runs is no loss; it is kept apart, because it delays the gain. The model is immutable; an update returns a new one.
 """
 
 from __future__ import annotations
@@ -12,9 +13,11 @@ KEEP = 0.95  # weight of a past move after each new one: about the last 20 count
 PRIOR_FIXED_S = 0.1
 PRIOR_BYTES_PER_S = 80e6
 MOVING_S = 0.1
-"""CPU time that a move itself takes, on either node (docs/benchmarks.md)."""
+"""CPU time that a move itself takes, on either node, where it was not measured."""
 _PRIOR_SIZES = (0.0, 64e6)
+_PRIOR_KEEP = 0.3  # weight of an assumed move after each real one
 _LEAST_PRIOR = 0.01  # weight of an assumed move once there are enough real ones
+_FIXED_SHARE = 0.8  # of the cheapest recent move, at least, is taken to be fixed
 _MIN_COST_S = 1e-3
 _MAX_FROZEN_S = 3600.0
 _MAX_BYTES = 1e15
@@ -31,27 +34,39 @@ class MoveCost(msgspec.Struct, frozen=True, gc=False):
     sum_xx: float = 0.0
     sum_xy: float = 0.0
     moves: int = 0
+    sum_transfer_s: float = 0.0
+    least_s: float = PRIOR_FIXED_S  # the cheapest recent move, and at most the prior
 
     def seconds(self, size_bytes: float) -> float:
         """Expected cost of moving a process of this size, in seconds; at least 1 ms."""
         return max(_MIN_COST_S, self.fixed_s + size_bytes * self.s_per_byte)
 
+    @property
+    def mean_s(self) -> float:
+        """The mean cost of the recent moves; `fixed_s` before the first."""
+        return self.sum_y / self.weight if self.weight > 0 else self.fixed_s
 
-def lost_s(frozen_s: float, share: float) -> float:
+    def transfer_s(self, size_bytes: float) -> float:
+        """For how long a process of this size is expected to go on running here after its move has begun."""
+        return size_bytes * self.sum_transfer_s / self.sum_x if self.sum_x > 0 else 0.0
+
+
+def lost_s(frozen_s: float, share: float, cpu_s: float | None = None) -> float:
     """The CPU time lost to a move.
 
-    That is the `share` of a CPU the process would have had while frozen, or the CPU time of the move itself if that is
-    more, and never more than `frozen_s`.
+    That is the `share` of a CPU the process would have had while frozen, or the CPU time of the move itself, `cpu_s`,
+    if that is more.
     """
-    return min(frozen_s, max(MOVING_S, frozen_s * min(1.0, share)))
+    return max(min(frozen_s, MOVING_S) if cpu_s is None else cpu_s, frozen_s * min(1.0, share))
 
 
-def learn(model: MoveCost, size_bytes: float, frozen_s: float) -> MoveCost:
+def learn(model: MoveCost, size_bytes: float, frozen_s: float, transfer_s: float = 0.0, share: float = 1.0) -> MoveCost:
     """Return the model updated with a move of `size_bytes` that cost `frozen_s` CPU seconds.
 
-    Implausible values (negative, NaN, an hour or more) leave the model unchanged.
+    The prior is a freeze time, and counts by the `share` of a CPU that the process had. Implausible values
+    (negative, NaN, an hour or more) leave the model unchanged.
     """
-    if not (0 <= frozen_s < _MAX_FROZEN_S and 0 <= size_bytes < _MAX_BYTES):
+    if not (0 <= frozen_s < _MAX_FROZEN_S and 0 <= transfer_s < _MAX_FROZEN_S and 0 <= size_bytes < _MAX_BYTES):
         return model
     weight = model.weight * KEEP + 1
     sum_x = model.sum_x * KEEP + size_bytes
@@ -59,13 +74,17 @@ def learn(model: MoveCost, size_bytes: float, frozen_s: float) -> MoveCost:
     sum_xx = model.sum_xx * KEEP + size_bytes * size_bytes
     sum_xy = model.sum_xy * KEEP + size_bytes * frozen_s
     n, sx, sy, sxx, sxy = weight, sum_x, sum_y, sum_xx, sum_xy
-    prior = max(_LEAST_PRIOR, KEEP**model.moves)
+    prior = max(_LEAST_PRIOR, _PRIOR_KEEP**model.moves)
     for x in _PRIOR_SIZES:
-        y = PRIOR_FIXED_S + x / PRIOR_BYTES_PER_S
+        y = lost_s(PRIOR_FIXED_S + x / PRIOR_BYTES_PER_S, share)
         n, sx, sy = n + prior, sx + prior * x, sy + prior * y
         sxx, sxy = sxx + prior * x * x, sxy + prior * x * y
     slope = max(0.0, (n * sxy - sx * sy) / (n * sxx - sx * sx))
     fixed = (sy - slope * sx) / n
-    if fixed < 0:
-        fixed, slope = 0.0, max(0.0, sxy / sxx)
-    return MoveCost(fixed, slope, weight, sum_x, sum_y, sum_xx, sum_xy, model.moves + 1)
+    # Moves of similar sizes say little about smaller ones, and the line may then promise a move for nothing.
+    least_s = min(frozen_s, model.least_s / KEEP, PRIOR_FIXED_S)
+    if fixed < _FIXED_SHARE * least_s:
+        fixed = _FIXED_SHARE * least_s
+        slope = max(0.0, (sxy - fixed * sx) / sxx)
+    sum_transfer_s = model.sum_transfer_s * KEEP + transfer_s
+    return MoveCost(fixed, slope, weight, sum_x, sum_y, sum_xx, sum_xy, model.moves + 1, sum_transfer_s, least_s)

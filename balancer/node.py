@@ -34,11 +34,13 @@ from balancer.events import (
     SendVector,
     SettingsChanged,
     Tick,
+    TickSoon,
     VectorReceived,
 )
 from balancer.explain import Explanation, explain
 from balancer.facts import Hold, OwnFacts, ProcessFacts, Stay, View
 from balancer.gossip import Gossip
+from balancer.history import History
 from balancer.leases import LeaseBook
 from balancer.memory import RESERVE, USABLE
 from balancer.peers import PeerBook
@@ -46,7 +48,9 @@ from balancer.placing import PlacingDesk
 from balancer.policies import policy_named
 from balancer.processes import ProcessTable
 from balancer.promises import PromiseWatch
+from balancer.returns import Returns
 from balancer.ring import DecisionRing
+from balancer.runs import Runs
 from balancer.settings import Settings
 from balancer.speed import relative_speed
 from balancer.steadiness import Steadiness
@@ -54,6 +58,8 @@ from balancer.trust import TrustBook
 from balancer.vector import URGENT
 
 MAX_LOST = 4096
+NEW_CROWD_S = 6.0
+"""An overload younger than this is sampled more often, so that a lasting one is recognised and spread sooner."""
 
 
 class BalancerCore:
@@ -81,6 +87,11 @@ class BalancerCore:
         self.move_cost = migration_cost.MoveCost()
         self.ring = DecisionRing()
         self.departures = Departures(self)
+        self.history = History()
+        self.runs = Runs(self)
+        self.returns = Returns(self)
+        self.share = 1.0
+        self.are_all_brief = False  # at the last tick; more ticks would then only take CPU time from the jobs
         self.peak_load = 1.0
         self.fastest = 0  # speed of the fastest node heard of
         self.mem_total = 0.0
@@ -119,6 +130,15 @@ class BalancerCore:
         """Free bytes, less reservations. The memory of suspended processes counts as free."""
         used = self.mem_used - self.processes.held_bytes() + self.leases.reserved_bytes()
         return max(0.0, self.mem_total - used)
+
+    def wants_tick(self, started: int, now: float) -> bool:
+        """Whether a tick between the regular ones is worth its CPU time. `started`: the processes that are new."""
+        if self.are_all_brief or self.settings.stay or not self.members or self.departures.is_full:
+            return False
+        queued = self.load() - self.departures.load() - max(1.0, self.settings.cpus)
+        if started > 0:
+            return queued + started > 0.5
+        return queued > 0.5 and self.steadiness.lasted_s(now) < NEW_CROWD_S
 
     def next_ask_id(self) -> int:
         """Return a new id for a lease request."""
@@ -180,12 +200,15 @@ class BalancerCore:
         self.leases.expire(now)
         running = table.load() + event.other_load
         self.steadiness.observe(running, now)
+        self.share = min(1.0, settings.cpus / max(1.0, running))
+        self.are_all_brief = self.runs.are_all_brief(now)
         self.filters = node_load.step(self.filters, running, self._arrivals, elapsed)
         self.efficiency = utilisability.step(self.efficiency, event.memory_stall)
         self._departed_load = 0.0
         self._arrivals = 0
         self.promises.observe(event.away, self, now, is_short=event.is_short)
         commands = self._release_held(now)
+        commands += self.returns.observe(event.away, now)
         commands += self.announcer.announce(now)
         self.departures.give_up_overdue(now)
         commands += self.departures.release_landed(now)
@@ -242,7 +265,8 @@ class BalancerCore:
 
     def _staying(self, now: float) -> tuple[ProcessFacts, ...]:
         """The processes on this node, except those that are being moved away."""
-        return tuple([process for process in self.processes.facts(now) if process.pid not in self.departures])
+        staying = [process for process in self.processes.facts(now) if process.pid not in self.departures]
+        return tuple([self.runs.with_forecast(process, now) for process in staying])
 
     def _release_held(self, now: float) -> list[Command]:
         commands: list[Command] = []
@@ -292,13 +316,21 @@ class BalancerCore:
         return self.departures.lost(gone, now)
 
     def _processes_ended(self, event: ProcessesEnded, now: float) -> list[Command]:
+        """Record the exits. If one frees a CPU that a move could use, ask for a tick, which sees its successor too."""
+        matters = False
         for pid in event.pids:
-            self.processes.leave(pid)
             self.placing.ended(pid)
-        return []
+            matters |= self.returns.ended(pid, now)
+            if (tracked := self.processes.leave(pid)) is not None:
+                self.runs.record(tracked, now, has_ended=True)
+                is_job = tracked.home != self.node or (tracked.sample is not None and bool(tracked.sample.program))
+                matters |= is_job and not self.runs.was_brief(tracked, now)
+        return [TickSoon()] if matters and self.members else []
 
     def _lease_asked(self, event: LeaseAsked, now: float) -> list[Command]:
         ask = event.ask
+        for ask_id in ask.landed:
+            self.leases.release(ask.asker, ask_id)
         load = self.load()
         refuses = ""
         if self.settings.draining:
@@ -327,15 +359,22 @@ class BalancerCore:
         return []
 
     def _move_ended(self, event: MoveEnded, now: float) -> list[Command]:
+        left = self.departures.process_of(event.pid)
         commands = self.departures.ended(event, now)
         if not event.ok:
             return commands
         share = self.settings.cpus / max(1.0, self.load())
-        cost_s = migration_cost.lost_s(event.frozen_s, share)
-        self.move_cost = migration_cost.learn(self.move_cost, event.size_bytes, cost_s)
         tracked = self.processes.leave(event.pid)
+        if event.frozen_s >= 0:  # else it is unknown
+            # Costs are predicted from the resident size, of which mapped files need not be sent.
+            size = max(event.size_bytes, left.sample.rss_bytes if left is not None and left.sample is not None else 0.0)
+            cost_s = migration_cost.lost_s(event.frozen_s, share, event.cpu_s)
+            self.move_cost = migration_cost.learn(self.move_cost, size, cost_s, event.transfer_s, share)
         if tracked is not None:
             self._departed_load += tracked.demand
+        if left is not None and left.home == self.node:
+            self.runs.record(left, now, has_ended=False)
+            self.returns.sent(left, event.node, event.cpu_s, now)
         return self._decide_more(now)
 
     def _clear_statistics(self, event: ClearStatistics, now: float) -> list[Command]:

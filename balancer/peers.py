@@ -31,6 +31,13 @@ class PeerBook:
         if 0 <= load < 1e5:
             self.told[node] = (load, now)
 
+    def relieve(self, node: int, demand: float, gossip: Gossip, now: float) -> None:
+        """Record that one of our processes has exited on `node`."""
+        floor = self.floors.get(node, 0.0)
+        load = self.load_of(node, gossip)
+        self.floors[node] = max(0.0, floor - demand)
+        self.tell(node, max(0.0, load - demand), now)
+
     def load_of(self, node: int, gossip: Gossip) -> float:
         """The estimated load of a node; 0 when unknown."""
         known = gossip.table.get(node)

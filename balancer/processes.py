@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from balancer.decay import DecayRates, Statistics, rate_of
+from balancer.decay import SLOW, DecayRates, Statistics, rate_of
 from balancer.events import GuestArrived, ProcessSample
 from balancer.facts import ProcessFacts
 from balancer.memory import FORESIGHT_S
 
 DEMAND_KEEP = 5 / 8  # openMosix's filter of a process's load, once a second
+STARTUP_S = 3.0  # in its first CPU seconds a program loads its libraries, which says nothing about its later I/O
+STARTUP_KEEP = 0.25  # weight of such I/O after a second
 ARRIVAL_GRACE_S = 3.0  # an arrival may be missing from samples that were read before it came
 MAX_TRACKED = 65536
 LEFT_KEPT = 7
@@ -85,6 +87,8 @@ class Tracked:
             self.demand = self.demand * keep + wanted / elapsed * (1 - keep)
         self.cpu_s = self.base_cpu_s + sample.cpu_s * speed
         statistics = self.statistics
+        if sample.program and sample.decay.name == SLOW and self.cpu_s < STARTUP_S:
+            statistics.fade_io(STARTUP_KEEP ** min(max(0.0, elapsed), 60.0))
         statistics.add(max(0.0, elapsed), sample.io_calls - self.io_calls, sample.io_bytes - self.io_bytes)
         kept, interval_s = rate_of(sample.decay, rates)
         statistics.decay(self.cpu_s, kept, interval_s)

@@ -23,7 +23,7 @@ class Policy(Protocol):
 
     @property
     def ushers(self) -> bool:
-        """True if memory ushering (`balancer.usher`) runs before this policy."""
+        """True if memory ushering (`balancer.usher`) and returns (`balancer.returns`) accompany this policy."""
         ...
 
     @property

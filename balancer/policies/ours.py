@@ -11,11 +11,13 @@ from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.cost import share
 from balancer.draw import Draw
 from balancer.facts import Move, PeerFacts, ProcessFacts, Stay, View
-from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
 from balancer.gossip import GossipPlan
 from balancer.memory import slowdown
 from balancer.placement import place
+from balancer.prospect import Prospect, backlog_s
 from balancer.trace import Trace
+
+SLACK = 0.25  # a load this close to a whole number of processes counts as that number
 
 
 def _paging(view: View) -> bool:
@@ -37,8 +39,9 @@ class OursPolicy:
         if not peers:
             return Stay("no other node has clearly more CPU time to spare")
         best: tuple[float, float, ProcessFacts, list[tuple[float, int]]] | None = None
+        backlog = backlog_s(view)
         for process in view.processes:
-            offer = self._best_for(view, process, peers, trace)
+            offer = self._best_for(view, process, peers, backlog, trace)
             if offer is not None and (best is None or offer[0] > best[0]):
                 best = (offer[0], offer[1], process, offer[2])
         if best is None:
@@ -59,7 +62,10 @@ class OursPolicy:
 
     @staticmethod
     def _is_candidate(view: View, peer: PeerFacts, trace: Trace | None) -> bool:
-        """MOSIX's 130 % rule: the peer must be less loaded by 1.3 processes. Checked once for all processes."""
+        """The peer must be less loaded by 1.3 processes (MOSIX's rule), or have an idle CPU while work is queued here.
+
+        Checked once for all processes.
+        """
         reason = peer_reason(peer, view.limits)
         if reason:
             if trace is not None:
@@ -71,7 +77,8 @@ class OursPolicy:
         if own.load < own.cpus:
             here = share(own.load, own.speed, own.cpus) * slowdown(own.mem_used, own.mem_total)
             there = share(peer.load + 1, peer.speed, peer.cpus)
-        better = here - there > view.limits.hysteresis / min(1.0, own.cpus)
+        fills_idle_cpu = own.load >= own.cpus + 1 - SLACK and peer.load + 1 <= peer.cpus + SLACK
+        better = here - there > (0.0 if fills_idle_cpu else view.limits.hysteresis / min(1.0, own.cpus))
         if trace is not None:
             trace.note(
                 "node",
@@ -83,24 +90,20 @@ class OursPolicy:
 
     @staticmethod
     def _best_for(
-        view: View, process: ProcessFacts, peers: list[PeerFacts], trace: Trace | None
+        view: View, process: ProcessFacts, peers: list[PeerFacts], backlog: float, trace: Trace | None
     ) -> tuple[float, float, list[tuple[float, int]]] | None:
         """Return (rank, gain, rated targets) for moving this process, or None.
 
         The rank uses its whole expected life.
         """
         own, limits = view.own, view.limits
-        cost_s = view.move_cost.seconds(process.rss_bytes)
-        reason = process_reason(process, own, cost_s, limits)
+        prospect = Prospect(view, process, backlog)
+        reason = process_reason(process, own, view.move_cost.seconds(process.rss_bytes), limits) or prospect.too_young()
         if reason:
             if trace is not None:
                 trace.note("process", reason, pid=process.pid)
             return None
-        left_s = lasting_s(process, own, limits)
         paging = _paging(view)
-        life_s = max(limits.least_life_s, process.cpu_s)
-        saved = relief(own, process, view.nodes)
-        weight = cpu_weight(process)
         rated: list[tuple[float, int]] = []
         best_gain = 0.0
         for peer in peers:
@@ -109,16 +112,13 @@ class OursPolicy:
                 if trace is not None:
                     trace.note("pair", reason, pid=process.pid, node=peer.node)
                 continue
-            added = burden(peer, process, view.nodes)
-            loss = away_loss(process, own.node, peer.node, limits)
-            rate = weight * (saved - added) - loss
-            gain = rate * left_s
-            pays = rate > limits.min_gain and gain > limits.kappa * cost_s
+            added, loss, gain, needed = prospect.offer(peer)
+            pays = gain > max(needed, limits.min_gain)
             if trace is not None:
                 trace.note(
                     "pair",
-                    f"{saved:.2f} saved here, {added:.2f} added there, {loss:.3f} lost to calls home,"
-                    f" for {left_s:.1f} s against {limits.kappa * cost_s:.2f} s of moving:"
+                    f"{prospect.saved:.2f} saved here, {added:.2f} added there, {loss:.3f} lost to calls home,"
+                    f" for {prospect.lasting_s:.1f} s against {needed:.2f} s of moving:"
                     f" {'pays' if pays else 'does not pay'}",
                     pid=process.pid,
                     node=peer.node,
@@ -129,7 +129,7 @@ class OursPolicy:
                 best_gain = max(best_gain, gain)
         if not rated:
             return None
-        return best_gain / left_s * life_s / cost_s, best_gain, rated
+        return best_gain / prospect.lasting_s * prospect.life_s / prospect.cost_s, best_gain, rated
 
     def choose_place(
         self, view: View, rss_bytes: float, allowed: frozenset[int] | None, draw: Draw, trace: Trace | None

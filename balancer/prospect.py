@@ -1,0 +1,79 @@
+"""Whether moving one process pays, by one of two rules (docs/dev/balancing.md).
+
+The life of a process whose program is unknown is a guess, so its move must gain many times its cost. If earlier runs
+tell how long it will live, the move need only take clearly more work off this node than it adds.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from balancer.facts import PeerFacts, ProcessFacts, View
+from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
+from balancer.migration_cost import lost_s
+
+
+class Offer(NamedTuple):
+    """The terms of a move to one node, in seconds of waiting.
+
+    Per second, the target's processes wait `added` longer and `loss` goes to calls home. The move pays if `gain`
+    exceeds `needed`.
+    """
+
+    added: float
+    loss: float
+    gain: float
+    needed: float
+
+
+def backlog_s(view: View) -> float:
+    """The CPU time that the processes here are expected to need yet."""
+    return sum([_remaining_s(process) for process in view.processes if not process.held])
+
+
+def _remaining_s(process: ProcessFacts) -> float:
+    return (process.cpu_s if process.remaining_s is None else process.remaining_s) * min(1.0, process.demand)
+
+
+class Prospect:
+    """What moving one process saves here, for how long, and at what cost. `backlog`: the result of `backlog_s`."""
+
+    def __init__(self, view: View, process: ProcessFacts, backlog: float) -> None:
+        own, limits, size = view.own, view.limits, process.rss_bytes
+        self._view, self._process = view, process
+        self._share = min(1.0, own.cpus / max(1.0, own.load))
+        self.saved = relief(own, process, view.nodes)
+        self.cost_s = view.move_cost.seconds(size)
+        if not view.move_cost.moves:  # the prior is a freeze time, of which a crowded process loses only its share
+            self.cost_s = lost_s(self.cost_s, self._share)
+        if process.remaining_s is None:
+            self.life_s = max(limits.least_life_s, process.cpu_s)
+            lasting = lasting_s(process, own, limits)
+        else:
+            self.life_s = process.remaining_s
+            queued_s = (backlog - _remaining_s(process)) / max(1.0, own.cpus)
+            lasting = min(self.life_s, max(own.steady_s, queued_s))
+        self.lasting_s = max(0.0, lasting - view.move_cost.transfer_s(size) * self._share * own.speed)
+
+    def too_young(self) -> str:
+        """Why the process must first show that it lives longer than a move takes; empty if it need not."""
+        view, process = self._view, self._process
+        least_s = min(self.cost_s, view.move_cost.mean_s) * view.own.speed
+        if process.is_sure or process.cpu_s >= least_s:
+            return ""
+        return f"it has used {process.cpu_s:.2f} s of CPU time, less than the {least_s:.2f} s that a move costs"
+
+    def offer(self, peer: PeerFacts) -> Offer:
+        """The terms of a move to `peer`."""
+        view, process = self._view, self._process
+        added = burden(peer, process, view.nodes)
+        loss = away_loss(process, view.own.node, peer.node, view.limits)
+        if view.own.node == process.home:
+            # The calls take time on both nodes, which delays the processes on each.
+            per_cpu_s = max(process.program_loss, loss / max(0.01, self._share * process.demand))
+            loss = max(loss, per_cpu_s * (self.saved + added) / 2)
+        rate = cpu_weight(process) * (self.saved - added) - loss
+        needed = view.limits.kappa * self.cost_s
+        if process.remaining_s is not None:
+            needed = view.limits.known_kappa * self.cost_s * view.own.speed * max(0.0, self.saved - added)
+        return Offer(added, loss, rate * self.lasting_s, needed)

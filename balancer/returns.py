@@ -1,0 +1,141 @@
+"""Follows the processes that this home node has sent away, and finds those that run slower there than they would here.
+
+A process loses time away while it waits for calls that are served at home, and home spends CPU time on serving them.
+Both are measured, so every kind of call counts, and the loss is remembered for the process's program. A process may
+also just have less to do than before, so the loss is forgotten again if it is no faster after its return.
+"""
+
+from __future__ import annotations
+
+from balancer.core_state import CoreState
+from balancer.events import AwaySample, BringHome, Command
+from balancer.memory import fits
+from balancer.processes import Tracked
+
+REPORT_S = 2.0  # a host's report of a process's CPU time may be this old
+LEAST_WINDOW_S = 3.0
+LONGEST_WINDOW_S = 30.0
+LEAST_LOSS = 0.25  # seconds lost per second of CPU time; less is within the error of the measurement
+SLOWER = 0.9
+TRIAL_S = 3.0  # time at home after which a returned process's speed is compared
+FORGET_TRIAL_S = 120.0
+
+
+class _Sent:
+    """A process that is away. `first` began the current window at `since`; `last` was read at `read_at`."""
+
+    __slots__ = ("demand", "first", "last", "node", "program", "read_at", "rss_bytes", "since")
+
+    def __init__(self, tracked: Tracked, node: int, serving_s: float | None, now: float) -> None:
+        self.node = node
+        self.demand = min(1.0, tracked.demand)  # a host reports the run delay of one thread
+        self.program = tracked.sample.program if tracked.sample is not None else ""
+        self.rss_bytes = tracked.sample.rss_bytes if tracked.sample is not None else 0.0
+        # On its host the counters of a process start at zero.
+        self.first = None if serving_s is None else AwaySample(tracked.pid, node, serving_s=serving_s)
+        self.last = self.first
+        self.since = self.read_at = now
+
+
+class _Trial:
+    """A process that was ordered home, with its net CPU share away. `start`: (time, CPU time) at home."""
+
+    __slots__ = ("ordered_at", "program", "share", "start")
+
+    def __init__(self, program: str, share: float, now: float) -> None:
+        self.program = program
+        self.share = share
+        self.ordered_at = now
+        self.start: tuple[float, float] | None = None
+
+
+class Returns:
+    """The processes that the balancer has sent away from their home. A component of `BalancerCore`."""
+
+    def __init__(self, core: CoreState) -> None:
+        self._core = core
+        self._sent: dict[int, _Sent] = {}
+        self._trials: dict[int, _Trial] = {}
+
+    def sent(self, tracked: Tracked, node: int, serving_s: float | None, now: float) -> None:
+        """Follow a process that has left for `node`. `serving_s`: the CPU time of its home shim so far, if known."""
+        self._sent[tracked.pid] = _Sent(tracked, node, serving_s, now)
+
+    def ended(self, pid: int, now: float) -> bool:
+        """If a process that was sent away has exited, take it off its host's load and return True."""
+        sent = self._sent.pop(pid, None)
+        if sent is not None:
+            self._core.peers.relieve(sent.node, sent.demand, self._core.gossip, now)
+        return sent is not None
+
+    def observe(self, away: tuple[AwaySample, ...], now: float) -> list[Command]:
+        """Take a tick's samples, and order home at most one process, so that the next is judged by the new load."""
+        if self._trials:
+            self._follow_trials(now)
+        before, self._sent = self._sent, {}
+        orders: list[Command] = []
+        for sample in away:
+            if (sent := before.get(sample.pid)) is None:
+                continue
+            if not orders and (order := self._judge(sent, sample, now)):
+                orders.append(order)
+            else:
+                self._sent[sample.pid] = sent
+        return orders
+
+    def _judge(self, sent: _Sent, sample: AwaySample, now: float) -> BringHome | None:
+        first, last, read_at = sent.first, sent.last, now - sample.age_s
+        if not sample.is_known:
+            return None
+        last_read_at, sent.last, sent.read_at = sent.read_at, sample, read_at
+        if sample.node != sent.node or sample.has_children:
+            sent.node, sent.first = sample.node, None
+            return None
+        window_s = read_at - sent.since
+        # A pause (asleep, stopped or cut off) is no loss to calls.
+        has_paused = last is not None and read_at - last_read_at > REPORT_S and 0 < sample.cpu_s <= last.cpu_s
+        if first is None or has_paused or window_s > LONGEST_WINDOW_S:
+            sent.first, sent.since = sample, read_at
+            return None
+        if window_s < LEAST_WINDOW_S or last is None or sample.cpu_s <= max(last.cpu_s, first.cpu_s):
+            return None
+        # The reports may be closer together than the readings. The doubt counts in favour of staying.
+        share = (sample.cpu_s - first.cpu_s) / (window_s - REPORT_S)
+        demand = share + (sample.run_delay_s - first.run_delay_s) / (window_s - REPORT_S)
+        serving = max(0.0, sample.serving_s - first.serving_s) / window_s
+        loss = (max(0.0, sent.demand - demand) + serving) / share
+        core = self._core
+        if (host := core.gossip.table.get(sample.node)) is None:
+            return None
+        net = share * host[0].speed / core.settings.speed - serving
+        at_home = sent.demand * min(1.0, core.settings.cpus / (core.load() + sent.demand))
+        if loss < LEAST_LOSS or net >= SLOWER * at_home or not self._may_return(sent):
+            return None
+        self._trials[sample.pid] = _Trial(sent.program, net, now)
+        core.history.measured(sent.program, loss, now)
+        why = (
+            f"it ran slower on node {sample.node}, where it lost {loss:.1f} s per second of CPU time to calls served"
+            " at home"
+        )
+        return BringHome(sample.pid, why)
+
+    def _may_return(self, sent: _Sent) -> bool:
+        """A process that waits while this node serves no calls is waiting for something else."""
+        core = self._core
+        is_serving = any(t.sample is not None and t.sample.yields for t in core.processes.tracked.values())
+        is_open = core.policy.ushers and not core.settings.stay and not core.settings.draining
+        return is_serving and is_open and fits(sent.rss_bytes, core.mem_free(), core.mem_total)
+
+    def _follow_trials(self, now: float) -> None:
+        for pid, trial in list(self._trials.items()):
+            tracked = self._core.processes.tracked.get(pid)
+            if now - trial.ordered_at > FORGET_TRIAL_S:
+                del self._trials[pid]
+            elif tracked is None or tracked.sample is None:
+                continue
+            elif trial.start is None:
+                trial.start = (now, tracked.local_cpu_s)
+            elif (elapsed := now - trial.start[0]) >= TRIAL_S:
+                del self._trials[pid]
+                if trial.share >= SLOWER * (tracked.local_cpu_s - trial.start[1]) / elapsed:
+                    self._core.history.measured(trial.program, 0.0, now)

@@ -1,0 +1,108 @@
+"""Connects the processes on this node with the history of their programs: records their runs and forecasts the rest."""
+
+from __future__ import annotations
+
+import msgspec
+
+from balancer.core_state import CoreState
+from balancer.decay import CPUJOB
+from balancer.events import ProcessSample
+from balancer.facts import ProcessFacts
+from balancer.gain import io_loss_s
+from balancer.history import Forecast, Run
+from balancer.processes import Tracked
+from balancer.speed import relative_speed
+
+TOO_SHORT = "it has run too briefly for a move to pay"
+OWN_SHARE_S = 0.2  # from this age on, a process's past CPU share predicts its future one
+LONGEST_GAP_S = 1.5  # no CPU time is assumed for longer than this after a sample
+# The kernel does not count most calls on files and sockets. A process that spends much time in uncounted calls is
+# assumed to lose more away than any move can gain, until it has run long enough for a trial to cost little.
+UNCOUNTED_SHARE = 0.15
+LEAST_UNCOUNTED_S = 0.03  # the kernel divides CPU time into user and system time by samples
+UNCOUNTED_LOSS = 4.0
+TRIAL_AFTER_S = 20.0
+LEAST_MEASURED_S = 0.1
+
+
+def _uncounted_loss(sample: ProcessSample) -> float:
+    is_suspect = sample.uncounted_s > max(LEAST_UNCOUNTED_S, UNCOUNTED_SHARE * sample.cpu_s)
+    return UNCOUNTED_LOSS if is_suspect and sample.cpu_s < TRIAL_AFTER_S else 0.0
+
+
+class Runs:
+    """Keeps `CoreState.history` and reads it. A component of `BalancerCore`."""
+
+    def __init__(self, core: CoreState) -> None:
+        self._core = core
+
+    def record(self, tracked: Tracked, now: float, *, has_ended: bool) -> None:
+        """Add the run of a process that has ended or left."""
+        sample = tracked.sample
+        if sample is None or not sample.program or tracked.came_from:
+            return
+        cpu_s = self._cpu_s(tracked, now) if has_ended else tracked.cpu_s
+        loss = 0.0
+        if sample.cpu_s >= LEAST_MEASURED_S:
+            loss = io_loss_s(sample.io_calls, sample.io_bytes, self._core.settings.limits) / sample.cpu_s
+            loss = max(loss, _uncounted_loss(sample))
+        self._core.history.add(sample.program, Run(cpu_s, has_ended, sample.group), loss, sample.arguments)
+
+    def with_forecast(self, process: ProcessFacts, now: float) -> ProcessFacts:
+        """The facts of a process, with what the history of its program says."""
+        tracked = self._core.processes.tracked[process.pid]
+        sample = tracked.sample
+        if sample is None or not sample.program:
+            return process
+        forecast = self._forecast(sample, self._cpu_s(tracked, now), now)
+        loss = 0.0 if process.decay_class == CPUJOB else max(_uncounted_loss(sample), forecast.loss if forecast else 0)
+        if forecast is None:
+            return msgspec.structs.replace(process, program_loss=loss)
+        return msgspec.structs.replace(
+            process, remaining_s=forecast.remaining_s, is_sure=forecast.is_sure, program_loss=loss
+        )
+
+    def is_too_short(self, sample: ProcessSample, now: float) -> bool:
+        """Whether a job is expected to be brief, or has yet to show that it outlives a move."""
+        forecast = self._forecast(sample, sample.cpu_s * relative_speed(self._core.settings.speed), now)
+        if forecast is None or not forecast.is_sure:
+            return sample.cpu_s < self._core.move_cost.fixed_s
+        return self._is_brief(sample, now)
+
+    def was_brief(self, tracked: Tracked, now: float) -> bool:
+        """Whether a process that has just exited ran too briefly for any move to have paid."""
+        speed = relative_speed(self._core.settings.speed)
+        return not tracked.came_from and self._cpu_s(tracked, now) / speed < self._brief_s()
+
+    def are_all_brief(self, now: float) -> bool:
+        """Whether there are jobs here, and all that may move are brief."""
+        found = False
+        for tracked in self._core.processes.tracked.values():
+            if (sample := tracked.sample) is None or not sample.program:
+                continue
+            if self._is_brief(sample, now):
+                found = True
+            elif not sample.locked and sample.vetoes in ((), (TOO_SHORT,)):
+                return False
+        return found
+
+    def _forecast(self, sample: ProcessSample, cpu_s: float, now: float) -> Forecast | None:
+        return self._core.history.forecast(sample.program, sample.group, cpu_s, now, sample.arguments)
+
+    def _is_brief(self, sample: ProcessSample, now: float) -> bool:
+        speed = relative_speed(self._core.settings.speed)
+        forecast = self._forecast(sample, sample.cpu_s * speed, now)
+        return forecast is not None and sample.cpu_s + forecast.remaining_s / speed < self._brief_s()
+
+    def _brief_s(self) -> float:
+        """A run that takes less CPU time than this is never worth a move."""
+        return self._core.settings.limits.known_kappa * self._core.move_cost.fixed_s
+
+    def _cpu_s(self, tracked: Tracked, now: float) -> float:
+        """The CPU time of a process now, extrapolated from its last sample."""
+        core, sample = self._core, tracked.sample
+        share = core.share
+        if sample is not None and sample.age_s >= OWN_SHARE_S:
+            share = sample.cpu_s / sample.age_s
+        gap_s = min(max(0.0, now - tracked.sampled_at), LONGEST_GAP_S)
+        return tracked.cpu_s + share * gap_s * relative_speed(core.settings.speed)
