@@ -134,6 +134,7 @@ class Daemon:
         migration.on_moved(moves.note)
         migration.on_moved(administration.service.processes.has_moved)
         balancing.count_moves_by(lambda: moves.count)
+        balancing.announce_by(self.membership.gossip_to)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
         self.services += [balancing, moves, files, Accounting(self.node, migration)]
         serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled

@@ -12,7 +12,7 @@ import math
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from ipaddress import IPv4Address
 from typing import Final, Literal
 
@@ -124,6 +124,10 @@ class Membership:
         if self.discovery.detector.uses_multicast:
             effects += [Multicast(channel, announcement) for channel in _CHANNELS]
         self._perform(effects)
+
+    def gossip_to(self, nodes: Iterable[int]) -> None:
+        """Send the load vector to these members now."""
+        self._perform(self.discovery.gossip_to(nodes, time.monotonic()))
 
     def take(self, datagram: bytes, source: tuple[str, int], now: float, path: str = UNICAST) -> None:
         """Handle one received datagram. Never raises."""

@@ -8,6 +8,8 @@ import msgspec
 
 REST_S = 60.0
 """The time at home after the first recall; it doubles with each further one."""
+SEMAPHORE_REST_S = 1.0
+"""The same if the process came home to open a semaphore, with which it can then move."""
 LONGEST_REST_S = 3600.0
 REMEMBERED = 4096
 
@@ -34,7 +36,8 @@ class Recalls:
     def note(self, pid: int, start_ticks: int, why: str, now: float) -> None:
         """Record that the process was brought home, and why."""
         before = self._last.pop((pid, start_ticks), None)
-        rest_s = REST_S if before is None else min(2 * before.rest_s, LONGEST_REST_S)
+        least_s = SEMAPHORE_REST_S if "/dev/shm/sem." in why else REST_S
+        rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
         self._last[pid, start_ticks] = _Recall(why, now, rest_s)
         if len(self._last) > REMEMBERED:
             del self._last[next(iter(self._last))]

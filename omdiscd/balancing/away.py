@@ -6,6 +6,10 @@ Queries are bounded in number and duration; a shim that does not answer is skipp
 from __future__ import annotations
 
 import asyncio
+import time
+from collections.abc import Awaitable, Callable
+
+import msgspec
 
 from balancer.events import AwaySample
 from omdiscd.admin.interfaces import MigrationControl, ProcessAway
@@ -17,9 +21,16 @@ MAX_AT_ONCE = 8
 
 
 class AwayWatch:
-    """`run` polls the shims; `samples` returns the latest answers for each tick."""
+    """`run` polls the shims; `samples` returns the latest answers for each tick.
 
-    def __init__(self, migration: MigrationControl) -> None:
+    `serving_s` returns the CPU time of a process's home shim, or None.
+    """
+
+    def __init__(
+        self, migration: MigrationControl, serving_s: Callable[[int], Awaitable[float | None]] | None = None
+    ) -> None:
+        self._serving_s = serving_s
+        self._read_at: dict[int, float] = {}
         self._migration = migration
         self._known: dict[int, AwaySample] = {}
         self._last_pid = 0
@@ -28,7 +39,14 @@ class AwayWatch:
         """One sample per migrated process, holding its host's last report unless it has moved since."""
         there = {entry.pid: entry.node for entry in self._migration.away()}
         self._known = {pid: known for pid, known in self._known.items() if there.get(pid) == known.node}
-        return tuple(self._known.get(pid, AwaySample(pid, node, is_known=False)) for pid, node in there.items())
+        self._read_at = {pid: self._read_at[pid] for pid in self._known}
+        now = time.monotonic()
+        return tuple(
+            msgspec.structs.replace(self._known[pid], age_s=now - self._read_at[pid])
+            if pid in self._known
+            else AwaySample(pid, node, is_known=False)
+            for pid, node in there.items()
+        )
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -50,5 +68,15 @@ class AwayWatch:
     async def _ask_one(self, entry: ProcessAway, slots: asyncio.Semaphore) -> None:
         async with slots:
             usage = await self._migration.usage(entry.pid)
+            read_at = time.monotonic()
+            serving_s = await self._serving_s(entry.pid) if self._serving_s is not None else 0.0
         if usage is not None:
-            self._known[entry.pid] = AwaySample(entry.pid, entry.node, usage.cpu_s, usage.run_delay_s)
+            self._read_at[entry.pid] = read_at
+            self._known[entry.pid] = AwaySample(
+                entry.pid,
+                entry.node,
+                usage.cpu_s,
+                usage.run_delay_s,
+                serving_s=serving_s or 0.0,
+                has_children=bool(entry.members),
+            )

@@ -1,4 +1,4 @@
-"""Cheaply detects between two ticks that many processes have just started.
+"""Cheaply detects between two ticks that processes have just started.
 
 /proc/loadavg gives the number of runnable tasks on the whole machine and the last PID allocated in our namespace. The
 first alone rises with other containers, the second with every script; in a burst both rise. Source: proc_loadavg(5).
@@ -20,11 +20,15 @@ class Bursts:
         self._fd = fd
         self._running, self._last_pid = self._read()
 
-    def has_begun(self) -> bool:
-        """Whether a burst has started since the last call. Raises OSError."""
+    def started(self) -> int:
+        """How many processes that want to run have started since the last call. Raises OSError."""
         running, last_pid = self._running, self._last_pid
         self._running, self._last_pid = self._read()
-        return min(self._running - running, abs(self._last_pid - last_pid)) >= BURST
+        return max(0, min(self._running - running, abs(self._last_pid - last_pid)))
+
+    def has_begun(self) -> bool:
+        """Whether a burst has started since the last call. Raises OSError."""
+        return self.started() >= BURST
 
     def _read(self) -> tuple[int, int]:
         *_, tasks, last_pid = os.pread(self._fd, 128, 0).split()

@@ -6,11 +6,12 @@ because they are expensive.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable
+from collections.abc import Callable, Collection, Hashable
 
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
+from balancer.runs import TOO_SHORT
 from migrated.core.hints import Hints
 from migrated.core.refusals import advice, listed, plain
 from migrated.probe.status import ProcessVanished, children, layout_of, read_facts
@@ -19,7 +20,15 @@ from omdiscd.admin.service import AdminService
 from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Selection, exempt_reason, is_part_of_openmosix
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
-from omdiscd.balancing.programs import DesktopClients, control_group, program_names
+from omdiscd.balancing.programs import (
+    DesktopClients,
+    arguments_key,
+    arguments_of,
+    control_group,
+    is_worker_without_semaphores,
+    program_key,
+    program_names,
+)
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.recalls import Recalls
@@ -30,6 +39,11 @@ REFUSED_FOR_S = 30.0
 ARRIVING_S = 5.0
 MAX_SURVEYS = 16
 """Processes surveyed per tick; the others wait for a later one."""
+YOUNG_S = 2.0
+IMPORTS_S = 1.0
+"""The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
+STARTING_WORKER = "it is a pool's worker that is still starting"
+IsTooShort = Callable[[ProcessSample, float], bool]
 
 
 class ProcessFactsOfHere:
@@ -47,7 +61,7 @@ class ProcessFactsOfHere:
         self._admin = administration
         self._migration = migration
         self._sampler = Sampler()
-        self._reasons: dict[tuple[int, int], tuple[float, tuple[str, ...], str]] = {}
+        self._reasons: dict[tuple[int, int, str], tuple[float, tuple[str, ...], str]] = {}
         self._failed = FailedMoves(REFUSED_FOR_S)
         self._guests: dict[int, GuestHere] = {}
         self._held: dict[int, float] = {}
@@ -79,31 +93,46 @@ class ProcessFactsOfHere:
         """Memory that suspended processes had; the core subtracts it from what is in use."""
         return sum(self._held.values())
 
-    def sample(self, now: float, own_node: int, members: Collection[int]) -> list[ProcessSample]:
-        """One sample per busy process, guests under their PID on this machine."""
+    def sample(
+        self, now: float, own_node: int, members: Collection[int], is_too_short: IsTooShort | None = None
+    ) -> list[ProcessSample]:
+        """One sample per busy process, guests under their PID on this machine.
+
+        `is_too_short` (see `balancer.runs.Runs`) names the new processes that are not worth a survey.
+        """
         self._failed.forget_changed(_program, now)
         guests = self._guests
         away = {pid for entry in self._migration.away() for pid in entry.family}
         uptime = uptime_s()
         seen = [entry for entry in self._sampler.sweep(now, self._held) if entry.pid not in away]
-        alive = {(entry.pid, entry.start_ticks) for entry in seen}
+        alive = {(entry.pid, entry.start_ticks, entry.command) for entry in seen}
         self._reasons = {key: value for key, value in self._reasons.items() if key in alive}
         surveys = MAX_SURVEYS
         desktop = DesktopClients()
         samples = []
         for entry in seen:
             guest = guests.get(entry.pid)
-            exempt = self._exempt(entry)
-            vetoes: tuple[str, ...] = ()
+            names = program_names(entry.pid, entry.command)
+            exempt = self._exempt(entry, names)
+            sample = self._sample(entry, guest, exempt, uptime, own_node, members)
+            arguments: list[bytes] = []
+            if guest is None and names and not exempt and not sample.yields:
+                arguments = arguments_of(entry.pid)
+                sample.program = program_key(entry.uid, entry.command, names, arguments)
+                sample.arguments = arguments_key(arguments)
             if failure := self._failed.veto(entry.pid, now):
-                vetoes = (failure,)
+                sample.vetoes = (failure,)
             elif rest := self._recalls.rest(entry.pid, entry.start_ticks, now):
-                vetoes = (rest,)
+                sample.vetoes = (rest,)
+            elif sample.program and sample.age_s < YOUNG_S and is_too_short and is_too_short(sample, now):
+                sample.vetoes = (TOO_SHORT,)
+            elif entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
+                sample.vetoes = (STARTING_WORKER,)
             elif guest is None and not exempt:
-                vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
-                exempt = self._exempt(entry, server) if server else ""
+                sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
+                sample.exempt = self._exempt(entry, names, server) if server else ""
                 surveys -= asked
-            samples.append(self._sample(entry, guest, exempt, vetoes, uptime, own_node, members))
+            samples.append(sample)
         return samples
 
     def obstacles(self, pid: int, now: float) -> tuple[list[str], str]:
@@ -121,14 +150,14 @@ class ProcessFactsOfHere:
         rules = self._rules(pid) if guest is None else _rules_from_hints(guest.hints)
         if rules is not None and rules.lock:
             found.append(LOCKED)
-        if entry is not None and (exempt := self._exempt(entry, DesktopClients().server_of(pid))):
+        names = program_names(pid, entry.command) if entry is not None else set()
+        if entry is not None and (exempt := self._exempt(entry, names, DesktopClients().server_of(pid))):
             found.append(f"the balancer leaves it alone because {exempt}")
         if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now)):
             found.append(rest)
         return found, cure
 
-    def _exempt(self, entry: Seen, server: str = "") -> str:
-        names = program_names(entry.pid, entry.command)
+    def _exempt(self, entry: Seen, names: set[str], server: str = "") -> str:
         if entry.pid in self._guests:
             return PART_OF_OPENMOSIX if is_part_of_openmosix(entry, names) else ""
         return exempt_reason(entry, control_group(entry.pid), names, server, self._lists)
@@ -138,7 +167,6 @@ class ProcessFactsOfHere:
         entry: Seen,
         guest: GuestHere | None,
         exempt: str,
-        vetoes: tuple[str, ...],
         uptime: float,
         own_node: int,
         members: Collection[int],
@@ -154,12 +182,13 @@ class ProcessFactsOfHere:
             io_calls=entry.traffic.calls,
             io_bytes=entry.traffic.size_bytes,
             exempt=exempt,
-            vetoes=vetoes,
             locked=rules is not None and rules.lock,
             allowed=_allowed(rules, own_node, members),
             decay=_decay(rules),
             may_hold=guest is None,
             yields=guest is None and self._serves_a_move(entry, uptime),
+            group=entry.group,
+            uncounted_s=entry.uncounted_s,
         )
 
     def _serves_a_move(self, entry: Seen, uptime: float) -> bool:
@@ -179,7 +208,7 @@ class ProcessFactsOfHere:
         self, entry: Seen, now: float, may_ask: bool, desktop: DesktopClients
     ) -> tuple[tuple[str, ...], str, int]:
         """Return the reasons against a move, the desktop server it uses, and the number of surveys made (0 or 1)."""
-        key = (entry.pid, entry.start_ticks)
+        key = (entry.pid, entry.start_ticks, entry.command)
         known = self._reasons.get(key)
         if known is not None and (now - known[0] < REASONS_FOR_S or not may_ask):
             return known[1], known[2], 0

@@ -1,4 +1,4 @@
-"""Carries out the balancer's commands: lease requests, moves and suspensions.
+"""Carries out the balancer's commands: lease requests, moves, returns, suspensions and urgent gossip.
 
 The result of a lease request or a move, success or failure, goes back to the core as an event.
 """
@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 import msgspec
 
 from balancer.events import (
     AskLease,
+    BringHome,
     Command,
     Event,
     HoldProcess,
@@ -23,10 +24,15 @@ from balancer.events import (
     Place,
     ReleaseLease,
     ReleaseProcess,
+    SendVector,
     StartMove,
+    TickSoon,
 )
+from migrated.core.hints import NO_HINTS
+from migrated.probe.status import read_facts
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
+from omdiscd.balancing.shim_time import ShimTime
 from omdiscd.migration import Migration
 from omdiscd.node import Node
 from omprotocol.errors import MosixError
@@ -50,6 +56,9 @@ class Orders:
         feed: Callable[[Event], None],
     ) -> None:
         self.tasks: asyncio.TaskGroup | None = None
+        self.gossip_to: Callable[[Iterable[int]], None] = lambda _nodes: None
+        self.tick_soon: Callable[[], None] = lambda: None
+        self.shim_time = ShimTime(migration)
         self._node = node
         self._migration = migration
         self._facts = facts
@@ -72,6 +81,12 @@ class Orders:
                     self._spawn(self._migration.holds.resume(pid), f"let go {pid}")
                 case Place():
                     self._advice.placed(command)
+                case BringHome():
+                    self._spawn(self._bring_home(command), f"bring home {command.pid}")
+                case TickSoon():
+                    self.tick_soon()
+                case SendVector(is_urgent=True):  # the periodic vectors are sent by membership
+                    self.gossip_to(command.targets)
                 case _:
                     log.debug("balancer.command", extra={"command": type(command).__name__})
 
@@ -103,8 +118,9 @@ class Orders:
         pid, reason = command.pid, ""
         report: dict[str, Any] = {}
         hints = msgspec.structs.replace(self._advice.hints(pid), ask_id=command.ask_id, left=command.left)
+        is_guest = self._facts.is_guest(pid)
         try:
-            if self._facts.is_guest(pid):
+            if is_guest:
                 report = dict(await self._migration.send_guest(pid, command.node, hints))
             else:
                 report = dict(await self._migration.move(pid, command.node, _no_progress, hints))
@@ -112,11 +128,29 @@ class Orders:
             reason = str(error) or type(error).__name__
             self._facts.refused(pid, reason, time.monotonic(), error.code if isinstance(error, MosixError) else "")
         log.info("balancer.move", extra={"pid": pid, "node": command.node, "why": command.why, "failed": reason})
-        frozen_s = float(report.get("frozen_ms", UNKNOWN_MS)) / 1e3
-        size = float(report.get("bytes", 0))
         self._feed(
-            MoveEnded(pid=pid, node=command.node, ok=not reason, size_bytes=size, frozen_s=frozen_s, reason=reason)
+            MoveEnded(
+                pid=pid,
+                node=command.node,
+                ok=not reason,
+                size_bytes=float(report.get("bytes", 0)),
+                frozen_s=float(report.get("frozen_ms", UNKNOWN_MS)) / 1e3,
+                reason=reason,
+                transfer_s=float(report.get("transfer_ms", 0)) / 1e3,
+                cpu_s=None if reason or is_guest else await self.shim_time.cpu_s(pid),
+            )
         )
+
+    async def _bring_home(self, command: BringHome) -> None:
+        pid, reason = command.pid, self._advice.objection(command.pid, self._node.number)
+        try:
+            if not reason:
+                # Noted first, so that the balancer does not send it away again as soon as it is back.
+                self._migration.recalls.note(pid, read_facts(pid).start_ticks, command.why, time.monotonic())
+                await self._migration.move(pid, "home", _no_progress, NO_HINTS)
+        except (MosixError, OSError) as error:
+            reason = str(error) or type(error).__name__
+        log.info("balancer.return", extra={"pid": pid, "why": command.why, "failed": reason})
 
     async def _hold(self, command: HoldProcess) -> None:
         pid = command.pid

@@ -10,13 +10,14 @@ import itertools
 import logging
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from random import SystemRandom
 from typing import Any
 
 import msgspec
 
+from balancer import node as node_core
 from balancer.decay import DecayRates
 from balancer.events import (
     AnswerLease,
@@ -39,9 +40,11 @@ from omdiscd.admin.plugin import Administration
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.arrivals import guest_arrived
 from omdiscd.balancing.away import AwayWatch
-from omdiscd.balancing.bursts import Bursts
+from omdiscd.balancing.budget import Budget
+from omdiscd.balancing.bursts import BURST, Bursts
 from omdiscd.balancing.capacity import Capacity
 from omdiscd.balancing.delivery import Delivery
+from omdiscd.balancing.exits import Exits
 from omdiscd.balancing.explaining import Explaining
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.gossip import LoadGossip
@@ -63,8 +66,10 @@ from omprotocol.timeouts import scaled
 log = logging.getLogger(__name__)
 TICK_S = 1.0
 LOOKS_PER_TICK = 4
-NEW_CROWD_S = 6.0
-"""An overload younger than this is sampled more often, so that a lasting one is recognised and spread sooner."""
+NEW_CROWD_S = node_core.NEW_CROWD_S
+"""Public under this name since 0.1.0."""
+SUCCESSOR_S = 0.02
+"""The delay of a tick after an exit, in which make or xargs starts the next job."""
 ASK_S = scaled(1.0)
 PLACE_LEASE_S = scaled(10.0)
 """The lease of a new program, which moves as soon as it has exec'd."""
@@ -83,7 +88,10 @@ class Balancing:
         migration.refuse_guests_when(self._lending.refusal_of_guests)
         self._delivery = Delivery()
         self._capacity = Capacity()
-        self._away = AwayWatch(migration)
+        self._budget = Budget()
+        self._tick_wanted = asyncio.Event()
+        self._exits = Exits(self._report_exit)
+        self._exited: set[int] = set()
         self._obstacles: dict[int, str] = {}
         self._count_moves: Callable[[], int] = lambda: 0
         incarnation = int(time.time()) & 0xFFFFFFFF
@@ -93,6 +101,8 @@ class Balancing:
         self._admin.on_clear(lambda pid: self._feed(ClearStatistics(pid)))
         advice = Advice(self.core, administration.service, migration, self._feed, self._report_exits)
         self._orders = Orders(node, migration, self._facts, advice, self._feed)
+        self._orders.tick_soon = self._tick_wanted.set
+        self._away = AwayWatch(migration, self._orders.shim_time.cpu_s)
         migration.take_advice_of(advice)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -111,26 +121,42 @@ class Balancing:
             tasks.create_task(self._away.run(), name="usage of processes away")
             tasks.create_task(self._lending.run(), name="lending")
             await self._init_speed(tasks)
+            tasks.create_task(self._tick_on_demand(), name="ticks after exits")
             load_average = os.open("/proc/loadavg", os.O_RDONLY | os.O_CLOEXEC)
             try:
                 await self._tick_forever(Bursts(load_average))
             finally:
                 os.close(load_average)
+                self._exits.watch(())
 
     async def _tick_forever(self, bursts: Bursts) -> None:
         for poll in itertools.cycle(range(LOOKS_PER_TICK)):
-            try:
-                if bursts.has_begun() or poll == 0 or self._is_overload_recent():
-                    self._tick()
-            except OSError:  # a process or cgroup vanished unexpectedly; the next tick will sample again
-                log.exception("balancer.tick_failed")
+            started = bursts.started()
+            is_burst = started >= BURST and not self.core.are_all_brief
+            if poll == 0:
+                self._try_tick()
+            elif is_burst or self.core.wants_tick(started, time.monotonic()):
+                self._extra_tick()
             await next_beat(TICK_S / LOOKS_PER_TICK)
 
-    def _is_overload_recent(self) -> bool:
-        """Whether a recent overload warrants an extra tick. Not while no more moves can start: it would slow them."""
-        core = self.core
-        is_crowded = core.load() - core.departures.load() >= core.settings.cpus + 1 and not core.departures.is_full
-        return is_crowded and core.steadiness.lasted_s(time.monotonic()) < NEW_CROWD_S
+    async def _tick_on_demand(self) -> None:
+        while True:
+            await self._tick_wanted.wait()
+            await asyncio.sleep(SUCCESSOR_S)
+            self._tick_wanted.clear()
+            self._extra_tick()
+
+    def _extra_tick(self) -> None:
+        if self._budget.allows(self.core.settings.cpus, time.monotonic()):
+            before_s = time.thread_time()
+            self._try_tick()
+            self._budget.spend(time.thread_time() - before_s)
+
+    def _try_tick(self) -> None:
+        try:
+            self._tick()
+        except OSError:  # a process or cgroup vanished unexpectedly; the next tick will sample again
+            log.exception("balancer.tick_failed")
 
     async def _init_speed(self, tasks: asyncio.TaskGroup) -> None:
         """Measure the CPU speed before gossiping it: by BogoMIPS a node may look twice as fast as it is and attract
@@ -155,6 +181,10 @@ class Balancing:
     def count_moves_by(self, count: Callable[[], int]) -> None:
         """Set the function whose migration count is gossiped with the load."""
         self._count_moves = count
+
+    def announce_by(self, gossip_to: Callable[[Iterable[int]], None]) -> None:
+        """Set the function that sends the load vector to some members at once."""
+        self._orders.gossip_to = gossip_to
 
     def heard(self, node: int) -> Heard | None:
         """The latest gossiped facts of a node, or None."""
@@ -187,18 +217,27 @@ class Balancing:
             self._feed(SettingsChanged(settings))
         self._report_arrivals()
         total, used = self._capacity.memory()
-        processes: Sequence[ProcessSample] = self._facts.sample(now, self._node.number, self.core.members)
+        core = self.core
+        processes: Sequence[ProcessSample] = self._facts.sample(now, core.node, core.members, core.runs.is_too_short)
         self._delivery.observe(processes, settings.cpus, now)
         away = self._away.samples()
+        self._exited &= {sample.pid for sample in away}  # a process is listed as away until its shim has gone too
+        away = tuple(sample for sample in away if sample.pid not in self._exited)
         used += self._facts.held_bytes
         is_short = self._delivery.is_short
         self._feed(Tick(processes=tuple(processes), mem_total=total, mem_used=used, away=away, is_short=is_short))
-        self._lending.observe(self.core.processes, now)
+        self._lending.observe(core.processes, now)
+        jobs = [sample.pid for sample in processes if sample.program or sample.home != core.node]
+        self._exits.watch([*core.departures.pids(), *(sample.pid for sample in away), *jobs])
 
     def _report_arrivals(self) -> None:
         """Report new guests to the core, so that their leases are released and do not block the next request."""
         for guest in self._facts.new_guests():
             self._feed(guest_arrived(guest))
+
+    def _report_exit(self, pid: int) -> None:
+        self._exited.add(pid)
+        self._feed(ProcessesEnded((pid,)))
 
     def _report_exits(self) -> None:
         """Report processes that have exited since the last tick, so that they no longer count as load."""

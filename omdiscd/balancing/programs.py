@@ -6,6 +6,7 @@ import contextlib
 import os
 import pwd
 import re
+import zlib
 from collections.abc import Iterable
 
 from migrated.probe.fds import socket_links
@@ -21,6 +22,10 @@ _SERVERS = (
 )
 _X11_PORTS = range(6000, 6064)
 _COMMAND_LINE_BYTES = 4096
+_INTERPRETER = re.compile(r"(python|pypy|perl|ruby|php|lua|node|julia|java|R|[gm]?awk|(ba|da|z)?sh)[\d.]*")
+_SPAWNED_WORKER = re.compile(rb"from multiprocessing\.(spawn|forkserver) |\.popen_loky_posix$|\.resource_tracker ")
+_TEMPORARY = re.compile(rb"(/var)?/tmp/[^/]+")
+_OPERAND_BYTES = 64  # code on the command line often ends in values that differ between runs
 
 
 def selection_of(form: BalancingForm) -> Selection:
@@ -54,6 +59,37 @@ def program_names(pid: int, command: str) -> set[str]:
         if command.startswith("python") and "-m" in arguments[1:3]:
             paths += arguments[arguments.index("-m") + 1 :][:1]
     return {name for path in paths for name in (path, os.path.basename(path))}
+
+
+def arguments_of(pid: int) -> list[bytes]:
+    """The beginning of a process's command line, without the program's name; empty if it has ended."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
+        return file.read(_COMMAND_LINE_BYTES).split(b"\0")[1:]
+    return []
+
+
+def program_key(uid: int, command: str, names: Iterable[str], arguments: Iterable[bytes]) -> str:
+    """Identifies the runs of one program by one user. `names`: the result of `program_names`.
+
+    An interpreter is told apart by a checksum of its first operand, which is its script or its code.
+    """
+    operand = b""
+    if _INTERPRETER.fullmatch(command):
+        operand = next((word for word in arguments if not word.startswith(b"-") or b"--file=" in word), b"")
+    return " ".join([str(uid), *sorted(names), str(zlib.crc32(operand[:_OPERAND_BYTES]))])
+
+
+def arguments_key(arguments: Iterable[bytes]) -> int:
+    """A checksum of the arguments that are the same each time: without those that name a temporary file."""
+    return zlib.crc32(b"\0".join(word for word in arguments if not _TEMPORARY.fullmatch(word)))
+
+
+def is_worker_without_semaphores(pid: int, arguments: Iterable[bytes]) -> bool:
+    """Whether this is a worker or helper that `multiprocessing` or loky has spawned, and has no semaphore open."""
+    if any(map(_SPAWNED_WORKER.search, arguments)):
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/maps", "rb") as maps:  # it has ended
+            return b" /dev/shm/sem." not in maps.read()
+    return False
 
 
 def control_group(pid: int) -> str:

@@ -11,7 +11,7 @@ import os
 from collections.abc import Container
 from dataclasses import dataclass
 
-from omdiscd.balancing.traffic import Traffic, traffic_of
+from omdiscd.balancing.traffic import Traffic, traffic_of, uncounted_s
 
 _IDLE_EVERY = 4
 _ASLEEP_EVERY = 16
@@ -21,6 +21,7 @@ _MAX_THREADS_READ = 64
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _BUSY_SHARE = 0.01
+_IDLE_AFTER_S = 0.2  # between two scans that are closer together, a busy process need not have run
 _NANOSECOND = 1e-9
 _NO_TRAFFIC = Traffic()
 
@@ -45,6 +46,8 @@ class Seen:
     looked_at: float
     idle_looks: int = 0
     traffic: Traffic = _NO_TRAFFIC
+    uncounted_s: float = 0.0
+    active_at: float = 0.0
 
 
 class Sampler:
@@ -107,7 +110,12 @@ class Sampler:
         elapsed_s = now - before.looked_at if before is not None else 1.0
         used_s = cpu_s - known + (delay_s - before.run_delay_s if before is not None else 0.0)
         busy = fields[0] == b"R" or (before is not None and used_s > _BUSY_SHARE * max(elapsed_s, 0.01))
+        active_at = now if busy else before.active_at if before is not None else 0.0
+        busy = busy or (before is not None and before.busy and now - active_at < _IDLE_AFTER_S)
+        busy = busy and not (fields[0] == b"Z" and threads <= 1)
         traffic = before.traffic if before is not None else _NO_TRAFFIC
+        traffic = traffic_of(pid, traffic) if busy else traffic
+        rss_bytes = int(fields[21]) * _PAGE_BYTES
         self._seen[pid] = Seen(
             pid=pid,
             start_ticks=start_ticks,
@@ -120,11 +128,13 @@ class Sampler:
             threads=threads,
             cpu_s=cpu_s,
             run_delay_s=delay_s,
-            rss_bytes=int(fields[21]) * _PAGE_BYTES,
+            rss_bytes=rss_bytes,
             busy=busy,
             looked_at=now,
             idle_looks=0 if busy or before is None else before.idle_looks + 1,
-            traffic=traffic_of(pid, traffic) if busy else traffic,
+            traffic=traffic,
+            uncounted_s=uncounted_s(int(fields[12]) / _TICKS, traffic, int(fields[7]), rss_bytes),
+            active_at=active_at,
         )
 
 

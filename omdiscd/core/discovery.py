@@ -7,6 +7,7 @@ unknown boot id is challenged and changes nothing until it has answered.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -88,6 +89,13 @@ class Discovery:
         """Set this node's addresses, primary first, and announce them."""
         self.speech.me = msgspec.structs.replace(self.speech.me, addresses=addresses)
         self.speech.announce(now)
+        return self._drain()
+
+    def gossip_to(self, nodes: Iterable[int], now: float) -> list[Effect]:
+        """Send the load vector to these members, outside the schedule."""
+        if self.claim.state is ClaimState.ACTIVE:
+            for member in filter(None, map(self.roster.get, nodes)):
+                self.speech.gossip_to(member.node, member.address, member.gossip_port, False, now)
         return self._drain()
 
     def leave(self, now: float) -> list[Effect]:
