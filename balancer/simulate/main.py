@@ -19,7 +19,8 @@ from balancer.gossip import GossipPlan
 from balancer.policies import POLICIES
 from balancer.ring import load_dump
 from balancer.simulate.ages import entry_ages
-from balancer.simulate.figures import interval
+from balancer.simulate.batches import BATCHES, Speedup, speedup
+from balancer.simulate.figures import interval, mean
 from balancer.simulate.outcome import Outcome, outcome
 from balancer.simulate.plot import line_chart
 from balancer.simulate.scenarios import SCENARIOS, Options, prepare, simulate
@@ -40,6 +41,18 @@ _COLUMNS = (
 
 def _numbers(text: str) -> list[float]:
     return [float(part) for part in text.split(",")]
+
+
+def _at_least_one(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number above 0")
+    return int(text)
+
+
+def _seconds(text: str) -> float:
+    if not 0 <= float(text) < 3600:
+        raise argparse.ArgumentTypeError(f"{text!r} is not between 0 and 3600 seconds")
+    return float(text)
 
 
 def _parser(targets: Mapping[str, Target]) -> argparse.ArgumentParser:
@@ -73,6 +86,11 @@ def _parser(targets: Mapping[str, Target]) -> argparse.ArgumentParser:
     sub.add_argument("--loss", type=float, default=0.0)
     sub.add_argument("--json", action="store_true")
     sub.add_argument("--plot", metavar="FILE.svg", help="ages against the number of nodes")
+    sub = commands.add_parser("batches", help="speed-up of make -j, xargs -P and the like, started on one node")
+    sub.add_argument("--nodes", type=_at_least_one, default=2)
+    sub.add_argument("--move-cost", type=_seconds, default=0.1, help="CPU seconds a move takes on either node")
+    sub.add_argument("--seeds", type=_at_least_one, default=5)
+    sub.add_argument("--json", action="store_true")
     sub = commands.add_parser("replay", help="make the decisions of a daemon again: mosctl --json decisions > FILE")
     sub.add_argument("file", help="- reads standard input")
     sub.add_argument("--explain", type=int, metavar="PID", help="with the reasons about this process")
@@ -96,6 +114,8 @@ def main(arguments: Sequence[str] | None = None, more_targets: Mapping[str, Targ
     options = _parser(targets).parse_args(arguments)
     if options.command == "ages":
         return _ages(options)
+    if options.command == "batches":
+        return _batches(options)
     if options.command == "replay":
         return _replay(options.file, options.explain)
     if options.command == "target":
@@ -183,6 +203,21 @@ def _ages(options: argparse.Namespace) -> int:
         print(json.dumps(rows, indent=1))
     if options.plot:
         _write_plot(options.plot, line_chart("Age of load entries", "nodes", "periods", series, log_x=True))
+    return 0
+
+
+def _batches(options: argparse.Namespace) -> int:
+    rows: dict[str, dict[str, float]] = {}
+    for name, make in BATCHES.items():
+        found = [speedup(make(seed), seed, options.move_cost, options.nodes) for seed in range(1, options.seeds + 1)]
+        rows[name] = {field: mean([getattr(one, field) for one in found]) for field in Speedup._fields}
+    if options.json:
+        print(json.dumps([{"batch": name, **row} for name, row in rows.items()], indent=1))
+        return 0
+    print(f"{'batch':12}{'speed-up':>10}{'limit':>10}{'share':>10}{'moves':>10}")
+    for name, row in rows.items():
+        share = row["balanced"] / row["limit"]
+        print(f"{name:12}{row['balanced']:>10.2f}{row['limit']:>10.2f}{share:>10.2f}{row['moves']:>10.1f}")
     return 0
 
 
