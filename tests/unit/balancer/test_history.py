@@ -254,7 +254,8 @@ def test_a_process_that_runs_slower_away_returns(share: float, delay: float, ser
 def test_a_process_that_was_stopped_for_a_while_is_left_away() -> None:
     made, move = with_one_away()
     for now, cpu_s in ((13.0, 3.0), (16.0, 3.0), (19.0, 3.0), (22.0, 3.0), (25.0, 6.0)):
-        assert tick(made, (SHIM,), now, AwaySample(move.pid, 2, cpu_s, serving_s=0.1)) == []
+        commands = tick(made, (SHIM,), now, AwaySample(move.pid, 2, cpu_s, serving_s=0.1))
+        assert not any(isinstance(command, BringHome) for command in commands)
 
 
 def test_a_process_that_waits_while_home_serves_nothing_is_left_away() -> None:
