@@ -123,6 +123,7 @@ class Call(IntEnum):
     PERSONALITY = 135
     SETPRIORITY = 141
     MLOCK = 149
+    USERFAULTFD = 323
     MEMBARRIER = 324
     MUNLOCK = 150
     PRCTL = 157

@@ -9,6 +9,8 @@ feature.  Only root can create it.
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
 import enum
 import errno
 import fcntl
@@ -23,6 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from migrated.linux import userfaultfd
 from migrated.linux.libc import libc
 from migrated.linux.procfs import fdinfo_field
 from omprotocol.paths import Paths
@@ -37,6 +40,8 @@ PAGE_IS_GUARD: Final = 1 << 8
 SO_PASSRIGHTS: Final = 83
 
 _RESTORE_IDS_GET: Final = 2
+_SYS_USERFAULTFD: Final = 323
+_PAGE_IS_SOFT_DIRTY: Final = 1 << 55
 _SHIM_PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 _BUILD_OPTIONS: Final = {
     "sys/kernel/ns_last_pid": ("checkpoint/restore support", "CONFIG_CHECKPOINT_RESTORE"),
@@ -51,12 +56,18 @@ _DEVICES: Final = {"fuse": "fuse", "net/tun": "tun"}
 
 
 class Feature(enum.Enum):
-    """Features newer than OLDEST_KERNEL.  The value is the name of the file that switches the feature off."""
+    """Features that are optional, or newer than OLDEST_KERNEL.  The value names the file that switches one off."""
 
     EVENTFD_SEMAPHORE_INFO = "eventfd-semaphore-info"
     """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore."""
     PAGEMAP_SCAN = "pagemap-scan"
     """6.7: PAGEMAP_SCAN finds the pages in use without reading an entry for every page."""
+    WRITE_TRACKING = "write-tracking"
+    """6.7: a userfaultfd in asynchronous write-protect mode, with PAGEMAP_SCAN, tracks which pages are written."""
+    USERFAULTFD = "userfaultfd"
+    """CONFIG_USERFAULTFD: a process can run before it has all its pages."""
+    SOFT_DIRTY = "soft-dirty"
+    """CONFIG_MEM_SOFT_DIRTY: the older way to track them."""
     DROPPABLE_MAPPINGS = "droppable-mappings"
     """6.11: MAP_DROPPABLE, in which glibc 2.41 keeps the state of getrandom(3)."""
     GUARD_REGION_SCAN = "guard-region-scan"
@@ -145,6 +156,25 @@ def _pagemap_scan(categories: int = 0) -> bool:
     return True
 
 
+def _userfaultfd(features: int) -> bool:
+    fd = libc.syscall(_SYS_USERFAULTFD, os.O_CLOEXEC)
+    if fd < 0:  # the kernel lacks it, or a container forbids it
+        return False
+    with contextlib.closing(userfaultfd.Userfaultfd(fd)) as faults:
+        faults.enable(features)
+    return True
+
+
+def _soft_dirty() -> bool:
+    with (
+        mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE) as page,
+        open("/proc/self/pagemap", "rb", buffering=0) as pagemap,
+    ):
+        page.write_byte(1)
+        number = ctypes.addressof(ctypes.c_char.from_buffer(page)) // mmap.PAGESIZE
+        return bool(int.from_bytes(os.pread(pagemap.fileno(), 8, 8 * number), "little") & _PAGE_IS_SOFT_DIRTY)
+
+
 def _timer_restore_ids() -> bool:
     return bool(libc.prctl(PR_TIMER_CREATE_RESTORE_IDS, _RESTORE_IDS_GET, 0, 0, 0) >= 0)
 
@@ -159,6 +189,9 @@ _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
     Feature.EVENTFD_SEMAPHORE_INFO: _eventfd_semaphore_info,
     Feature.DROPPABLE_MAPPINGS: _droppable_mappings,
     Feature.PAGEMAP_SCAN: _pagemap_scan,
+    Feature.WRITE_TRACKING: lambda: _pagemap_scan() and _userfaultfd(userfaultfd.WRITE_PROTECT_ASYNC),
+    Feature.USERFAULTFD: functools.partial(_userfaultfd, userfaultfd.EVENTS),
+    Feature.SOFT_DIRTY: _soft_dirty,
     Feature.GUARD_REGION_SCAN: functools.partial(_pagemap_scan, PAGE_IS_GUARD),
     Feature.TIMER_RESTORE_IDS: _timer_restore_ids,
     Feature.SOCKET_PASSRIGHTS: _socket_passrights,
