@@ -8,6 +8,8 @@
   filter, which every guest has, it need not: that does not hinder a dump, and no image may hold it (images/seccomp.py).
   So suspending appears to succeed, and reading finds no filter.  A process with filters of its own is dumped under its
   own ids, without any of these overrides.
+* ioctl(2) PAGEMAP_SCAN: in ranges whose pages openMosix sends itself, CRIU finds none.  It would otherwise pin each of
+  them in a pipe, which takes 0.1 s per GiB.
 * exit_group(2) with an error: CRIU's sockets and pipes are first duplicated (aborted_dump.py).
 
 All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c
@@ -24,19 +26,23 @@ import functools
 import os
 import struct
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 from migrated.core.errors import ProcessGone
+from migrated.core.page_runs import Run, without
 from migrated.criu.aborted_dump import channels_kept_open
+from migrated.linux.kernel_features import PAGEMAP_SCAN
 from migrated.linux.libc import libc
 from migrated.linux.poll import readable
 from migrated.linux.procfs import status_fields
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
 from migrated.ptrace.fd_state import read_limits
 
-_SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP = 317, 302, 101, 231
+_SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP, _SYS_IOCTL = 317, 302, 101, 231, 16
 _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 0x4200, 0x420C, 1 << 21
-_FIRST_AT, _OPTIONS_AT = 16, 40
+_FIRST_AT, _SECOND_AT, _OPTIONS_AT = 16, 24, 40
+_SCAN_RANGE, _SCAN_RANGE_AT = struct.Struct("QQ"), 16  # in struct pm_scan_arg; walk_end follows
+_Ranges = Mapping[int, Sequence[Run]]
 _IPC_CALLS = {31: ("shm", 1, 13, 0), 66: ("sem", 2, 18, 28), 71: ("msg", 1, 11, 0)}
 """shmctl, semctl, msgctl -> kind of object, index of the command argument, the command that reads one slot of the table
 (SHM_STAT), and the offset of the object count in the result of the next command (SHM_INFO)."""
@@ -54,18 +60,21 @@ _COUNTS_BYTES = 32  # the part that struct shm_info, seminfo and msginfo have in
 
 
 @contextlib.contextmanager
-def overridden_syscalls(shown: Mapping[str, Collection[int]] | None) -> Iterator[None]:
+def overridden_syscalls(
+    shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges | None = None
+) -> Iterator[None]:
     """Intercept some system calls of the processes started in this block, and answer them in a thread.
 
     Those processes must exit before the block ends.
     `shown`: the ids of the System V objects that CRIU sees, by kind ("shm", "sem", "msg"); None for all.
+    `unscanned`: by PID, the ranges in which CRIU finds no pages.
     The calling thread keeps the filter afterwards.  Raises OSError.
     """
     reader, writer = os.pipe()
-    server = threading.Thread(target=_serve, args=(reader, shown), name="CRIU's questions")
+    server = threading.Thread(target=_serve, args=(reader, shown, unscanned or {}), name="CRIU's questions")
     server.start()  # before the filter, which it would inherit
     try:
-        os.write(writer, struct.pack("i", _listener(_filter(ipc=shown is not None))))
+        os.write(writer, struct.pack("i", _listener(_filter(ipc=shown is not None, scans=bool(unscanned)))))
         yield
     finally:
         os.close(writer)
@@ -100,11 +109,22 @@ def _thread_statuses(pid: int) -> Iterator[dict[str, str]]:
                 yield status_fields(f"{pid}/task/{tid}")
 
 
-def _filter(*, ipc: bool) -> list[tuple[int, int, int, int]]:
-    """The BPF program as (opcode, jump if true, jump if false, operand).  `ipc`: also intercept System V calls."""
+def _filter(*, ipc: bool, scans: bool = False) -> list[tuple[int, int, int, int]]:
+    """The BPF program as (opcode, jump if true, jump if false, operand).
+
+    `ipc`, `scans`: also intercept System V calls, and PAGEMAP_SCAN.
+    """
     calls = list(_IPC_CALLS) if ipc else []
     to_end = len(calls) + 12
+    scan = [
+        (_LOAD, 0, 0, 0),
+        (_JUMP_IF_EQUAL, 0, 3, _SYS_IOCTL),
+        (_LOAD, 0, 0, _SECOND_AT),
+        (_JUMP_IF_EQUAL, 0, 1, PAGEMAP_SCAN),
+        (_RETURN, 0, 0, _USER_NOTIF),
+    ]
     return [
+        *(scan if scans else ()),
         (_LOAD, 0, 0, 0),  # the number of the call
         *((_JUMP_IF_EQUAL, to_end - at, 0, call) for at, call in enumerate(calls)),
         (_JUMP_IF_EQUAL, 0, 2, _SYS_EXIT_GROUP),
@@ -124,17 +144,19 @@ def _filter(*, ipc: bool) -> list[tuple[int, int, int, int]]:
     ]
 
 
-def _serve(control_fd: int, shown: Mapping[str, Collection[int]] | None) -> None:
+def _serve(control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges) -> None:
     if not (message := os.read(control_fd, 4)):
         return  # there is no filter
     (listener,) = struct.unpack("i", message)
     try:
-        _answer_all(listener, control_fd, shown)
+        _answer_all(listener, control_fd, shown, unscanned)
     finally:
         os.close(listener)  # a later call then fails instead of blocking for ever
 
 
-def _answer_all(listener: int, control_fd: int, shown: Mapping[str, Collection[int]] | None) -> None:
+def _answer_all(
+    listener: int, control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges
+) -> None:
     limits_of = functools.cache(read_limits)  # CRIU queries the limits one by one
     while control_fd not in readable([control_fd, listener]):
         notification = bytearray(_NOTIFICATION.size)
@@ -146,6 +168,8 @@ def _answer_all(listener: int, control_fd: int, shown: Mapping[str, Collection[i
             elif call == _SYS_EXIT_GROUP:
                 after.enter_context(channels_kept_open(caller))
                 answer = _CONTINUE
+            elif call == _SYS_IOCTL:
+                answer = _answer_scan(caller, arguments, unscanned)
             elif call == _SYS_PRLIMIT64:
                 answer = _answer_prlimit(caller, arguments, limits_of)
             else:
@@ -160,6 +184,18 @@ def _answer_prlimit(
     if old and not new:
         with contextlib.suppress(ProcessGone, KeyError, OSError):  # then the kernel reports the error
             _write(caller, old, struct.pack("QQ", *limits_of(pid)[limit]))
+            return 0, 0, 0
+    return _CONTINUE
+
+
+def _answer_scan(caller: int, arguments: list[int], unscanned: _Ranges) -> _Answer:
+    fd, _, request = arguments[:3]
+    with contextlib.suppress(OSError, ValueError):  # then CRIU scans the range after all
+        pid = int(os.readlink(f"/proc/{caller}/fd/{fd}").split("/")[-2])
+        with open(f"/proc/{caller}/mem", "rb", buffering=0) as memory:
+            start, end = _SCAN_RANGE.unpack(os.pread(memory.fileno(), _SCAN_RANGE.size, request + _SCAN_RANGE_AT))
+        if not without([(start, end - start)], unscanned.get(pid, ())):
+            _write(caller, request + _SCAN_RANGE_AT + _SCAN_RANGE.size, struct.pack("Q", end))
             return 0, 0, 0
     return _CONTINUE
 

@@ -192,6 +192,14 @@ class MigrationService:
                     text = f"Process #{root} is unmovable: a child of it is away. {error.message}"
                     raise MosixError("unmovable", text, 255) from error
 
+    async def cancel(self, pid: int) -> None:
+        """Ask the home shim to call off the move in progress.  Does nothing if there is none, or it has committed."""
+        shim = self._shim_of.get(root := self._root_of(pid))
+        if shim is not None and shim.protocol == PROTOCOL:
+            with contextlib.suppress(TimeoutError):  # the shim is busy; the caller asks again
+                async with asyncio.timeout(STATUS_TIMEOUT_S):
+                    await ask_shim(self._work_dir(root), {"op": "cancel"}, None)
+
     async def status(self, pid: int) -> dict[str, Any]:
         """Return the status that the home shim of `pid` reports.  Raises MosixError."""
         async with asyncio.timeout(STATUS_TIMEOUT_S):

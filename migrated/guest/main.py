@@ -1,8 +1,8 @@
 """Entry point of a guest shim: `python -m migrated.guest.main`, with a GuestSpec as JSON on standard input.
 
 Opens three listeners on this node's cluster address (control, pages, files) and prints their ports as one JSON line.
-Then it forks the jail's init, the page receiver and the FUSE proxy, and serves the guest until that is gone.  The
-outcome stays in the run directory, where the daemon reads it to answer home's `guest-fate` request.
+Then it receives any rounds of pre-copy, forks the jail's init, the page receiver and the FUSE proxy, and serves the
+guest until that is gone.  The outcome stays in the run directory, where the daemon reads it for home's `guest-fate`.
 """
 
 from __future__ import annotations
@@ -29,13 +29,14 @@ from migrated.guest.shim import GuestShim
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.jail.init_process import InitProcess
 from migrated.linux.fork_child import Child, fork_child
+from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
 from migrated.linux.resumable_stream import ResumableStream, Stream
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.linux.syslog import log_to_syslog
+from migrated.memory.lazy_fill import Keeper
 from migrated.memory.receive import Memory, MemoryFromImages, StreamedMemory
-from migrated.memory.stream import stream_keys
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.sequence import Order
@@ -63,42 +64,13 @@ def main() -> int:
     log_to_syslog("omdiscd-guest")
     directory = Path(spec.run_dir) / "guests" / spec.migration_id
     (directory / "images").mkdir(mode=0o700, parents=True)
-    identity = spec.identity
     listeners = {name: _listen(spec.address, spec.ports) for name in ("control", "pages", "files")}
     answer_daemon(json.dumps({name: listener.getsockname()[1] for name, listener in listeners.items()}))
     init = _fork_init()
     hello = Hello(migration_id=spec.migration_id, token=spec.token, protocol=spec.protocol)
-    server_context(identity)  # cached before the forks, so that the children inherit it
-    fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
-    memory: Memory
-    if spec.streamed:
-        memory = StreamedMemory(listeners["pages"], stream_keys(spec.token, spec.migration_id))
-    else:
-        memory = MemoryFromImages(
-            fork_child(
-                "pages",
-                {listeners["pages"].fileno()},
-                lambda: _receive_pages(spec, identity, hello, listeners["pages"], directory),
-            )
-        )
-    proxy: Child | None = None
-    tell_mounted = -1
-    order: Order | None = None
-    if fuse_fd is not None:
-        files, fuse = listeners["files"], fuse_fd
-        mounted, tell_mounted = os.pipe()
-        order = writes = Order()
-        keep = {files.fileno(), fuse, mounted, writes.tell}
-        proxy = fork_child("files", keep, lambda: _run_fuse_proxy(spec, identity, hello, files, fuse, mounted, writes))
-        os.close(mounted)
-        os.close(writes.tell)
-    listeners["files"].close()
-    if not spec.streamed:
-        listeners["pages"].close()
-    write_guest(directory, spec, os.getpid(), 0)
     try:
-        files_of_home = GuestRoot(fuse_fd, proxy, tell_mounted, init=init)
-        asyncio.run(_serve(spec, identity, hello, listeners["control"], directory, files_of_home, memory, order))
+        write_guest(directory, spec, os.getpid(), 0)
+        _host(spec, hello, listeners, directory, init)
     finally:
         fate = RAN if (directory / "ran").exists() else NEVER_RAN
         directory.with_suffix(".fate").write_text(fate)
@@ -106,11 +78,50 @@ def main() -> int:
     return 0
 
 
+def _host(
+    spec: GuestSpec, hello: Hello, listeners: dict[str, socket.socket], directory: Path, init: InitProcess | None
+) -> None:
+    """Receive the rounds of pre-copy, fork the helpers, and serve the guest."""
+    identity, pages = spec.identity, listeners["pages"]
+    server_context(identity)  # cached before the forks, so that the children inherit it
+    memory: Memory
+    keeper: Keeper | None = None
+    if spec.streamed:
+        memory = StreamedMemory(pages, spec.token)
+        if spec.may_precopy and readable([listeners["control"], pages], CONNECT_TIMEOUT_S) == [pages]:
+            try:
+                memory.receive_rounds()
+            except OSError as error:
+                _log.info("guest.precopy_ended", extra={"pid": spec.pid, "home": spec.home, "why": str(error)})
+                if init is not None:
+                    init.dismiss()
+                return
+            keeper = memory.keeper = Keeper() if spec.root == "mfs" else None
+    else:
+        receive = partial(_receive_pages, spec, identity, hello, pages, directory)
+        memory = MemoryFromImages(fork_child("pages", {pages.fileno()}, receive))
+    fuse_fd = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC) if spec.root == "mfs" else None
+    proxy: Child | None = None
+    tell_mounted = -1
+    order: Order | None = None
+    if fuse_fd is not None:
+        files, fuse = listeners["files"], fuse_fd
+        mounted, tell_mounted = os.pipe()
+        order = writes = Order()
+        keep = {files.fileno(), fuse, mounted, writes.tell, *([keeper.fd] if keeper is not None else [])}
+        proxy = fork_child("files", keep, lambda: _run_fuse_proxy(spec, identity, hello, files, fuse, mounted, writes))
+        os.close(mounted)
+        os.close(writes.tell)
+    listeners["files"].close()
+    files_of_home = GuestRoot(fuse_fd, proxy, tell_mounted, init=init)
+    asyncio.run(_serve(spec, identity, hello, listeners, directory, files_of_home, memory, order))
+
+
 async def _serve(
     spec: GuestSpec,
     identity: Identity,
     hello: Hello,
-    listener: socket.socket,
+    listeners: dict[str, socket.socket],
     directory: Path,
     files: GuestRoot,
     memory: Memory,
@@ -132,10 +143,10 @@ async def _serve(
             _log.info("link.not_restored", extra={"pid": spec.pid, "why": str(error)})
             connection.abort()
 
-    server = await serve(listener, identity, accepted)
+    server = await serve(listeners["control"], identity, accepted)
     try:
         if (await asyncio.wait({first}, timeout=CONNECT_TIMEOUT_S))[0]:
-            await GuestShim(spec, identity, directory, first.result(), files, memory).run()
+            await GuestShim(spec, identity, directory, first.result(), files, memory, listeners["pages"]).run()
         else:
             _log.warning("guest.home_never_came", extra={"home": spec.home, "pid": spec.pid})
             first.cancel()

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
+from functools import partial
 
 from migrated.core.errors import ProcessGone
+from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.recall import RUNS_32_BIT
 from migrated.guest.migrate_on import freeze_settled, offsets_of
 from migrated.guest.signal_delivery import until_signals_delivered
@@ -18,6 +21,11 @@ from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
+from migrated.memory.last_pass import LAST_PASS, RETURN_STALL_S
+from migrated.memory.pages import extents, is_plain, own_runs, used_runs
+from migrated.memory.process_vm import ProcessMemory
+from migrated.memory.rounds import Precopy
+from migrated.memory.stream import PageStream, Part
 from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.reserved_memory import PAGEMAP_LIMIT_BYTES, reserved_reason
@@ -32,7 +40,8 @@ from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface import Departure, Stays
 from migrated.survey.retry import until_settled
 from migrated.wire.link import Link
-from migrated.wire.messages import Captured, Failed, Pages, PagesEnd
+from migrated.wire.memory_messages import RUNS_PER_MESSAGE
+from migrated.wire.messages import Captured, Failed, Pages, PagesEnd, WantPages
 
 _CALL_TRIES = 5
 """Attempts to freeze the tree while it has no connection waiting to be accepted, which home could not recreate."""
@@ -97,17 +106,45 @@ class GuestCapture:
             await kind.save(departure)
         return answer
 
-    async def send_pages(self, link: Link) -> None:
-        """Send all memory, or Failed if it cannot be read.  Raises LinkLost."""
+    async def send_pages(self, link: Link, order: WantPages, precopy: Precopy, listener: socket.socket) -> None:
+        """Send the memory, or Failed.  `listener`: where home has connected for the page stream.  Raises LinkLost."""
         told: set[tuple[int, int]] = set()
+        end = PagesEnd()
         try:
+            if order.secret:
+                with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream:
+                    await stream.in_thread(partial(stream.accept, listener))
+                    end.kept = await stream.in_thread(partial(self._stream_pages, stream, order, precopy))
             for snapshot in self._snapshots.values():
-                for address, data in snapshot.pages(told):
+                for address, data in snapshot.shared_pages(told) if order.secret else snapshot.pages(told):
                     await link.send(Pages(address=address, data=bytes(data), pid=snapshot.state.pid))
         except OSError as error:
-            await link.send(Failed(f"its memory could not be read ({error})"))
+            await link.send(Failed(f"its memory could not be sent ({error})"))
         else:
-            await link.send(PagesEnd())
+            await link.send(end)
+
+    def _stream_pages(self, stream: PageStream, order: WantPages, precopy: Precopy) -> dict[int, list[Run]]:
+        """Send the private pages that home lacks.  Returns those of `order.held` that are current."""
+        kept, parts = {}, []
+        with contextlib.ExitStack() as opened:
+            for pid, snapshot in self._snapshots.items():
+                name, private = snapshot.state.pid, [one for one in snapshot.state.mappings if not one.is_shared]
+                current = precopy.current(name, pid)
+                kept[name] = largest(
+                    within(current.held, order.held.get(name, [])), RUNS_PER_MESSAGE // len(self._snapshots)
+                )
+                memory = opened.enter_context(ProcessMemory(pid))
+                plain, others = (
+                    filter(is_plain, private),
+                    (one for one in private if not (is_plain(one) or one.is_special)),
+                )
+                parts.append(
+                    Part(name, memory, without(used_runs(pid, extents(plain)), union(kept[name], current.zeros)), True)
+                )
+                parts.append(Part(name, memory, own_runs(pid, extents(others))))
+            stream.send(parts)
+        stream.finish()
+        return kept
 
     def release(self) -> None:
         """Resume the tree on this host."""

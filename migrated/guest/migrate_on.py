@@ -21,6 +21,8 @@ from migrated.images.image import read_images
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import fork_child
 from migrated.linux.procfs import file_position
+from migrated.memory.last_pass import LastPass
+from migrated.memory.rounds import Precopy
 from migrated.probe.fds import external_name
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.same_files import list_files
@@ -67,9 +69,13 @@ class OnwardMove:
         self._images = directory / "jail" / f"onward-{secrets.token_hex(4)}"
         self._events = events
         self._waits: list[Wait] | None = None
+        self._sending: asyncio.Task[None] | None = None
 
-    async def send(self, order: SendOn, identity: Identity) -> Dumped:
-        """Freeze, dump and send; returns the final answer.  Raises MosixError, OSError, TimeoutError."""
+    async def send(self, order: SendOn, identity: Identity, precopy: Precopy) -> Dumped:
+        """Freeze, dump and send; returns the final answer, while the page stream may still be sending.
+
+        Raises MosixError, OSError, TimeoutError, ValueError.
+        """
         guest, jail, body = self._guest, self._jail, self._guest.body
         if why := acquired_reason(jail.pids(), None if order.node == self._spec.home else os.getsid(body)):
             raise Stays(why)
@@ -87,7 +93,10 @@ class OnwardMove:
                 held.enter_context(kind.dumping(departure))
             until_asleep(jail.pids())
             answer.attributes = read_attributes(jail.pids())  # just after the dump a stop is not visible
-            await self._dump(order, identity, answer.keys)
+            if order.streamed:
+                answer.memory_bytes = await self._dump_leaving_memory(order, precopy, answer.keys)
+            else:
+                await self._dump_with_memory(order, identity, answer.keys)
         refresh_images(self._images, jail.pids(), waits)
         pids = set(jail.pids())
         served_jail = jail.init_pid if self._spec.root == "mfs" else None
@@ -98,7 +107,22 @@ class OnwardMove:
             await kind.save(departure)
         return answer
 
-    async def _dump(self, order: SendOn, identity: Identity, keys: dict[int, str]) -> None:
+    async def _dump_leaving_memory(self, order: SendOn, precopy: Precopy, keys: dict[int, str]) -> int:
+        """Have the jail dump the tree, and start the last pass to the next host.  Returns the size of that."""
+        last_pass = LastPass(self._guest.pids_by_name(), precopy)
+
+        async def send() -> None:
+            async with last_pass.sending(order.address, order.port, order.token):
+                await asyncio.Event().wait()
+
+        ours, theirs = socket.socketpair()
+        theirs.close()  # CRIU then serves no page requests
+        await self._dump(ours, keys, unscanned=last_pass.unscanned())
+        last_pass.plan(self._images)
+        self._sending = asyncio.create_task(send(), name="last pass")
+        return last_pass.planned_bytes
+
+    async def _dump_with_memory(self, order: SendOn, identity: Identity, keys: dict[int, str]) -> None:
         """Have the jail dump the tree, while a child of this shim sends its pages to the next host."""
         local, remote_end = socket.socketpair()
         hello = Hello(migration_id=order.migration_id, token=order.token, protocol=self._spec.protocol)
@@ -112,21 +136,24 @@ class OnwardMove:
         child = fork_child("pages", {remote_end.fileno()}, carry)
         remote_end.close()
         try:
-            external = [name for key in keys.values() if (name := external_name(key))]
-            self._calls.accept()  # CRIU maps its parasite with a system call that is intercepted
-            self._jail.send("dump", [local.fileno()], name=self._images.name, external=external, leave_running=True)
-            local.close()
-            await fault_point(self._spec.run_dir, "guest-dumping")
-            async with asyncio.timeout(DUMP_TIMEOUT_S):
-                while (event := await self._events.get()).get("name", self._images.name) != self._images.name:
-                    pass
-            if event["ev"] != "dumped":
-                raise MosixError("dump-failed", str(event.get("message")))
+            await self._dump(local, keys)
             if await child.wait(PAGES_TIMEOUT_S) != 0:
                 raise MosixError("pages-lost", "its memory did not reach the other node")
         finally:
-            local.close()
             child.kill()
+
+    async def _dump(self, pages: socket.socket, keys: dict[int, str], **options: object) -> None:
+        """Have the jail dump the tree, with `pages` as CRIU's page server socket.  Closes that."""
+        with pages:
+            external = [name for key in keys.values() if (name := external_name(key))]
+            self._calls.accept()  # CRIU maps its parasite with a system call that is intercepted
+            self._jail.send("dump", [pages.fileno()], name=self._images.name, external=external, **options)
+        await fault_point(self._spec.run_dir, "guest-dumping")
+        async with asyncio.timeout(DUMP_TIMEOUT_S):
+            while (event := await self._events.get()).get("name", self._images.name) != self._images.name:
+                pass
+        if event["ev"] != "dumped":
+            raise MosixError("dump-failed", str(event.get("message")))
 
     async def _freeze(self, body: int) -> list[Wait]:
         """Like `freeze_settled`, but also avoid transient states and the obstacles that the resource kinds report.
@@ -153,6 +180,8 @@ class OnwardMove:
 
     def undo(self) -> None:
         """Prepare the body to resume on this host when it is thawed."""
+        if self._sending is not None:
+            self._sending.cancel()
         self._guest.reattach()
         if self._waits is not None:
             prepare_resume(self._jail.pids(), self._jail, self._waits)
@@ -169,12 +198,12 @@ async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]
         # Check before freezing too, since the obstacle may last long.
         if not (why := _why_not_now(jail.pids(), body)):
             waits = read_waits(jail.pids())
-            await _freeze_jail(jail, calls)
+            await freeze_jail(jail, calls)
             waits = write_time_left(waits)
             why = _why_not_now(jail.pids(), body)
             if not why and not (attempt < COMPARING_TRIES and may_compare_files(jail.pids())):
                 if finish_transfers([body, *(pid for pid in jail.pids() if pid != body)], jail):
-                    await _freeze_jail(jail, calls)
+                    await freeze_jail(jail, calls)
                 return waits
             thaw_and_resume(jail.pids(), jail, waits)
         await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_POLL_S))
@@ -193,7 +222,8 @@ def _why_not_now(tree_pids: list[int], body: int) -> str:
     return f"it has started {', '.join(sorted(names))} in the background, which cannot come along" if names else ""
 
 
-async def _freeze_jail(jail: Jail, calls: GuestCalls) -> None:
+async def freeze_jail(jail: Jail, calls: GuestCalls) -> None:
+    """Freeze the tree, whatever it is doing.  Raises TimeoutError, and it is then thawed."""
     jail.hold()
     try:
         async with asyncio.timeout(FREEZE_TIMEOUT_S):

@@ -8,9 +8,11 @@ kills it after the grace time or when home has given it up.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import signal
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +28,8 @@ from migrated.guest.exit_reports import report
 from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_back import GuestCapture
 from migrated.guest.migrate_in import in_background, next_order, send_heartbeats, until_hung_up, while_linked
-from migrated.guest.migrate_on import OnwardMove
+from migrated.guest.migrate_on import OnwardMove, freeze_jail
+from migrated.guest.precopy import GuestPrecopy
 from migrated.guest.reconnect import until_given_up
 from migrated.guest.root import GuestRoot
 from migrated.guest.signal_delivery import pass_signal
@@ -36,17 +39,19 @@ from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.guest.usage import usage_of
 from migrated.images.droppable import adapt_droppable
+from migrated.images.pagemap import remove_pages
 from migrated.jail.events import JailEvents
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.jail.jail import Jail
 from migrated.linux.clock import now
-from migrated.memory.receive import Memory
+from migrated.memory.receive import Confinement, Memory
 from migrated.probe.same_files import check_files
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.ptrace.vdso import complete_proxy
 from migrated.resources.interface import Arrival, Stays
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link, ReservationCancelled
+from migrated.wire.memory_messages import InspectMemory, StartRounds
 from migrated.wire.messages import (
     AtBarrier,
     BadMessage,
@@ -84,7 +89,14 @@ class GuestShim:
     """Restores, supervises and finally removes one guest on this node."""
 
     def __init__(
-        self, spec: GuestSpec, identity: Identity, directory: Path, link: Link, root: GuestRoot, memory: Memory
+        self,
+        spec: GuestSpec,
+        identity: Identity,
+        directory: Path,
+        link: Link,
+        root: GuestRoot,
+        memory: Memory,
+        pages: socket.socket,
     ) -> None:
         self._spec = spec
         self._identity = identity
@@ -98,6 +110,9 @@ class GuestShim:
         self._keeper: LeaseKeeper | None = None
         self._descendants = GuestDescendants()
         self._calls = GuestCalls(self._guest)
+        self._pages = pages
+        self._rounds = GuestPrecopy(self._guest, self._calls, pages)
+        self._filling: asyncio.Task[None] | None = None
         self._captured: GuestCapture | None = None
         self._departing: OnwardMove | None = None
         self._orphaned = self._was_killed = False
@@ -149,7 +164,7 @@ class GuestShim:
     async def _wait_and_go(self, arrival: Arrival, decision: asyncio.Task[Message]) -> bool:
         await self._at("guest-gate")
         ready_at_s = now()
-        await self._link.send(AtBarrier())
+        await self._link.send(AtBarrier(self._memory.streamed_bytes))
         async with asyncio.timeout(BARRIER_TIMEOUT_S):
             go = await decision
         if not isinstance(go, Go):
@@ -175,7 +190,29 @@ class GuestShim:
             kind.resume()
         await self._at("guest-running")
         await self._link.send(Running())
+        self._filling = asyncio.create_task(self._complete_memory(), name="lazy fill")
         return True
+
+    async def _complete_memory(self) -> None:
+        """Once the body runs: wait until it has all its pages, and free what they came in."""
+        if (fill := self._memory.fill) is not None:
+            await self._at("guest-filling")
+            fill.start_background()
+            try:
+                await asyncio.shield(asyncio.wrap_future(fill.done))
+            except (MosixError, OSError) as error:
+                _log.error("guest.pages_lost", extra={"pid": self._spec.pid, "why": str(error)})
+                self._guest.jail.hold()
+                self._link.close()  # which ends the guest
+                return
+            if fill.is_holding:
+                with contextlib.suppress(TimeoutError):  # it has been thawed then
+                    await freeze_jail(self._guest.jail, self._calls)  # so that its interrupted calls are resumed
+        self._memory.end()
+        self._calls.lacks_pages = False
+        if fill is not None and fill.is_holding:
+            self._thaw_if_leased()
+        await asyncio.to_thread(remove_pages, self._images)
 
     async def _at(self, step: str) -> None:
         await fault_point(self._spec.run_dir, step)
@@ -213,7 +250,10 @@ class GuestShim:
 
     async def _run_criu(self, arrival: Arrival, built: asyncio.Task[None]) -> None:
         guest, jail = self._guest, self._guest.jail
-        await self._memory.before_restore(PAGES_TIMEOUT_S)
+        await self._memory.before_restore(
+            self._images, PAGES_TIMEOUT_S, Confinement(jail.hold, jail.spec.limits.memory_bytes)
+        )
+        arrival.options["lazy_pages"] = self._memory.fill is not None
         await built
         await self._calls.cover_hpc(jail, Paths(run_dir=Path(self._spec.run_dir)).hpc_dir)
         for kind in guest.kinds:
@@ -230,7 +270,9 @@ class GuestShim:
             kind.restored(arrival)
         for relay in guest.relays:
             relay.begin()
-        await asyncio.gather(self._expect("gate"), self._memory.at_barrier(guest.body), arrival.configured)
+        await asyncio.gather(self._expect("gate"), self._memory.received(arrival.host_pids), arrival.configured)
+        await self._memory.at_barrier(arrival.host_pids)
+        self._calls.lacks_pages = self._memory.fill is not None
 
     async def _expect(self, wanted: str) -> None:
         assert self._events is not None
@@ -263,7 +305,7 @@ class GuestShim:
                         return
                     order = asyncio.create_task(dispatcher.order(), name="order")
         finally:
-            tasks |= {order, event} if self._leaving is None else {order, event, self._leaving}
+            tasks |= {task for task in (order, event, self._leaving, self._filling) if task is not None}
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -294,7 +336,7 @@ class GuestShim:
             self._calls.recalls.restart(for_a_move=False)
 
     def _thaw(self) -> None:
-        if self._departing is None:
+        if self._departing is None and not (self._memory.fill is not None and self._memory.fill.is_holding):
             thaw_and_resume(self._guest.jail.pids() if self._guest.jail.is_frozen else (), self._guest.jail)
 
     def _thaw_if_leased(self) -> None:
@@ -315,6 +357,10 @@ class GuestShim:
 
     async def _from_home(self, message: Message) -> bool:
         """Carry out an order from home.  Returns False if the guest is to end."""
+        if isinstance(message, InspectMemory | StartRounds | Capture | SendOn) and self._filling is not None:
+            await asyncio.wait({self._filling})
+            if self._memory.fill is not None:  # it has failed
+                return False
         match message:
             case Signal():
                 if self._descendants.continues_job(message) and self._guest.jail.pids():
@@ -325,10 +371,14 @@ class GuestShim:
                 self._calls.recalls.declined(message)
             case Orphaned():
                 self._guest.jail.send("leave")
+            case InspectMemory():
+                await self._link.send(await self._rounds.inspect())
+            case StartRounds():
+                await self._start_rounds(message)
             case Capture():
                 await self._capture()
             case WantPages() if self._captured is not None:
-                await self._captured.send_pages(self._link)
+                await self._captured.send_pages(self._link, message, self._rounds.precopy, self._pages)
             case SendOn():
                 await self._send_on(message)
             case Resume():
@@ -344,6 +394,16 @@ class GuestShim:
         assert self._keeper is not None
         self._keeper.granted(lease.number)
         apply_settings({self._spec.pid: self._guest.body, **self._descendants.host_pids}, lease.changes)
+
+    async def _start_rounds(self, order: StartRounds) -> None:
+        try:
+            self._thaw_if_leased()
+            await self._rounds.start(order)
+        except Exception as error:
+            await self._abort_move(error, f"The memory of process {self._spec.pid} cannot be copied")
+            return
+        self._calls.accept()
+        self._thaw_if_leased()
 
     async def _capture(self) -> None:
         try:
@@ -361,7 +421,7 @@ class GuestShim:
         self._departing = OnwardMove(self._guest, self._calls, self._directory, self._events.dumps)
         try:
             await self._calls.settle()
-            answer = await self._departing.send(order, self._identity)
+            answer = await self._departing.send(order, self._identity, self._rounds.precopy)
         except Exception as error:
             await self._abort_move(error, f"Process {self._spec.pid} could not be sent on")
             return
@@ -387,6 +447,7 @@ class GuestShim:
             self._captured.release()
             self._captured = None
         self._thaw_if_leased()  # also when it was frozen and then not captured
+        self._rounds.end()
 
     def _clean_up(self) -> None:
         self._root.end()  # first: a dying process closes its files, and the FUSE proxy would wait for home
@@ -398,6 +459,7 @@ class GuestShim:
             self._guest.jail.kill()
         self._calls.close()
         self._memory.end()
+        self._rounds.end()
         self._descendants.close()
         for kind in self._guest.kinds:
             kind.close()

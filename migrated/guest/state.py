@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection
 
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
+from migrated.linux.procfs import innermost_id
+from migrated.probe.status import state_of
 from migrated.registry.table import RESOURCES
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import Data
@@ -33,6 +36,15 @@ class GuestState:
     def pids(self) -> list[int]:
         """The tree by PIDs on this machine, the root first."""
         return [self.body, *(pid for pid in self.jail.pids() if pid != self.body)]
+
+    def pids_by_name(self) -> dict[int, int]:
+        """The living processes of the tree: PID at home -> PID on this machine."""
+        found = {}
+        for pid in self.jail.pids():
+            with contextlib.suppress(OSError):  # it has ended
+                if state_of(pid) not in "ZX":
+                    found[innermost_id(pid)] = pid
+        return found
 
     def post_output(self, message: Message) -> None:
         if isinstance(message, Data):

@@ -18,12 +18,15 @@ from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.recalls import GuestRecalls
 from migrated.guest.state import GuestState
 from migrated.jail.jail import Jail
+from migrated.linux.fault_in import fault_in
 from migrated.linux.seccomp_notify import RECALLING, InterceptedCall, answer, next_call
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _SETTLE_S = scaled(5.0)
 _POLL_S = 0.001
+_POINTED_BYTES = 4096
+"""The most that is read or written behind an argument of an intercepted call: PATH_MAX."""
 
 
 class GuestCalls:
@@ -32,6 +35,8 @@ class GuestCalls:
     def __init__(self, guest: GuestState) -> None:
         self._guest = guest
         self._listener = -1
+        self.lacks_pages = False
+        """Whether some of the guest's pages are still supplied on demand."""
         self.recalls = GuestRecalls(guest.link.post)
         self._hpc = GuestHpc(self.recalls.enter_hpc)
 
@@ -92,6 +97,8 @@ class GuestCalls:
             self.close()
 
     def _dispatch(self, call: InterceptedCall) -> None:
+        for word in call.words if self.lacks_pages else ():
+            fault_in(call.tid, word, _POINTED_BYTES)
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
             if any(kind.intercept(self._listener, call) for kind in kinds):

@@ -14,24 +14,24 @@ from migrated.home.send_memory import dump_leaving_memory, dump_with_memory
 from migrated.home.state import HomeState, HostSession
 from migrated.home.stopped_tasks import after_dump, stopped_of
 from migrated.images.image import read_images
-from migrated.images.pagemap import Run
 from migrated.images.processes import is_stopped, pending_signals, signal_number
+from migrated.memory.last_pass import LastPass
 from migrated.probe.same_files import list_files
 from migrated.ptrace.freezer import Freezer
 from migrated.registry.refresh_images import refresh_images
 from omprotocol.timeouts import scaled
 
 DUMP_TIMEOUT_S: Final = scaled(10)
-Dump = asyncio.Task[tuple[dict[str, bytes], list[Run]]]
-"""A running dump.  Its result: the images without pages, and the memory ranges that remain to be streamed."""
+Dump = asyncio.Task[dict[str, bytes]]
+"""A running dump.  Its result: the images without pages."""
 
 
 @contextlib.asynccontextmanager
 async def dumping(
-    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper
+    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper, last_pass: LastPass
 ) -> AsyncIterator[Dump]:
     """Run the dump in the background.  Leaving the context always waits for it: CRIU needs the tree to stay frozen."""
-    dump = asyncio.create_task(_dump(shim, session, freezer, helper), name="dump")
+    dump = asyncio.create_task(_dump(shim, session, freezer, helper, last_pass), name="dump")
     try:
         yield dump
     finally:
@@ -39,8 +39,8 @@ async def dumping(
 
 
 async def _dump(
-    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper
-) -> tuple[dict[str, bytes], list[Run]]:
+    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper, last_pass: LastPass
+) -> dict[str, bytes]:
     images = shim.work_dir / "images"
     clear_directory(images)
     images.mkdir(mode=0o700, parents=True)
@@ -52,13 +52,12 @@ async def _dump(
         hold_fds=[shim.lock.fd, *(one.lock.fd for one in shim.descendants.members.values())],
         timeout_s=DUMP_TIMEOUT_S,
     )
-    memory: list[Run] = []
     try:
         with contextlib.ExitStack() as held:
             for kind in shim.kinds:
                 held.enter_context(kind.dumping(request))
             if session.streamed:
-                memory = await dump_leaving_memory(shim, session, request, helper)
+                await dump_leaving_memory(shim, session, request, helper, last_pass)
             else:
                 await dump_with_memory(shim, session, request, helper)
         refresh_images(images, [one.facts.pid for one in shim.tree.all_processes], shim.record.waits)
@@ -66,7 +65,7 @@ async def _dump(
         shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
         shim.stopped_in_image = {pid for pid in (shim.pid, *shim.descendants.members) if is_stopped(str(images), pid)}
         files = list_files({one.facts.pid: one.facts.pid for one in shim.tree.all_processes})
-        return read_images(images) | files, memory
+        return read_images(images) | files
     finally:
         after_dump(stopped_of(shim))
         clear_directory(images)

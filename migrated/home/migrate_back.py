@@ -19,33 +19,33 @@ import msgspec
 from migrated.core.commit_states import State
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.home.dispatch import Dispatcher
+from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession, MoveReport
+from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.sched_attributes import sync_attributes
 from migrated.ptrace.process_state import BodyState, decode_state
 from migrated.resources.interface import NotInPlace, Return, ReturnSide
 from migrated.wire.link import LinkLost
-from migrated.wire.messages import Capture, Captured, Finish, Pages, PagesEnd, WantPages
+from migrated.wire.messages import Capture, Captured, Finish
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 CAPTURE_TIMEOUT_S = scaled(30.0)
 OUTPUT_TIMEOUT_S = scaled(0.5)
 """How long to wait for slow readers of the body's output.  After that their pipes are enlarged, permanently."""
-
-PAGE_TIMEOUT_S = scaled(30.0)
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
 async def migrate_back(
-    shim: HomeState, dispatcher: Dispatcher, progress: Progress, *, with_new_children: bool
+    shim: HomeState, dispatcher: Dispatcher, memory: DeputyMemory, progress: Progress, *, with_new_children: bool
 ) -> MoveReport:
     """Restore the body into its deputy.  On success the process runs at home, and the state is HOME.
 
-    `with_new_children`: proceed even if children forked on the host are still alive.  Raises NotInPlace or another
-    MosixError, and the body then keeps running on its host.
+    `memory` holds what the rounds have sent.  `with_new_children`: proceed even if children forked on the host are
+    still alive.  Raises NotInPlace or another MosixError, and the body then keeps running on its host.
     """
     session = shim.session
     assert session is not None
@@ -72,7 +72,10 @@ async def migrate_back(
         await progress({"phase": "copy"})
         await shim.at("home-captured")
         new_children.send(shim.remote_children.last_signals(), os.getpgid(shim.pid))
-        await _fill(shim, session, dispatcher, restore)
+        restore.begin(memory.areas)
+        await shim.at("home-refilling")
+        deputies = shim.deputies | new_children.deputies
+        streamed_bytes = await shim.cancellation.during(receive_memory(session, dispatcher, restore, memory, deputies))
         groups = {one.facts.pgid for one in shim.tree.all_processes} | set(new_children.groups.values())
         for side in sides:
             side.fill(restore, groups)
@@ -90,7 +93,7 @@ async def migrate_back(
         for side in sides:
             side.close()
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
-    report.bytes = session.link.bytes_received - received
+    report.bytes = session.link.bytes_received - received + streamed_bytes
     report.fed, report.terminal = back.is_fed, back.terminal
     session.link.post(Finish())
     return report
@@ -105,20 +108,11 @@ async def _capture(shim: HomeState, session: HostSession, dispatcher: Dispatcher
     return Return(session, captured, [_decoded(shim.pid, raw) for raw in (captured.state, *captured.members)])
 
 
-async def _fill(shim: HomeState, session: HostSession, dispatcher: Dispatcher, restore: TreeRestore) -> None:
-    """Write the body's memory into the deputies."""
-    restore.begin()
-    await shim.at("home-refilling")
-    session.link.post(WantPages())
-    while not isinstance(part := await dispatcher.next_answer(PAGE_TIMEOUT_S), PagesEnd):
-        if isinstance(part, Pages):
-            restore.write_pages(part.pid or shim.pid, part.address, part.data)
-
-
 async def _commit(
     shim: HomeState, back: Return, sides: list[ReturnSide], restore: TreeRestore, new_children: NewChildren
 ) -> None:
     await shim.at("home-refilled")
+    shim.cancellation.check()
     shim.step(State.HOME)
     await shim.at("home-home")
     for side in sides:

@@ -16,11 +16,12 @@ from typing import Any
 from migrated.core.commit_states import State
 from migrated.home.dispatch import Dispatcher
 from migrated.home.jail_request import preparation
-from migrated.home.migrate_out import BARRIER_TIMEOUT_S, ProcessLost, until_running
+from migrated.home.migrate_out import BARRIER_TIMEOUT_S, SLOWEST_BYTES_PER_S, ProcessLost, until_running
 from migrated.home.outcome_query import ask_outcome
+from migrated.home.precopy import Rounds, inspect_body, precopy_on, reason_against, resuming_on_failure
 from migrated.home.reconnect import survive_outages
 from migrated.home.remote_session import close_session, open_session, while_served
-from migrated.home.reservation import reserve
+from migrated.home.reservation import Reservation, cancelling_on_failure, reserve
 from migrated.home.send_memory import PAGES_TIMEOUT_S
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.linux.clock import now
@@ -43,16 +44,37 @@ class StaysThere(MosixError):
         super().__init__("stays", f"Process {pid} goes on at node {node}: {why}.", 255)
 
 
+async def prepare_onward(
+    shim: HomeState, destination: Destination, old: Dispatcher, progress: Progress, *, root: str = "mfs"
+) -> tuple[Reservation, Rounds]:
+    """While the body runs and is supervised: reserve a place, and have the rounds sent there.  Raises MosixError.
+
+    With `root` "local", `destination` is this node, and the body will become a local guest.
+    """
+    assert shim.session is not None
+    await progress({"phase": "offer"})
+    layout = await inspect_body(shim, old)
+    why_not = reason_against(shim, layout)
+    reservation = await reserve(
+        shim.spec,
+        shim.tree.facts,
+        shim.hints,
+        destination,
+        root=root,
+        pages_from=shim.session.node,
+        streamed=layout.can_stream,
+        may_precopy=not why_not,
+    )
+    if why_not:
+        return reservation, Rounds(why_not)
+    async with cancelling_on_failure(shim.spec, reservation), resuming_on_failure(old):
+        return reservation, await precopy_on(shim, old, reservation, layout, progress)
+
+
 async def migrate_on(
-    shim: HomeState,
-    destination: Destination,
-    old: Dispatcher,
-    dispatch: Dispatch,
-    progress: Progress,
-    *,
-    root: str = "mfs",
+    shim: HomeState, reservation: Reservation, old: Dispatcher, dispatch: Dispatch, progress: Progress
 ) -> MoveReport:
-    """Move the body to `destination`.  With `root` "local" that is this node, and the body becomes a local guest.
+    """Move the body to the place that `prepare_onward` has reserved.
 
     On success the state is AWAY and `shim.session` is the new session.  Raises ProcessLost if the process is gone;
     after any other MosixError the body runs where it was.
@@ -60,15 +82,13 @@ async def migrate_on(
     origin = shim.session
     assert origin is not None
     began = time.monotonic()
-    report = MoveReport(pid=shim.pid, origin=origin.destination.node, target=destination.node, in_place=False)
-    await progress({"phase": "offer"})
-    reservation = await reserve(
-        shim.spec, shim.tree.facts, shim.hints, destination, root=root, pages_from=report.origin
-    )
-    session = await open_session(shim, reservation)
+    report = MoveReport(shim.pid, origin.destination.node, reservation.destination.node, in_place=False)
+    async with resuming_on_failure(old):
+        session = await open_session(shim, reservation)
     shim.step(State.ONWARD)
     shim.pause()
     move = Move(origin, session)
+    frozen_at = time.monotonic()
     try:
         dispatcher = dispatch(session)
         try:
@@ -83,18 +103,19 @@ async def migrate_on(
             raise StaysThere(shim.pid, report.origin, "the move took too long") from None
         raise
     await _commit(shim, origin, old, session, dispatcher, move)
-    report.frozen_ms = (time.monotonic() - began) * 1e3
+    report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
+    await _leave(shim, origin)
     shim.record.moves += 1
     shim.journal.write(shim.record)
     report.total_ms = (time.monotonic() - began) * 1e3
-    report.bytes = sent_bytes + shim.usage.rss_bytes
+    report.bytes = sent_bytes
     return report
 
 
 async def _transfer(
     shim: HomeState, move: Move, old: Dispatcher, session: HostSession, dispatcher: Dispatcher, progress: Progress
 ) -> int:
-    """Restore a copy up to the post-restore barrier, without committing.  Returns the size of the images in bytes."""
+    """Restore a copy up to the post-restore barrier, without committing.  Returns the bytes sent."""
     assert move.source is not None
     await progress({"phase": "copy"})
     target = session.destination
@@ -107,20 +128,24 @@ async def _transfer(
             node=target.node,
             migration_id=session.migration_id,
             token=session.token,
+            streamed=session.streamed,
         )
     )
-    move.dumped, images = await receive_dumped(old, PAGES_TIMEOUT_S)
+    dumped, images = await shim.cancellation.during(receive_dumped(old, PAGES_TIMEOUT_S))
+    move.dumped = dumped
     for kind in shim.kinds:
         images = kind.edit_images(images, move)
     prepare = preparation(shim, move)
     await progress({"phase": "restore"})
     await session.link.send(prepare)
     await send_images(session.link, images)
-    await while_served(session, dispatcher.answer(AtBarrier, BARRIER_TIMEOUT_S))
+    timeout_s = BARRIER_TIMEOUT_S + dumped.memory_bytes / SLOWEST_BYTES_PER_S
+    ready = await shim.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
     for kind in shim.kinds:
         kind.verify(move)
     await shim.at("home-onward-ready")
-    return sum(map(len, images.values()))
+    shim.cancellation.check()
+    return sum(map(len, images.values())) + (ready.streamed_bytes or shim.usage.rss_bytes)
 
 
 async def _commit(
@@ -160,6 +185,9 @@ async def _commit(
         kind.taken_over(move)
     shim.relays.left_behind(move.dumped.keys)
     shim.resume()
+
+
+async def _leave(shim: HomeState, origin: HostSession) -> None:
     origin.link.post(Finish())  # a host that misses this asks home, and learns that its copy is obsolete
     await origin.link.finish(CLOSE_TIMEOUT_S)
     close_session(shim, origin)

@@ -1,6 +1,7 @@
 """Migrate out, at home: freeze, dump, restore on the host, commit, and turn the original into the deputy.
 
-The process and its descendants move together or not at all.  Any failure before COMMITTED thaws the original, which
+A large tree first has its memory copied while it runs (precopy.py).  The process and its descendants move
+together or not at all.  Any failure before COMMITTED thaws the original, which
 continues unchanged.  After COMMITTED the original stays frozen until the host confirms that the copy runs.  Without
 that confirmation, home first closes the epoch, so that the copy can have no more effects, and then asks the host for
 the outcome.  See docs/dev/commit-protocol.md.
@@ -13,8 +14,10 @@ import contextlib
 import signal
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
+from migrated.core import precopy_policy
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
@@ -27,37 +30,36 @@ from migrated.deputy.process_lock import ProcessLocked
 from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatcher
 from migrated.home.dump import Dump, dumping
+from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.jail_request import preparation
 from migrated.home.outcome_query import ask_outcome
+from migrated.home.precopy import Rounds, precopy_out, reason_against
 from migrated.home.reconnect import survive_outages
 from migrated.home.remote_session import close_session, open_session, while_served
-from migrated.home.reservation import Reservation, can_be_streamed, reservation_from_reply, reserve
-from migrated.home.send_memory import early_ranges, streaming_memory
+from migrated.home.reservation import Reservation, cancelling_on_failure, reservation_from_reply, reserve
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.home.stopped_tasks import after_deputies_made, stop_reasons, stopped_of
-from migrated.images.pagemap import Run
 from migrated.linux.clock import now
-from migrated.probe.pending_connects import has_transient_socket
+from migrated.memory.last_pass import LastPass
+from migrated.memory.layout import can_be_streamed, inspect_memory
+from migrated.memory.rounds import Precopy
 from migrated.probe.pipe_peers import flags_elsewhere
 from migrated.probe.relatives import IN_VFORK
-from migrated.probe.status import descendants
 from migrated.probe.thread_activity import until_asleep
-from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
+from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface import CannotMove, Move
 from migrated.survey.check import survey
-from migrated.survey.retry import SETTLING_S, survey_with_retries, until_settled
-from migrated.survey.transient_states import COMPARING_TRIES, may_compare_files, transient_reason
+from migrated.survey.retry import survey_with_retries
 from migrated.wire.fault_points import fault_point_blocking
 from migrated.wire.image_transfer import send_images
+from migrated.wire.memory_messages import MemoryLayout
 from migrated.wire.messages import AtBarrier, Go, Running
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
-FREEZE_TIMEOUT_S = scaled(5.0)
 BARRIER_TIMEOUT_S = scaled(60.0)
 SLOWEST_BYTES_PER_S = 5e6
 """A slower memory transfer times out.  This is about half the rate of a 100 Mbit/s link."""
@@ -65,13 +67,12 @@ RUNNING_TIMEOUT_S = scaled(10.0)
 SILENCE_TIMEOUT_S = scaled(10.0)
 _TRIES = 10
 _PAUSE_S = 0.1
-_FREEZE_TRIES = 100
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Dispatch = Callable[[HostSession], Dispatcher]
 
 
 class _NotNow(Exception):
-    """The frozen tree needs another attempt: it has forked its first child since the survey, or is in vfork(2)."""
+    """The frozen tree needs another attempt: it is in vfork(2), or can no longer use the page stream."""
 
 
 class ProcessLost(MosixError):
@@ -87,24 +88,55 @@ async def migrate_out(shim: HomeState, destination: Destination, dispatch: Dispa
     On success the state is AWAY, and `shim.deputy`, `.channel`, `.relays` and `.session` are set.  Raises ProcessLost
     if the process is gone; after CannotMove or any other MosixError it runs at home.
     """
-    for number in range(_TRIES):
+    for _ in range(_TRIES):
         try:
-            return await _attempt_move(shim, destination, dispatch, progress, has_forked=number > 0)
+            with contextlib.closing(Precopy()) as precopy:
+                return await _attempt_move(shim, destination, precopy, dispatch, progress)
         except _NotNow:
             await asyncio.sleep(_PAUSE_S)
     raise CannotMove(shim.pid, [IN_VFORK])
 
 
 async def _attempt_move(
-    shim: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress, *, has_forked: bool
+    shim: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: Progress
 ) -> MoveReport:
-    """Make one attempt.  `has_forked`: an earlier attempt found an unexpected child, so expect more forks."""
     began = time.monotonic()
+    await _check(shim)
+    await progress({"phase": "offer"})
+    pids = {one.facts.pid: one.facts.pid for one in shim.tree.all_processes}
+    layout = inspect_memory(pids)
+    rounds = Rounds(reason_against(shim, layout))
+    reserved = partial(_reservation, shim, destination, layout)
+    if not rounds.why_not:
+        reservation = await reserved()
+        reserved = partial(asyncio.sleep, 0, reservation)
+        if reservation.may_precopy and reservation.streamed:
+            async with cancelling_on_failure(shim.spec, reservation):
+                rounds = await precopy_out(shim, reservation, layout, precopy, progress)
+                await _check(shim)
+        else:  # it has grown since the daemon made the offer
+            rounds.why_not = precopy_policy.SMALL
+    report = rounds.add_to(await _stop_and_copy(shim, destination, reserved, precopy, dispatch, progress))
+    report.total_ms = (time.monotonic() - began) * 1e3
+    return report
+
+
+async def _check(shim: HomeState) -> None:
+    """Survey the running tree.  Raises CannotMove."""
     shim.survey = _movable(shim.pid, await survey_with_retries(shim.pid))
     if reasons := stop_reasons(stopped_of(shim)):
         raise CannotMove(shim.pid, reasons)
-    await progress({"phase": "offer"})
-    shim.relays.other_ends = await asyncio.to_thread(flags_elsewhere, shim.survey)
+
+
+async def _stop_and_copy(
+    shim: HomeState,
+    destination: Destination,
+    reserved: Callable[[], Awaitable[Reservation]],
+    precopy: Precopy,
+    dispatch: Dispatch,
+    progress: Progress,
+) -> MoveReport:
+    shim.relays.other_ends = await asyncio.to_thread(flags_elsewhere, shim.tree)
     for kind in shim.kinds:
         await kind.before_freeze()
     freezer = Freezer.create(shim.pid, f"{shim.pid}")
@@ -116,7 +148,7 @@ async def _attempt_move(
         await shim.at("home-offered")
         entering = asyncio.get_running_loop().run_in_executor(None, freezer.enter)
         try:
-            session = await open_session(shim, await _reservation(shim, destination, has_forked=has_forked))
+            session = await open_session(shim, await reserved())
             shim.record.migration_id = session.migration_id
             helper = local_helper()
         finally:
@@ -124,7 +156,7 @@ async def _attempt_move(
         try:
             await entering
             await shim.at("home-accepted")
-            report = await _move_frozen(shim, session, freezer, helper, dispatch, progress)
+            return await _move_frozen(shim, session, freezer, helper, precopy, dispatch, progress)
         finally:
             helper.dismiss()
     except BaseException as failure:
@@ -137,16 +169,16 @@ async def _attempt_move(
                 "timeout", f"Node {destination.node} took too long; process {shim.pid} goes on at home.", 5
             ) from None
         raise
-    report.total_ms = (time.monotonic() - began) * 1e3
-    return report
 
 
-async def _reservation(shim: HomeState, destination: Destination, *, has_forked: bool) -> Reservation:
+async def _reservation(shim: HomeState, destination: Destination, layout: MemoryLayout) -> Reservation:
     pending_reservation, shim.pending_reservation = shim.pending_reservation, None
     if pending_reservation is not None and (reply := await pending_reservation()):
         return reservation_from_reply(reply)
-    streamed = can_be_streamed(shim.tree.facts) and not shim.tree.members and not has_forked
-    return await reserve(shim.spec, shim.tree.facts, shim.hints, destination, streamed=streamed)
+    streamed, may_precopy = layout.can_stream, not reason_against(shim, layout)
+    return await reserve(
+        shim.spec, shim.tree.facts, shim.hints, destination, streamed=streamed, may_precopy=may_precopy
+    )
 
 
 async def _move_frozen(
@@ -154,6 +186,7 @@ async def _move_frozen(
     session: HostSession,
     freezer: Freezer,
     helper: PreforkedHelper,
+    precopy: Precopy,
     dispatch: Dispatch,
     progress: Progress,
 ) -> MoveReport:
@@ -164,12 +197,14 @@ async def _move_frozen(
     prepare = preparation(shim, move)
     await progress({"phase": "copy"})
     session.link.post(prepare)
-    early = early_ranges(shim.tree.facts) if session.streamed else []
-    async with dumping(shim, session, freezer, helper) as dump:
+    last_pass = LastPass({one.facts.pid: one.facts.pid for one in shim.tree.all_processes}, precopy)
+    if session.streamed:
+        last_pass.start_early()
+    async with dumping(shim, session, freezer, helper, last_pass) as dump:
         dispatcher = dispatch(session)
         dispatcher.silence_timeout_s = max(certain_after_s(shim.spec.lease_s), SILENCE_TIMEOUT_S)
         try:
-            await _copy(shim, session, move, dump, early, dispatcher, progress)
+            streamed_bytes = await _copy(shim, session, move, dump, last_pass, dispatcher, progress)
             for kind in shim.kinds:
                 kind.verify(move)
             await _commit(shim, session, move, dispatcher)
@@ -182,19 +217,20 @@ async def _move_frozen(
             dispatcher.raise_reported_failure()
             raise
     shim.session = session
-    report.bytes = session.link.bytes_sent + sum(one.facts.rss_bytes for one in shim.tree.all_processes)
+    resident_bytes = sum(one.facts.rss_bytes for one in shim.tree.all_processes)
+    report.bytes = session.link.bytes_sent + (streamed_bytes or resident_bytes)
     return report
 
 
 async def _take_frozen(shim: HomeState, freezer: Freezer, *, streamed: bool) -> None:
     """Freeze the tree, and take over what it shares with other processes."""
-    shim.record.waits = await _freeze(shim.pid, freezer)
+    shim.record.waits = await freeze_settled(shim.pid, freezer)
     shim.record.freezer = freezer.to_json()
     shim.step(State.FROZEN)
     await shim.at("home-frozen")
     until_asleep(freezer.family)
     found = survey(shim.pid)
-    if found.reasons == [IN_VFORK] or (found.members and streamed):
+    if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
         raise _NotNow
     shim.survey = _movable(shim.pid, found)
     if has_amx():
@@ -211,28 +247,30 @@ async def _copy(
     session: HostSession,
     move: Move,
     dump: Dump,
-    early: list[Run],
+    last_pass: LastPass,
     dispatcher: Dispatcher,
     progress: Progress,
-) -> None:
-    """Send images and memory, and wait until the copy is complete at the post-restore barrier."""
-    async with streaming_memory(session, shim.pid, early) as left_in_process:
-        images, memory = await dump
-        left_in_process(memory)
+) -> int:
+    """Send images and memory, and wait until the copy is at the barrier.  Returns what the page stream has carried."""
+    there = session.destination.address, session.pages_port, session.token
+    async with last_pass.sending(*there) if session.streamed else contextlib.nullcontext():
+        images = await dump
         for kind in shim.kinds:
             images = kind.edit_images(images, move)
         await shim.at("home-dumped")
         await send_images(session.link, images)
         await progress({"phase": "restore"})
         await shim.at("home-prepared")
-        timeout_s = BARRIER_TIMEOUT_S + sum(length for _, length in memory) / SLOWEST_BYTES_PER_S
-        await while_served(session, dispatcher.answer(AtBarrier, timeout_s))
+        timeout_s = BARRIER_TIMEOUT_S + last_pass.planned_bytes / SLOWEST_BYTES_PER_S
+        ready = await shim.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
+    return ready.streamed_bytes
 
 
 async def _commit(shim: HomeState, session: HostSession, move: Move, dispatcher: Dispatcher) -> None:
     """Journal the decision, tell the host to start the copy, and wait until it runs."""
     shim.step(State.READY)
     await shim.at("home-ready")
+    shim.cancellation.check()
     shim.attach(session)
     shim.lease.answered(now())
     shim.record.epoch += 1
@@ -247,28 +285,6 @@ async def _commit(shim: HomeState, session: HostSession, move: Move, dispatcher:
     await shim.at("home-gone")
     await until_running(shim, dispatcher)
     await shim.at("home-running")
-
-
-async def _freeze(pid: int, freezer: Freezer) -> list[Wait]:
-    """Freeze the tree outside any transient state, and return the timed waits that this interrupted.
-
-    Raises CannotMove if a transient state persists.
-    """
-    soon_s = time.monotonic() + SETTLING_S
-    for attempt in range(_FREEZE_TRIES):
-        waits = read_waits([pid, *descendants(pid)])
-        freezer.freeze_tree(lambda: descendants(pid), FREEZE_TIMEOUT_S)
-        waits = write_time_left(waits)
-        tree_pids = [pid, *descendants(pid)]
-        if finish_transfers(tree_pids, freezer):
-            freezer.freeze(FREEZE_TIMEOUT_S)
-        transient = transient_reason(tree_pids)
-        compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
-        if not (transient or compares) and (time.monotonic() > soon_s or not has_transient_socket(tree_pids)):
-            return waits
-        thaw_and_resume(tree_pids, freezer, waits)
-        await until_settled(has_transient_socket, tree_pids)
-    raise CannotMove(pid, [transient])
 
 
 async def until_running(shim: HomeState, dispatcher: Dispatcher) -> None:

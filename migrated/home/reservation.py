@@ -18,6 +18,7 @@ from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, protocol_obsta
 from migrated.core.errors import Incompatible
 from migrated.home.state import Destination, HomeSpec
 from migrated.linux.credentials import account_name
+from migrated.memory.layout import can_be_streamed, is_small
 from migrated.probe.status import ProcessFacts, ProcessVanished, descendants, read_facts
 from migrated.ptrace.guard_regions import read_guards
 from migrated.wire.link import connect
@@ -28,7 +29,6 @@ from omprotocol.timeouts import scaled
 
 OFFER_TIMEOUT_S: Final = scaled(10.0)
 _CANCEL_TIMEOUT_S: Final = scaled(1.0)
-_IMAGED_LIMIT_BYTES: Final = 16 << 20
 _Port = Annotated[int, msgspec.Meta(gt=0, lt=65536)]
 
 
@@ -44,6 +44,7 @@ class Reservation(msgspec.Struct, frozen=True):
     """An accepted offer: a guest shim waits 30 seconds for a connection that sends `hello`.
 
     `streamed`: the memory goes by the page stream (`migrated.memory.stream`) and not through CRIU's images.
+    `may_precopy`: rounds of pre-copy may come first.
     """
 
     destination: Destination
@@ -51,11 +52,7 @@ class Reservation(msgspec.Struct, frozen=True):
     ports: Ports
     root: str
     streamed: bool
-
-
-def can_be_streamed(facts: ProcessFacts) -> bool:
-    """Whether a process without children can use the page stream: it has little shared or locked memory."""
-    return facts.shared_bytes + facts.locked_bytes <= _IMAGED_LIMIT_BYTES
+    may_precopy: bool = False
 
 
 async def reserve(
@@ -67,6 +64,7 @@ async def reserve(
     root: str = "mfs",
     pages_from: int = 0,
     streamed: bool = False,
+    may_precopy: bool = False,
 ) -> Reservation:
     """Ask the node to take the process.  `pages_from` is the node that will send the memory, 0 for this one.
 
@@ -89,6 +87,7 @@ async def reserve(
         "rss_bytes": facts.rss_bytes,
         "hints": hints,
         "streamed": streamed,
+        "may_precopy": may_precopy,
         "silence_s": home.lease_s + home.grace_s,
     }
     where = destination.address, destination.port, home.identity, destination.node
@@ -97,7 +96,7 @@ async def reserve(
         why = protocol_obstacle(home.node, PROTOCOL, destination.node, FIRST_PROTOCOL)
         raise Incompatible(facts.pid, destination.node, why)
     try:
-        return Reservation(destination, hello, msgspec.convert(answer, Ports), root, streamed)
+        return Reservation(destination, hello, msgspec.convert(answer, Ports), root, streamed, may_precopy)
     except msgspec.ValidationError:
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
 
@@ -131,7 +130,8 @@ async def reserving(
 
     async def ask() -> dict[str, Any]:
         try:
-            reservation = await reserve(home, facts, hints, destination, streamed=can_be_streamed(facts))
+            streamed, is_large = can_be_streamed([facts]), not is_small([facts])
+            reservation = await reserve(home, facts, hints, destination, streamed=streamed, may_precopy=is_large)
         except MosixError as error:
             return {"refusal": error.to_wire()}
         return {"booking": msgspec.to_builtins(reservation)}
@@ -147,6 +147,17 @@ async def reserving(
     finally:
         asking.cancel()
         await asyncio.wait({asking})
+
+
+@contextlib.asynccontextmanager
+async def cancelling_on_failure(home: HomeSpec, reservation: Reservation) -> AsyncIterator[None]:
+    """Cancel a reservation that is not used yet, so that the node frees what the rounds have sent."""
+    try:
+        yield
+    except (MosixError, OSError):
+        with contextlib.suppress(MosixError, TimeoutError):  # an unreachable guest shim times out
+            await _cancel(home, reservation)
+        raise
 
 
 def reservation_from_reply(reply: dict[str, Any]) -> Reservation:

@@ -25,12 +25,15 @@ from migrated.core.recall import RUNS_32_BIT
 from migrated.criu.error import TRANSIENT_FAILURES
 from migrated.home.dispatch import Dispatcher, GuestFailed
 from migrated.home.migrate_back import migrate_back
-from migrated.home.migrate_on import migrate_on
+from migrated.home.migrate_on import migrate_on, prepare_onward
 from migrated.home.migrate_out import migrate_out
+from migrated.home.precopy import precopy_back, resuming_on_failure
 from migrated.home.recalls import HomeRecalls, ask_daemon
 from migrated.home.remote_session import clear_directory, close_session
+from migrated.home.reservation import cancelling_on_failure
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.home.supervise import Supervisor
+from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.resources.interface import NotInPlace, Pinned
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -159,8 +162,9 @@ class HomeShim:
             _log.exception("shim.request_failed", extra={"pid": self._shim.pid})
             message = f"Moving process {self._shim.pid} failed ({error}); it is {self._location()}."
             answer = {"ok": False, "error": MosixError("internal", message, 255).to_wire()}
-        ended = self._shim.state in (State.LOCAL, State.HOME, State.DEAD)
-        over = ended and request.get("op") != "status" and not self._busy.locked()
+        is_supervised = self._supervising is not None and not self._supervising.done()  # then that ends the shim
+        ended = self._shim.state in (State.LOCAL, State.HOME, State.DEAD) and not is_supervised
+        over = ended and request.get("op") not in ("status", "cancel") and not self._busy.locked()
         if over:
             self._over.set()
         with contextlib.suppress(OSError):
@@ -170,9 +174,15 @@ class HomeShim:
     async def _do(self, request: dict[str, Any], progress: Any) -> dict[str, Any]:
         if request.get("op") == "status":
             return self._status()
+        if request.get("op") == "cancel":
+            if not self._shim.is_recalled:
+                self._shim.cancellation.request()
+            return {}
         if self._busy.locked():
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
+            self._shim.cancellation.reset()
+            self._shim.is_recalled, self._shim.precopies = self._recalls.is_under_way, 0
             if request.get("op") == "rejoin":
                 return await self._when_unpinned(lambda: self._rejoin(progress))
             destination = msgspec.convert(request["destination"], Destination)
@@ -216,9 +226,12 @@ class HomeShim:
 
     async def _move_on(self, destination: Destination, progress: Any, root: str = "mfs") -> dict[str, Any]:
         old = self._current_dispatcher()
+        reservation, rounds = await prepare_onward(self._shim, destination, old, progress, root=root)
+        async with cancelling_on_failure(self._shim.spec, reservation), resuming_on_failure(old):
+            self._current_dispatcher()  # the process may have ended meanwhile
         await self._stop_supervisor()
         try:
-            report = await migrate_on(self._shim, destination, old, self._dispatch, progress, root=root)
+            report = rounds.add_to(await migrate_on(self._shim, reservation, old, self._dispatch, progress))
         except BaseException:
             self._dispatcher = old
             self._start_supervisor()
@@ -248,16 +261,20 @@ class HomeShim:
         return await _retry(lambda: self._in_place(progress, with_new_children=True), REJOIN_TRIES, may_retry)
 
     async def _in_place(self, progress: Any, *, with_new_children: bool) -> dict[str, Any]:
-        dispatcher = self._current_dispatcher()
-        await self._stop_supervisor()
-        try:
-            report = await migrate_back(self._shim, dispatcher, progress, with_new_children=with_new_children)
-        except BaseException as error:
-            self._start_supervisor()
-            if isinstance(error, GuestFailed) and error.message.endswith(RUNS_32_BIT):
-                raise NotInPlace(self._shim.pid, [RUNS_32_BIT]) from error
-            raise
-        return _as_dict(report)
+        shim, dispatcher = self._shim, self._current_dispatcher()
+        with DeputyMemory() as memory:
+            async with resuming_on_failure(dispatcher):
+                rounds = await precopy_back(shim, dispatcher, memory, progress)
+                self._current_dispatcher()  # the process may have ended meanwhile
+            await self._stop_supervisor()
+            try:
+                report = await migrate_back(shim, dispatcher, memory, progress, with_new_children=with_new_children)
+            except BaseException as error:
+                self._start_supervisor()
+                if isinstance(error, GuestFailed) and error.message.endswith(RUNS_32_BIT):
+                    raise NotInPlace(shim.pid, [RUNS_32_BIT]) from error
+                raise
+        return _as_dict(rounds.add_to(report))
 
     async def _home_as_guest(self, here: Destination, progress: Any) -> dict[str, Any]:
         """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""

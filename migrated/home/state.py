@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core import precopy_policy
 from migrated.core.commit_states import State, advance, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
@@ -24,6 +25,7 @@ from migrated.deputy.create import Deputy
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import ProcessLock
 from migrated.deputy.remote_calls import close_descriptors
+from migrated.home.cancellation import Cancellation
 from migrated.home.descendants import Descendants
 from migrated.home.journal import Journal, Record
 from migrated.home.remote_children import RemoteChildren
@@ -78,7 +80,8 @@ class MoveReport(msgspec.Struct):
     """The result of a finished move.  Times are in milliseconds; `bytes` counts what was sent between the nodes.
 
     `members`: the descendants that moved too, PID -> start time in ticks.  `terminal`: the path of the process's
-    terminal, after a return home.
+    terminal, after a return home.  `rounds`, `transfer_ms`: the pre-copy, during which the process ran.
+    `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.
     """
 
     pid: int
@@ -91,6 +94,9 @@ class MoveReport(msgspec.Struct):
     fed: bool = False
     members: dict[int, int] = {}
     terminal: str = ""
+    rounds: int = 0
+    transfer_ms: float = 0.0
+    stop_and_copy: str = ""
 
 
 @dataclass(eq=False)
@@ -152,8 +158,14 @@ class HomeState:
     """Data from the balancer that requested this move, for the balancer at the destination."""
     pending_reservation: Callable[[], Awaitable[dict[str, Any]]] | None = None
     """Waits for the reservation that the daemon makes for this move.  The result is empty if the daemon dies first."""
+    cancellation: Cancellation = field(init=False)
+    is_recalled: bool = False
+    """Whether the current request is a recall, during which the process waits anyway."""
+    precopies: int = 0
+    """How many attempts of the current request have begun with rounds."""
 
     def __post_init__(self) -> None:
+        self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.remote_children = RemoteChildren(lambda: self.deputies)
         self.kinds = [resource.home(self) for resource in RESOURCES]
@@ -173,6 +185,13 @@ class HomeState:
         """The last survey; there is one from the beginning of the first move."""
         assert self.survey is not None
         return self.survey
+
+    @property
+    def no_precopy(self) -> str:
+        """Why the next attempt of the current request gets no rounds, whatever the process is like; empty if it may."""
+        if self.is_recalled:
+            return precopy_policy.RECALLED
+        return precopy_policy.RETRIED if self.precopies >= precopy_policy.ATTEMPTS else ""
 
     @property
     def run_dir(self) -> Path:

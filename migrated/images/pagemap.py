@@ -3,22 +3,33 @@
 A dump with `leave_memory` leaves private anonymous memory in the process and lists it as lazy pages.  These entries are
 removed here, so that the restore creates the mappings empty, and their addresses are returned to the sender of the
 memory.  The same is done for modified pages of private file mappings, which CRIU always writes into the images.
+
+Pages that several processes share are put back as references to a parent snapshot, which holds each of them once.  CRIU
+keeps a page shared if it finds the same contents in parent and child.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
-from bisect import bisect_left
-from collections.abc import Iterator, Sequence
-from itertools import islice
+import shutil
+import threading
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import accumulate, islice
 from pathlib import Path
 
-from migrated.images.image import HEADER_BYTES, decode, decode_first, frame
+from migrated.core.page_runs import Run as Run
+from migrated.core.page_runs import size_of, split
+from migrated.core.page_runs import without as without
+from migrated.images import messages
+from migrated.images.image import HEADER_BYTES, decode, decode_first, edit, frame, images_of
+from migrated.images.messages import Entry
 
 PAGE_BYTES = 4096
-Run = tuple[int, int]
-"""Address and length in bytes."""
-_LAZY, _PRESENT = 2, 4  # PE_LAZY, PE_PRESENT in CRIU's criu/include/pagemap.h
+PARENT = "parent"
+"""The directory, among the images, of the parent snapshot."""
+_IN_PARENT, _LAZY, _PRESENT = 1, 2, 4  # PE_PARENT, PE_LAZY, PE_PRESENT in CRIU's criu/include/pagemap.h
 
 
 def take_lazy_pages(images_dir: str, pid: int, also: Sequence[Run] = ()) -> list[Run]:
@@ -43,7 +54,7 @@ def take_lazy_pages(images_dir: str, pid: int, also: Sequence[Run] = ()) -> list
             else:
                 kept.append(frame(entry))
             continue
-        for part, part_length, is_taken in _parts(start, length, also):
+        for part, part_length, is_taken in split(start, length, also):
             if is_taken:
                 _add(runs, part, part_length)
             else:
@@ -66,23 +77,58 @@ def _add(runs: list[Run], start: int, length: int) -> None:
     runs.append((start, length))
 
 
-def without(runs: Sequence[Run], others: Sequence[Run]) -> list[Run]:
-    """The parts of `runs` that lie in none of `others`.  Both are in ascending order."""
-    return [(start, length) for run in runs for start, length, is_other in _parts(*run, others) if not is_other]
+def refer_to_parent(images: Path, pid: int, runs: Sequence[Run]) -> None:
+    """Have process `pid` restored with the pages `runs` of the parent snapshot, unless its images hold them."""
+    with edit(images / f"pagemap-{pid}.img") as entries:
+        imaged = [(one.vaddr, (one.nr_pages or one.compat_nr_pages) * PAGE_BYTES) for one in entries[1:]]
+        referred = [_entry(run, _IN_PARENT) for run in without(runs, imaged)]
+        entries[1:] = sorted((*entries[1:], *referred), key=lambda entry: entry.vaddr)
 
 
-def _parts(start: int, length: int, ranges: Sequence[Run]) -> Iterator[tuple[int, int, bool]]:
-    """Split a range at the bounds of `ranges`.  Yields address, length, and whether the part lies in one of them."""
-    end = start + length
-    for index in range(max(0, bisect_left(ranges, (start, 0)) - 1), len(ranges)):
-        other, other_length = ranges[index]
-        if other >= end:
-            break
-        low, high = max(start, other), min(end, other + other_length)
-        if low < high:
-            if start < low:
-                yield start, low - start, False
-            yield low, high - low, True
-            start = high
-    if start < end:
-        yield start, end - start, False
+class ParentSnapshot:
+    """Creates the parent snapshot with the pages `runs`, the same for all processes.  Methods raise OSError."""
+
+    def __init__(self, images: Path, runs: Sequence[Run]) -> None:
+        self._runs = runs
+        self._offsets = [0, *accumulate(length for _, length in runs)]
+        self._left_bytes = size_of(runs)
+        self._lock = threading.Lock()
+        self._pages = images / PARENT / "pages-1.img"
+        self._pages.parent.mkdir()
+        self._pages.touch()
+        entries = b"".join(map(frame, (messages.PagemapHead(pages_id=1), *(_entry(run, _PRESENT) for run in runs))))
+        for pagemap in images_of(images, "pagemap-"):
+            (images / PARENT / pagemap.name).write_bytes(pagemap.read_bytes()[:HEADER_BYTES] + entries)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all pages have been written."""
+        return not self._left_bytes
+
+    def write(self, runs: Sequence[Run], data: memoryview) -> None:
+        """Store the contents of some of its pages.  Several threads may call this."""
+        with self._pages.open("r+b") as pages:
+            at = 0
+            for start, length in runs:
+                index = bisect_right(self._runs, start, key=lambda run: run[0]) - 1
+                if index < 0 or start + length > sum(self._runs[index]):
+                    raise OSError(f"the pages at {start:#x} are not shared")
+                pages.seek(self._offsets[index] + start - self._runs[index][0])
+                at += pages.write(data[at : at + length])
+        with self._lock:
+            self._left_bytes -= len(data)
+
+
+def remove_pages(images: Path) -> None:
+    """After the restore: remove the images that hold pages, which take as much memory again."""
+    shutil.rmtree(images / PARENT, ignore_errors=True)
+    with contextlib.suppress(FileNotFoundError):  # the guest has ended
+        for pages in images_of(images, "pages-"):
+            pages.unlink()
+
+
+def _entry(run: Run, flags: int) -> Entry:
+    # CRIU 4.1 reads the old field and 4.2 the new one.
+    return messages.PagemapEntry(
+        vaddr=run[0], compat_nr_pages=run[1] // PAGE_BYTES, nr_pages=run[1] // PAGE_BYTES, flags=flags
+    )

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.file_locks import FLOCK
+from migrated.core.page_runs import Run
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.deputy.blob import CODE
 from migrated.deputy.channel import unread_signals
@@ -109,6 +110,8 @@ class InPlaceRestore:
         self._layout = HomeLayout(state.mappings)
         self.is_other_program = False
         """Whether the body has started another program with execve(2). Set by `plan`."""
+        self.replaced: list[Run] = []
+        """The ranges that `begin` has unmapped or mapped anew."""
 
     def plan(self) -> list[str]:
         """Return the reasons, for the user, why the restore is impossible; empty if it is possible.
@@ -169,10 +172,11 @@ class InPlaceRestore:
         present, wanted = self._present_mappings(), self._layout.mappings
         return kept_mappings(present, wanted) if self.is_other_program else present, wanted
 
-    def begin(self) -> None:
+    def begin(self, precopied: Sequence[Run] = ()) -> None:
         """Seize the deputy and give it the body's threads and memory layout.
 
-        Raises InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
+        `precopied`: ranges that already hold pages of the body, which are kept where the layout allows.  Raises
+        InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
         """
         if self._descriptors is None:
             raise InPlaceRestoreFailed(self.pid, "it was not planned")
@@ -186,11 +190,14 @@ class InPlaceRestore:
             show_own_arguments(main, self._deputy)
             if self.is_other_program:
                 state = replace(self._state, mappings=self._layout.mappings)
-                become_program(main, self._deputy, self._present_mappings(), state)
+                old = without(self._present_mappings(), *((start, start + length) for start, length in precopied))
+                become_program(main, self._deputy, old, state)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise InPlaceRestoreFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present_mappings(), self._layout.mappings):
                 self._apply_step(main, step)
+                if isinstance(step, Unmap | Map):
+                    self.replaced.append((step.start, step.end - step.start))
             main.write(self._layout.proxy_address, self._layout.proxy)
             set_guards(main, self._state.guards)
 

@@ -11,10 +11,11 @@ import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
+from migrated.core.page_runs import Run, union
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
@@ -83,10 +84,14 @@ class TreeRestore:
         """The PIDs whose bodies have started another program with execve(2); available after `plan`."""
         return {pid for pid, process in self._restores.items() if process.is_other_program}
 
-    def begin(self) -> None:
-        """Call InPlaceRestore.begin for every process."""
-        for process in self._restores.values():
-            process.begin()
+    def begin(self, precopied: Mapping[int, Sequence[Run]] | None = None) -> None:
+        """Call InPlaceRestore.begin for every process.  `precopied`: by PID."""
+        for pid, process in self._restores.items():
+            process.begin((precopied or {}).get(pid, ()))
+
+    def replaced(self, pid: int) -> list[Run]:
+        """The ranges of a process that `begin` has unmapped or mapped anew."""
+        return union(self._restores[pid].replaced)
 
     @property
     def held(self) -> dict[int, Tracee]:

@@ -91,10 +91,9 @@ class BodySnapshot:
     def pages(self, told: set[tuple[int, int]] | None = None) -> Iterator[tuple[int, bytes]]:
         """Yield (address, data) for the body's anonymous pages and its changed pages of private file mappings.
 
-        Chunks have at most CHUNK_BYTES and come in address order. `told`: (inode, offset) of the shared memory already
+        Chunks have at most CHUNK_BYTES; shared memory comes last. `told`: (inode, offset) of the shared memory already
         read from other processes of the tree; it is skipped, and the set is updated. Raises OSError, ProcessGone.
         """
-        told = set() if told is None else told
         memory = os.open(f"/proc/{self.pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
         try:
             pagemap = os.open(f"/proc/{self.pid}/pagemap", os.O_RDONLY | os.O_CLOEXEC)
@@ -102,13 +101,18 @@ class BodySnapshot:
                 for mapping in self.state.mappings:
                     if not mapping.is_special and not mapping.is_shared:
                         yield from _own_pages(memory, pagemap, mapping)
-                    elif mapping.is_shared_anonymous and (mapping.inode, mapping.offset) not in told:
-                        told.add((mapping.inode, mapping.offset))
-                        yield from _shared_pages(self.pid, mapping)
             finally:
                 os.close(pagemap)
         finally:
             os.close(memory)
+        yield from self.shared_pages(set() if told is None else told)
+
+    def shared_pages(self, told: set[tuple[int, int]]) -> Iterator[tuple[int, bytes]]:
+        """Like `pages`, for shared anonymous memory only."""
+        for mapping in self.state.mappings:
+            if mapping.is_shared_anonymous and (mapping.inode, mapping.offset) not in told:
+                told.add((mapping.inode, mapping.offset))
+                yield from _shared_pages(self.pid, mapping)
 
     def release(self, kill: bool) -> None:
         """Let the body continue unchanged, or kill it with SIGKILL. Harmless if it is gone or already released."""

@@ -165,3 +165,5 @@ class GuestSpec(msgspec.Struct):
     """How long a file request may wait while home shows no sign of life: the lease plus the grace time."""
     streamed: bool = False
     """Whether the memory arrives by the page stream (memory/stream.py) instead of as images."""
+    may_precopy: bool = False
+    """Whether rounds of pre-copy may arrive before home connects."""

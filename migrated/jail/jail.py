@@ -40,7 +40,7 @@ class Jail:
     """A running jail.  Create it with `start`, and always `kill` it in the end.
 
     Requests (`send`):
-      restore(keys, tty_keys, track, attributes, heard, stats, polls), with one descriptor per entry of keys
+      restore(keys, tty_keys, track, attributes, heard, stats, polls, lazy_pages), with a descriptor per entry of keys
           tty_keys: CRIU's keys that get the jail's terminal.  track: key -> descriptor number of the guest, or
           [pid, number], whose file offset is to be reported.  heard: intercept system calls; the caller must serve
           the listener.  stats: intercept the stat calls too.  polls: and poll(2) and its relatives.
@@ -49,8 +49,9 @@ class Jail:
           Send a signal.  siginfo: 128 bytes in base64.  pid: the guest by default.  group: send it to the whole
           process group and confirm with "told".  turn: the sequence number of a SIGCONT.
       foreground(value)     make the guest's group the terminal's foreground group, or take that away
-      dump(name, external, leave_running, timeout_s), optionally with a page server socket
-          Dump into work_dir/name.  Call `freeze` first.
+      dump(name, external, leave_running, timeout_s, unscanned), optionally with a page server socket
+          Dump into work_dir/name.  Call `freeze` first.  With unscanned, the memory is left in the process (see
+          DumpRequest).
       leave()               the parent at home has died: reparent the guest to PID 1
       mark()                no-op; once the jail has read it, all earlier requests are done
       offsets()             report the tracked file offsets

@@ -93,12 +93,14 @@ def launch(
     heard: bool,
     stats: bool,
     polls: bool = False,
+    lazy_pages: bool = False,
 ) -> Launch:
     """Start CRIU to restore the guest of `chain`.
 
     The guest inherits `fds` under CRIU's `keys`.  Helper processes avoid the PIDs in `taken`.  `freeze_dir` is the
     guest's cgroup.  With `heard`, the supervisor intercepts system calls of the guest, such as those that send signals;
-    with `stats`, the stat calls too, and with `polls` the calls that wait for descriptors.
+    with `stats`, the stat calls too, and with `polls` the calls that wait for descriptors.  For `lazy_pages`,
+    see RestoreRequest.
     """
     spec = chain.spec
     joins = spec.pgid not in (0, spec.pid)
@@ -113,6 +115,7 @@ def launch(
         personality=spec.personality,
         clocks_ahead_ns=spec.clocks_ahead_ns,
         freeze_dir=freeze_dir if spec.starts_frozen else None,
+        lazy_pages=lazy_pages,
     )
     # CRIU cannot restore a guest's own seccomp filters on top of ours.
     heard = heard and not os.path.exists(os.path.join(images_dir, GUESTS_FILTERS))

@@ -215,6 +215,7 @@ class Subreaper:
             heard=bool(message.get("heard")),
             stats=bool(message.get("stats")),
             polls=bool(message.get("polls")),
+            lazy_pages=bool(message.get("lazy_pages")),
         )
 
     def _on_driver(self, running: Launch) -> None:
@@ -319,6 +320,8 @@ class Subreaper:
             leave_running=bool(message.get("leave_running", True)),
             external=[str(key) for key in message.get("external", [])],
             page_server_fd=fds[0] if fds else None,
+            leave_memory="unscanned" in message,
+            unscanned={int(pid): runs for pid, runs in message.get("unscanned", {}).items()},
             connections=True,
             system_v=self.spec.root != "local" and has_objects(),
             timeout_s=int(message.get("timeout_s", 10)),

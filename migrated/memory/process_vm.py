@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Self
 
-from migrated.images.pagemap import Run
+from migrated.core.page_runs import Run
 from migrated.linux.libc import libc
 
 RUNS_LIMIT = 1024
@@ -21,28 +21,41 @@ RUNS_LIMIT = 1024
 
 
 class ProcessMemory:
-    """The memory of a stopped process, as a context manager.  All methods block and raise OSError."""
+    """The memory of a process, as a context manager.  All methods block and raise OSError.
 
-    def __init__(self, pid: int) -> None:
+    `keeps_sharing`: read only through /proc/PID/mem, since process_vm_readv(2) gives the process its own copy of each
+    page that it shares since a fork.
+    """
+
+    def __init__(self, pid: int, *, keeps_sharing: bool = False) -> None:
         self._pid = pid
+        self._keeps_sharing = keeps_sharing
         self._fd = os.open(f"/proc/{pid}/mem", os.O_RDWR | os.O_CLOEXEC)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close /proc/PID/mem."""
         os.close(self._fd)
 
     def read(self, runs: Sequence[Run], into: memoryview) -> None:
         """Copy the address ranges `runs` of the process into the buffer `into`, one after another."""
-        self._copy(runs, into, libc.process_vm_readv, os.preadv)
+        self._copy(runs, into, None if self._keeps_sharing else libc.process_vm_readv, os.preadv)
 
     def write(self, runs: Sequence[Run], data: memoryview) -> None:
         """Write `data` to the runs.  It must be a writable buffer, because ctypes takes its address."""
         self._copy(runs, data, libc.process_vm_writev, os.pwritev)
 
     def _copy(
-        self, runs: Sequence[Run], local_buffer: memoryview, vectored: Callable[..., int], fallback: Callable[..., int]
+        self,
+        runs: Sequence[Run],
+        local_buffer: memoryview,
+        vectored: Callable[..., int] | None,
+        fallback: Callable[..., int],
     ) -> None:
         if not local_buffer:
             return
@@ -51,7 +64,9 @@ class ProcessMemory:
             raise ProcessLookupError("the process is gone")
         local_iov = array.array("Q", (ctypes.addressof(ctypes.c_char.from_buffer(local_buffer)), len(local_buffer)))
         remote_iov = array.array("Q", itertools.chain.from_iterable(runs))
-        done = max(0, vectored(self._pid, local_iov.tobytes(), 1, remote_iov.tobytes(), len(runs), 0))
+        done = (
+            max(0, vectored(self._pid, local_iov.tobytes(), 1, remote_iov.tobytes(), len(runs), 0)) if vectored else 0
+        )
         end = 0
         for address, length in runs:
             end += length

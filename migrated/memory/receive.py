@@ -1,84 +1,252 @@
-"""The two ways in which a host receives a guest's memory: as CRIU images, or by the page stream.
+"""The two ways in which a host receives a guest's memory: by the page stream, or as CRIU images.
 
-The page stream writes directly into the body at the post-restore barrier.  Images are used where the dump cannot leave
-the pages in the process: for shared and locked memory, trees of several processes, and bodies that come from another
-host.  Runs in the guest shim's event loop; blocking work is done in a separate process or thread.
+Images are used for a tree with much shared or locked memory, which a dump cannot leave in the process.  Runs in the
+guest shim's event loop; blocking work is done in a separate process or in threads.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
-from typing import Protocol
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import CancelledError, Future
+from pathlib import Path
+from typing import NamedTuple
 
+import msgspec
+
+from migrated.core.page_runs import Run, size_of, union
+from migrated.images.pagemap import ParentSnapshot
+from migrated.linux import kernel_features
 from migrated.linux.fork_child import Child
-from migrated.memory.stream import MemoryReceiver
+from migrated.linux.kernel_features import Feature
+from migrated.linux.procfs import fields_of
+from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPlan
+from migrated.memory.lazy_fill import Keeper, LazyFill
+from migrated.memory.process_vm import ProcessMemory
+from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S
+from migrated.memory.staging import Staging, contents, release
+from migrated.memory.stream import PageStream, StreamBroken
 from omprotocol.errors import MosixError
 
+_POLL_S = 0.002
+_STEP_BYTES = 4 << 20
+_LAZY_BYTES = 8 << 20
+"""With fewer staged pages than this, a tree gets them during the freeze."""
 
-class Memory(Protocol):
-    """The receiving side of a guest's memory transfer."""
+
+class Confinement(NamedTuple):
+    """Of the copy's jail: the function that starts to freeze it, and the job's memory limit."""
+
+    hold: Callable[[], None]
+    limit_bytes: int | None
+
+
+class Memory:
+    """The receiving side of a guest's memory transfer.  The methods are called in this order."""
+
+    fill: LazyFill | None = None
+    """From `before_restore` on, the fill that the copy depends on, if any."""
+    streamed_bytes = 0
+    """After `received`, what the last pass has carried."""
 
     def begin(self, timeout_s: float) -> None:
-        """Start to receive; home must begin to send within `timeout_s`.
+        """Start to receive; the source must begin to send within `timeout_s`.
 
         This may start threads, so the caller must have done all its forks.
         """
 
-    async def before_restore(self, timeout_s: float) -> None:
-        """Wait for the pages that the restore needs.  Raises MosixError, TimeoutError."""
+    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement) -> None:
+        """Wait for the pages that the restore needs.  Raises MosixError, OSError, ValueError, TimeoutError."""
 
-    async def at_barrier(self, pid: int) -> None:
-        """Write the remaining memory into the body with host PID `pid`.  Raises OSError, also if a stream is cut."""
+    async def received(self, pids: Mapping[int, int]) -> None:
+        """Write the last pass into the copy.  `pids`: PID at home -> PID here.  Raises OSError."""
+
+    async def at_barrier(self, pids: Mapping[int, int]) -> None:
+        """Give the copy the pages from the rounds, now or by `fill`.  Raises OSError, ProcessGone."""
 
     def end(self) -> None:
-        """Stop receiving.  Idempotent."""
+        """Stop, and free everything.  The copy must have all its pages, or be dead.  Idempotent."""
 
 
-class MemoryFromImages:
+class MemoryFromImages(Memory):
     """Receives the memory as images, which CRIU's page server writes in a separate process."""
 
     def __init__(self, receiver: Child) -> None:
         self._receiver = receiver
 
-    def begin(self, timeout_s: float) -> None:
-        """Do nothing: the page server is already listening."""
-
-    async def before_restore(self, timeout_s: float) -> None:
+    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement) -> None:
         """Wait until the page server has written all images."""
         if await self._receiver.wait(timeout_s) != 0:
             raise MosixError("pages-lost", "its memory did not arrive")
-
-    async def at_barrier(self, pid: int) -> None:
-        """Do nothing: CRIU has restored the memory from the images."""
 
     def end(self) -> None:
         """Kill the page server."""
         self._receiver.kill()
 
 
-class StreamedMemory:
-    """Receives the memory by the page stream (stream.py), directly into the body."""
+class StreamedMemory(Memory):
+    """Receives the memory by the page stream: the rounds into the staging area, and the last pass into the copy."""
 
-    def __init__(self, listener: socket.socket, keys: list[bytes]) -> None:
+    def __init__(self, listener: socket.socket, secret: str) -> None:
+        self.keeper: Keeper | None = None
+        """If set, the copy may run before it has the staged pages."""
         self._listener = listener
-        self._keys = keys
-        self._receiver: MemoryReceiver | None = None
+        self._secret = secret
+        self._staging = Staging()
+        self._stream = PageStream(secret, LAST_PASS)
+        self._plan = MemoryPlan()
+        self._sink = _LastPassSink()
+        self._receiving: Future[None] = Future()
+        self._users: list[threading.Thread] = []
+        """The threads that use the staging area."""
+
+    def receive_rounds(self) -> None:
+        """Before `begin`, and before any fork: receive the rounds.  Blocks, and leaves no thread.  Raises OSError."""
+        with PageStream(self._secret, ROUNDS, ROUNDS_STALL_S) as stream:
+            stream.accept(self._listener)
+            stream.receive(self._staging)
 
     def begin(self, timeout_s: float) -> None:
         """Start the receiving threads."""
-        self._receiver = MemoryReceiver(self._listener, self._keys, timeout_s)
 
-    async def before_restore(self, timeout_s: float) -> None:
-        """Do nothing: the restore does not need the streamed pages."""
+        def receive() -> None:
+            with self._stream, contextlib.closing(self._sink):
+                self._stream.accept(self._listener, timeout_s)
+                self._stream.receive(self._sink)
 
-    async def at_barrier(self, pid: int) -> None:
-        """Have the threads write into process `pid`, and wait until they are done."""
-        assert self._receiver is not None
-        self._receiver.write_into(pid)
-        await asyncio.gather(*map(asyncio.wrap_future, self._receiver.written))
+        self._receiving = _in_thread(receive)[1]
+
+    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement) -> None:
+        """Read the plan, free the stale pages, and complete the parent snapshot."""
+        plan = self._plan = msgspec.msgpack.decode((images / PLAN_IMAGE).read_bytes(), type=MemoryPlan)
+        snapshot = ParentSnapshot(images, plan.snapshot) if plan.snapshot else None
+        self._sink.snapshot.set_result(snapshot)
+        # A fork during the fill copies the pages for the child too, and keeps them staged until both have them.
+        kept_bytes = sum(map(size_of, plan.kept.values()))
+        is_lazy = _LAZY_BYTES <= kept_bytes <= _room_bytes(jail.limit_bytes) / 2
+        if self.keeper is not None and is_lazy and kernel_features.has(Feature.USERFAULTFD):
+            self.fill = LazyFill(images, self.keeper, jail.hold)
+
+        def sort_staged() -> None:
+            pids = plan.kept.keys() | plan.kept_for_snapshot.keys()
+            self._staging.keep_only(
+                {pid: union(plan.kept.get(pid, ()), plan.kept_for_snapshot.get(pid, ())) for pid in pids}
+            )
+            for pid, runs in plan.kept_for_snapshot.items():
+                self._move_staged(pid, runs, lambda runs, data: self._sink.write(SNAPSHOT, runs, data))
+
+        sorted_out = self._use_staging(sort_staged)
+        if snapshot is not None:
+            await asyncio.wrap_future(sorted_out)
+            while not snapshot.is_complete:
+                if self._receiving.done() and not snapshot.is_complete:
+                    raise self._receiving.exception() or StreamBroken("its shared pages did not arrive")
+                await asyncio.sleep(_POLL_S)
+
+    async def received(self, pids: Mapping[int, int]) -> None:
+        """Have the threads write into the copy, and wait until they are done."""
+        if self.fill is not None:
+            for name in self._plan.kept:
+                self.fill.unregister(name, pids[name])
+        self._sink.targets.set_result(pids)
+        await asyncio.wrap_future(self._receiving)
+        self.streamed_bytes = self._stream.carried_bytes
+
+    async def at_barrier(self, pids: Mapping[int, int]) -> None:
+        """Register the staged pages for a lazy fill where that is possible, and write the others."""
+        kept = {name: runs for name, runs in self._plan.kept.items() if runs}
+
+        def hand_over() -> None:
+            for name, runs in kept.items():
+                now = runs if self.fill is None else self.fill.register(name, runs, self._staging)
+                with ProcessMemory(pids[name]) as memory:
+                    self._move_staged(name, now, memory.write)
+
+        if kept:
+            await asyncio.wrap_future(self._use_staging(hand_over))
 
     def end(self) -> None:
-        """Stop the receiving threads."""
-        if self._receiver is not None:
-            self._receiver.end()
+        """Stop the threads, and free the staging area."""
+        self._stream.end()
+        self._sink.cancel()
+        for thread in self._users:
+            thread.join()
+        if self.fill is not None:
+            self.fill.close()
+        if self.keeper is not None:
+            self.keeper.close()
+        self.fill = self.keeper = None
+        self._staging.close()
+
+    def _move_staged(self, name: int, runs: list[Run], write: Callable[[Sequence[Run], memoryview], None]) -> None:
+        for extent in self._staging.extents(name, runs):
+            for start in range(extent.start, extent.end, _STEP_BYTES):
+                part = extent.part(start, start + _STEP_BYTES)
+                write([(part.start, part.length)], contents(part))
+                release(part)
+
+    def _use_staging(self, work: Callable[[], None]) -> Future[None]:
+        thread, done = _in_thread(work)
+        self._users.append(thread)
+        return done
+
+
+class _LastPassSink:
+    """Writes the last pass into the parent snapshot and the copy, each as soon as it exists."""
+
+    def __init__(self) -> None:
+        self.targets: Future[Mapping[int, int]] = Future()
+        self.snapshot: Future[ParentSnapshot | None] = Future()
+        self._opened: dict[int, ProcessMemory] = {}
+        self._lock = threading.Lock()
+
+    def is_ready(self, pid: int) -> bool:
+        return pid == SNAPSHOT or self.targets.done()
+
+    def write(self, pid: int, runs: Sequence[Run], data: memoryview) -> None:
+        try:
+            target = self.snapshot.result() if pid == SNAPSHOT else self._memory_of(pid)
+        except CancelledError:
+            raise StreamBroken("the move was called off") from None
+        if target is None:
+            raise StreamBroken(f"memory arrived for process {pid}, which is not in the tree")
+        target.write(runs, data)
+
+    def cancel(self) -> None:
+        self.targets.cancel()
+        self.snapshot.cancel()
+
+    def close(self) -> None:
+        for memory in self._opened.values():
+            memory.close()
+
+    def _memory_of(self, name: int) -> ProcessMemory | None:
+        pids = self.targets.result()
+        with self._lock:
+            if name in pids and name not in self._opened:
+                self._opened[name] = ProcessMemory(pids[name])
+            return self._opened.get(name)
+
+
+def _room_bytes(limit_bytes: int | None) -> int:
+    available_bytes = int(fields_of(Path("/proc/meminfo").read_text().splitlines())["MemAvailable"].split()[0]) << 10
+    return min(available_bytes, limit_bytes or available_bytes)
+
+
+def _in_thread(work: Callable[[], None]) -> tuple[threading.Thread, Future[None]]:
+    done: Future[None] = Future()
+    done.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            work()
+            done.set_result(None)
+        except BaseException as error:
+            done.set_exception(error)
+
+    thread = threading.Thread(target=run, name="memory", daemon=True)
+    thread.start()
+    return thread, done

@@ -1,21 +1,22 @@
-"""The page stream: copies memory from the frozen process at home into its body at the post-restore barrier.
+"""The page stream: carries the pages of a process tree between two nodes, in every direction.
 
-Each byte is read, encrypted, sent, decrypted and written once, with no pipe, file or extra copy in between.  The
-records are distributed round-robin over STREAMS plain TCP connections.  A connection begins with its number (1 byte).
-Its key is derived from the offer's secret, which was sent over TLS.
+Each byte is read, encrypted, sent, decrypted and written once, with no pipe or file in between.  The records are
+distributed over STREAMS plain TCP connections, which either end may open.  A connection begins with its number (1 byte)
+and a proof of its key.  The keys derive from a secret that was sent over TLS, and serve one transfer.
 
 A record is a length (4 bytes) followed by a payload encrypted with AES-128-OCB, with the record's number as the nonce.
-The payload holds the contents of some address ranges ("runs"), a table of these runs (address, length), and their
-count.  A record without runs ends the stream; a stream that ends without it is incomplete.
+The payload holds the contents of some address ranges ("runs"), a table of these runs (address, length), their count and
+the PID.  A record without runs ends a round or, with the highest PID, the stream, which is incomplete without it.
 
 OCB (RFC 7253) took 0.7 of the time of GCM on an AMD Zen 2, which has no VAES.  The contents come first so that they are
 page-aligned: at a small offset the kernel takes twice as long to copy them.
 
-Everything here blocks and must run in a thread.  Shutting the socket down ends it with an OSError.
+The methods block.  `end`, called from another thread, makes them raise OSError.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hmac
 import itertools
@@ -23,182 +24,304 @@ import os
 import socket
 import struct
 import threading
-from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import CancelledError, Future
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 
-from migrated.images.pagemap import Run
+from migrated.core.page_runs import Run, size_of
+from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.buffers import buffer
+from migrated.linux.poll import readable
 from migrated.memory.process_vm import RUNS_LIMIT, ProcessMemory
 from omprotocol.timeouts import scaled
 
-STREAMS = 2
+STREAMS: Final = 2
 """The number of parallel connections.  A single one saturates one core of the host and only half of a fast network."""
-RECORD_BYTES = 512 << 10
+RECORD_BYTES: Final = 512 << 10
 """The memory per record: small enough to stay in the CPU cache while it is read, encrypted and sent."""
-_BUFFERED_RECORDS = 24
-"""The records buffered per stream until the body exists.
+STALL_S: Final = scaled(60)
+"""The default for how long a connection may carry nothing."""
+_BUFFERED_RECORDS: Final = 24
+"""The records buffered per connection until their target exists.
 
 This is about as much as the CPUs can handle alongside dump and restore.  More would be slower, because every buffered
 page is allocated twice.
 """
-_NICE = -5
+_NICE: Final = -5
 """Lower priority than the shims, whose dump and restore the stream waits for anyway, but higher than users' jobs."""
-_FIRST_RECORD_TIMEOUT_S = scaled(10.0)
-STALL_S = scaled(60)
-"""How long the receiver waits for data from home before it gives up."""
-_LENGTH, _COUNT, _RUN = struct.Struct("!I"), struct.Struct("!I"), struct.Struct("!QQ")
-_TAG_BYTES = 16
-_KEY_BYTES = 16
+_CONNECT_TIMEOUT_S, _PROOF_TIMEOUT_S, _POLL_S = scaled(10.0), scaled(2.0), 0.1
+_LENGTH, _RUN, _TRAILER = struct.Struct("!I"), struct.Struct("!QQ"), struct.Struct("!II")
+_END: Final = 0xFFFF_FFFF
+_TAG_BYTES: Final = 16
+_KEY_BYTES: Final = 16
 """AES-128 is as strong as the secret and the TLS that carried it; AES-256 takes a third longer."""
-_PLAIN_LIMIT_BYTES = RECORD_BYTES + RUNS_LIMIT * _RUN.size + _COUNT.size
-_BUFFER_BYTES = RECORD_BYTES + (32 << 10)
+_PLAIN_LIMIT_BYTES: Final = RECORD_BYTES + RUNS_LIMIT * _RUN.size + _TRAILER.size
+_BUFFER_BYTES: Final = RECORD_BYTES + (32 << 10)
 """The buffer size for one record, encrypted or not, in whole pages."""
+_ZERO_PAGE: Final = bytes(PAGE_BYTES)
+_Result = TypeVar("_Result")
 
 
 class StreamBroken(OSError):
     """The page stream ended early or failed authentication."""
 
 
-def stream_keys(token: str, migration_id: str) -> list[bytes]:
-    """Derive the key of each stream of one migration."""
-    labels = [f"openmosix/memory/v3 {migration_id} {number}" for number in range(STREAMS)]
-    return [hmac.digest(token.encode(), label.encode(), "sha256")[:_KEY_BYTES] for label in labels]
+class Part(NamedTuple):
+    """Pages to send under the name `pid`.  `skips_zeros`: the receiver takes a page that it is not sent for zeros."""
+
+    pid: int
+    memory: ProcessMemory
+    runs: Sequence[Run]
+    skips_zeros: bool = False
 
 
-def send_memory(stream: socket.socket, keys: Sequence[bytes], number: int, pid: int, runs: Iterable[Run]) -> int:
-    """Send stream `number`'s share of the `runs` of the frozen process `pid`, and return the bytes sent.
+@dataclass
+class Sent:
+    """By PID and in no order: the runs that were sent, and those that were skipped as zeros."""
 
-    Raises OSError.
-    """
-    cipher = AESOCB3(keys[number])
-    stream.sendall(bytes([number]))
-    plain, encrypted = buffer(_BUFFER_BYTES), buffer(_BUFFER_BYTES)
-    nonces = itertools.count()
-    sent = 1
-    with _lowered_priority(), ProcessMemory(pid) as memory:
-        for batch in itertools.chain(itertools.islice(batches(runs), number, None, STREAMS), [[]]):
-            at = sum(length for _, length in batch)
-            memory.read(batch, plain[:at])
-            for run in batch:
-                _RUN.pack_into(plain, at, *run)
-                at += _RUN.size
-            _COUNT.pack_into(plain, at, len(batch))
-            at += _COUNT.size
-            end = _LENGTH.size + at + _TAG_BYTES
-            _LENGTH.pack_into(encrypted, 0, at + _TAG_BYTES)
-            cipher.encrypt_into(_nonce(nonces), plain[:at], None, encrypted[_LENGTH.size : end])
-            stream.sendall(encrypted[:end])
-            sent += end
-    return sent
+    data: dict[int, list[Run]] = field(default_factory=lambda: defaultdict(list))
+    zeros: dict[int, list[Run]] = field(default_factory=lambda: defaultdict(list))
 
 
-class MemoryReceiver:
-    """Receives the page stream, with one thread per connection.  Buffers records until the target process exists."""
+class Sink(Protocol):
+    """Where received pages go.  Called from several threads."""
 
-    def __init__(self, listener: socket.socket, keys: Sequence[bytes], timeout_s: float) -> None:
-        """Accept home's connections on `listener`, waiting at most `timeout_s`.  Unauthenticated ones are dropped."""
-        self.written: list[Future[None]] = [Future() for _ in keys]
-        """One future per thread: done when its share is written, OSError if the stream or the process is lost."""
-        self._target: Future[int] = Future()
-        self._awaited = dict(enumerate(keys))
-        self._sockets = [listener]
-        listener.settimeout(timeout_s)
-        for written in self.written:
-            threading.Thread(target=self._run, args=(listener, written), name="memory", daemon=True).start()
+    def is_ready(self, pid: int) -> bool:
+        """Whether `write` would go ahead without waiting for its target."""
 
-    def write_into(self, pid: int) -> None:
-        """Start writing into process `pid`.  Returns at once; wait for `written`."""
-        self._target.set_result(pid)
+    def write(self, pid: int, runs: Sequence[Run], data: memoryview) -> None:
+        """Store `data`, the contents of `runs`.  Raises OSError."""
+
+
+class PageStream:
+    """One end of one transfer, as a context manager.  `purpose` tells apart the transfers that have the same secret."""
+
+    def __init__(self, secret: str, purpose: str, stall_s: int = STALL_S) -> None:
+        labels = [f"openmosix/memory/v4 {purpose} {number}".encode() for number in range(STREAMS)]
+        digests = [hmac.digest(secret.encode(), label, "sha256") for label in labels]
+        self._keys = {bytes([number]) + one[_KEY_BYTES:]: one[:_KEY_BYTES] for number, one in enumerate(digests)}
+        """The keys not yet used, by the greeting that proves them."""
+        self._stall_s = stall_s
+        self._connections: list[_Connection] = []
+        self._is_ended = False
+        self._round_over = threading.Barrier(STREAMS)
+        """A page can be sent again in the next round on another connection, which must not overtake this one."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for connection in self._connections:
+            connection.socket.close()
+
+    @property
+    def carried_bytes(self) -> int:
+        """The bytes of records sent or received so far."""
+        return sum(connection.carried_bytes for connection in self._connections)
+
+    @property
+    def read_bytes(self) -> int:
+        """The bytes of memory that `send` has dealt with so far, whether it sent them or not."""
+        return sum(connection.read_bytes for connection in self._connections)
+
+    def connect(self, address: str, port: int) -> None:
+        """Open the connections."""
+        for greeting in list(self._keys):
+            self._add(opened := socket.create_connection((address, port), _CONNECT_TIMEOUT_S), greeting)
+            opened.sendall(greeting)
+
+    def accept(self, listener: socket.socket, timeout_s: float = _CONNECT_TIMEOUT_S) -> None:
+        """Accept the connections, and drop any that does not prove a key."""
+        end_s = time.monotonic() + timeout_s
+        while self._keys:
+            if self._is_ended or time.monotonic() > end_s:
+                raise StreamBroken("the other end of its page stream did not connect")
+            if readable([listener], _POLL_S):
+                self._greet(listener.accept()[0])
+
+    def send(self, parts: Iterable[Part], *, is_running: bool = False) -> Sent:
+        """Send one round.  If the process `is_running`, pages that it has unmapped meanwhile are left out."""
+        work = ((part, batch) for part in parts for batch in batches(part.runs))
+        lock, sent = threading.Lock(), Sent()
+
+        def send_share(connection: _Connection) -> None:
+            while True:
+                with lock:
+                    part, batch = next(work, (None, []))
+                if part is None:
+                    return connection.write(0, [])
+                data, zeros = connection.send_pages(part, batch, is_running=is_running)
+                with lock:
+                    sent.data[part.pid] += data
+                    sent.zeros[part.pid] += zeros
+
+        self._on_all(send_share)
+        return sent
+
+    def finish(self) -> None:
+        """After the last round: wait until the receiver has everything and has closed the stream."""
+        for connection in self._connections:
+            connection.write(_END, [])
+        for connection in self._connections:
+            connection.socket.recv(1)
+
+    def receive(self, sink: Sink) -> None:
+        """Receive until the sender has finished."""
+
+        def receive_share(connection: _Connection) -> None:
+            try:
+                while connection.receive_round(sink):
+                    self._round_over.wait(self._stall_s)
+            except threading.BrokenBarrierError:
+                raise StreamBroken("its memory has stopped arriving") from None
+
+        self._on_all(receive_share)
 
     def end(self) -> None:
-        """Make the threads exit.  Idempotent."""
-        self._target.cancel()
-        for waiting in self._sockets:
+        """Break off the transfer.  Idempotent."""
+        self._is_ended = True
+        self._round_over.abort()
+        for connection in self._connections:
             with contextlib.suppress(OSError):
-                waiting.shutdown(socket.SHUT_RDWR)  # close() would not wake a blocked thread
+                connection.socket.shutdown(socket.SHUT_RDWR)  # close() would not wake a blocked thread
 
-    def _run(self, listener: socket.socket, written: Future[None]) -> None:
+    async def in_thread(self, work: Callable[[], _Result]) -> _Result:
+        """Run `work`, which uses this stream, in a thread.  Cancellation breaks off the transfer and waits for it."""
+        running = asyncio.ensure_future(asyncio.to_thread(work))
         try:
-            while not self._receive_from(listener.accept()[0]):
-                pass
-            written.set_result(None)
-        except TimeoutError:
-            written.set_exception(StreamBroken("its memory did not come"))
-        except (OSError, CancelledError) as error:
-            written.set_exception(error)
+            return await asyncio.shield(running)
+        except asyncio.CancelledError:
+            self.end()
+            await asyncio.gather(running, return_exceptions=True)
+            raise
 
-    def _receive_from(self, stream: socket.socket) -> bool:
-        """Receive one stream.  Returns False if it fails to authenticate; raises OSError if it is cut later."""
-        self._sockets.append(stream)
-        with stream, _lowered_priority():
-            stream.settimeout(_FIRST_RECORD_TIMEOUT_S)
-            buffers = _record_buffers()
-            first = next(buffers)
+    def _greet(self, accepted: socket.socket) -> None:
+        greeting = memoryview(bytearray(len(next(iter(self._keys)))))
+        accepted.settimeout(_PROOF_TIMEOUT_S)
+        with contextlib.suppress(OSError):  # a stranger
+            _receive_exactly(accepted, greeting)
+        if known := next((one for one in self._keys if hmac.compare_digest(one, greeting)), None):
+            self._add(accepted, known)
+        else:
+            accepted.close()
+
+    def _add(self, opened: socket.socket, greeting: bytes) -> None:
+        self._connections.append(_Connection(opened, self._keys.pop(greeting), self._stall_s))
+        if self._is_ended:
+            raise StreamBroken("its page stream was broken off")
+
+    def _on_all(self, work: Callable[[_Connection], None]) -> None:
+        """Run `work` for each connection in a thread.  The first error ends the others, and is raised."""
+        errors: list[BaseException] = []
+
+        def run(connection: _Connection) -> None:
+            os.setpriority(os.PRIO_PROCESS, 0, max(os.getpriority(os.PRIO_PROCESS, 0), _NICE))  # this thread only
             try:
-                number = stream.recv(1)
-                records = _RecordReader(stream, self._awaited[number[0]])
-                buffered = [records.take(first)]
-                del self._awaited[number[0]]
-            except (OSError, LookupError):
-                return False
-            stream.settimeout(None)
-            stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", STALL_S, 0))
-            while not records.finished and not self._target.done() and (slot := next(buffers, None)):
-                buffered.append(records.take(slot))
-            with ProcessMemory(self._target.result()) as memory:
-                for record in buffered:
-                    _write_record(memory, record)
-                while not records.finished:
-                    _write_record(memory, records.take(first))
-        return True
+                work(connection)
+            except BaseException as error:
+                errors.append(error)
+                self.end()
+
+        with ThreadPoolExecutor(STREAMS, "memory") as threads:
+            list(threads.map(run, self._connections))
+        if errors:
+            raise errors[0]
 
 
-@contextlib.contextmanager
-def _lowered_priority() -> Iterator[None]:
-    """Lower the calling thread's priority to _NICE for the duration of the block."""
-    own = os.getpriority(os.PRIO_PROCESS, 0)
-    os.setpriority(os.PRIO_PROCESS, 0, max(own, _NICE))
-    try:
-        yield
-    finally:
-        os.setpriority(os.PRIO_PROCESS, 0, own)
+class _Connection:
+    """Writes or reads the records of one connection."""
 
-
-def _record_buffers() -> Iterator[memoryview]:
-    """Return the buffers for records that arrive early.  Their pages are allocated only on first use."""
-    area = buffer(_BUFFERED_RECORDS * _BUFFER_BYTES, huge_pages=True)
-    return (area[at : at + _BUFFER_BYTES] for at in range(0, len(area), _BUFFER_BYTES))
-
-
-class _RecordReader:
-    """Reads and decrypts the records of one stream."""
-
-    def __init__(self, stream: socket.socket, key: bytes) -> None:
-        self.finished = False
-        """Whether the last record has been read."""
-        self._stream = stream
+    def __init__(self, opened: socket.socket, key: bytes, stall_s: int) -> None:
+        self.socket = opened
+        self.carried_bytes = self.read_bytes = 0
         self._cipher = AESOCB3(key)
-        self._nonces = itertools.count()
-        self._encrypted = buffer(_BUFFER_BYTES)
+        self._nonces = (number.to_bytes(12, "big") for number in itertools.count())
+        self._plain, self._encrypted = buffer(_BUFFER_BYTES), buffer(_BUFFER_BYTES)
+        opened.settimeout(None)  # the kernel's timeouts instead, which let MSG_WAITALL take a record in one call
+        for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+            opened.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", stall_s, 0))
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
-    def take(self, slot: memoryview) -> memoryview:
-        """Read the next record and decrypt it into `slot`.  Raises StreamBroken, OSError."""
+    def send_pages(self, part: Part, batch: list[Run], *, is_running: bool) -> tuple[list[Run], list[Run]]:
+        """Send a batch.  Returns the runs that were sent, and those that were skipped as zeros."""
+        self.read_bytes += (size := size_of(batch))
+        try:
+            part.memory.read(batch, self._plain[:size])
+        except OSError:
+            if is_running:
+                return [], []
+            raise
+        data, zeros = _squeeze_out_zeros(batch, self._plain[:size]) if part.skips_zeros else (batch, [])
+        if data:
+            self.write(part.pid, data)
+        return data, zeros
+
+    def write(self, pid: int, runs: Sequence[Run]) -> None:
+        """Send a record for `runs`, whose contents are in the buffer."""
+        at = size_of(runs)
+        for run in runs:
+            _RUN.pack_into(self._plain, at, *run)
+            at += _RUN.size
+        _TRAILER.pack_into(self._plain, at, len(runs), pid)
+        at += _TRAILER.size
+        end = _LENGTH.size + at + _TAG_BYTES
+        _LENGTH.pack_into(self._encrypted, 0, at + _TAG_BYTES)
+        self._cipher.encrypt_into(next(self._nonces), self._plain[:at], None, self._encrypted[_LENGTH.size : end])
+        try:
+            self.socket.sendall(self._encrypted[:end])
+        except BlockingIOError:
+            raise StreamBroken("the other node takes no more of its memory") from None
+        self.carried_bytes += end
+
+    def receive_round(self, sink: Sink) -> bool:
+        """Pass the records of one round to `sink`.  Returns False at the end of the stream."""
+        spare, slot = _spare_buffers(), self._plain
+        waiting: list[tuple[int, list[Run], memoryview]] = []
+        while True:
+            pid, runs, data = self._read(slot)
+            waiting += [(pid, runs, data)] if runs else []
+            if runs and not sink.is_ready(pid) and (free := next(spare, None)):
+                slot = free
+                continue
+            for record in waiting:
+                sink.write(*record)
+            waiting, slot = [], self._plain
+            if not runs:
+                return pid != _END
+
+    def _read(self, slot: memoryview) -> tuple[int, list[Run], memoryview]:
         head = self._encrypted[: _LENGTH.size]
-        _receive_exactly(self._stream, head)
+        _receive_exactly(self.socket, head)
         (size,) = _LENGTH.unpack(head)
-        if not _COUNT.size + _TAG_BYTES <= size <= _PLAIN_LIMIT_BYTES + _TAG_BYTES:
+        if not _TRAILER.size + _TAG_BYTES <= size <= _PLAIN_LIMIT_BYTES + _TAG_BYTES:
             raise StreamBroken("a record of its memory has an impossible length")
         encrypted, plain = self._encrypted[:size], slot[: size - _TAG_BYTES]
-        _receive_exactly(self._stream, encrypted)
+        _receive_exactly(self.socket, encrypted)
+        self.carried_bytes += _LENGTH.size + size
         try:
-            self._cipher.decrypt_into(_nonce(self._nonces), encrypted, None, plain)
+            self._cipher.decrypt_into(next(self._nonces), encrypted, None, plain)
         except InvalidTag:
             raise StreamBroken("a record of its memory is forged or damaged") from None
-        self.finished = not _COUNT.unpack_from(plain, len(plain) - _COUNT.size)[0]
-        return plain
+        end = len(plain) - _TRAILER.size
+        count, pid = _TRAILER.unpack_from(plain, end)
+        table = end - count * _RUN.size
+        runs: list[Run] = list(_RUN.iter_unpack(plain[table:end])) if table >= 0 else []
+        if size_of(runs) != table:
+            raise StreamBroken("a record of its memory is cut short")
+        return pid, runs, plain[:table]
+
+
+def _spare_buffers() -> Iterator[memoryview]:
+    """The buffers for records that arrive early.  Nothing is allocated before the first is needed."""
+    area = buffer(_BUFFERED_RECORDS * _BUFFER_BYTES, huge_pages=True)
+    for at in range(0, len(area), _BUFFER_BYTES):
+        yield area[at : at + _BUFFER_BYTES]
 
 
 def _receive_exactly(stream: socket.socket, slot: memoryview) -> None:
@@ -206,23 +329,35 @@ def _receive_exactly(stream: socket.socket, slot: memoryview) -> None:
         try:
             count = stream.recv_into(slot, 0, socket.MSG_WAITALL)
         except BlockingIOError:
-            raise StreamBroken(f"nothing of its memory came for {STALL_S} s") from None
+            raise StreamBroken("its memory has stopped arriving") from None
         if not count:
             raise StreamBroken("its memory did not arrive")
         slot = slot[count:]
 
 
-def _write_record(memory: ProcessMemory, plain: memoryview) -> None:
-    end = len(plain) - _COUNT.size
-    table = end - _COUNT.unpack_from(plain, end)[0] * _RUN.size
-    runs: list[Run] = list(_RUN.iter_unpack(plain[table:end])) if table >= 0 else []
-    if sum(length for _, length in runs) != table:
-        raise StreamBroken("a record of its memory is cut short")
-    memory.write(runs, plain[:table])
+def _squeeze_out_zeros(batch: list[Run], data: memoryview) -> tuple[list[Run], list[Run]]:
+    """Remove the pages of zeros from `data`, the contents of `batch`.  Returns the runs left, and those removed."""
+    first_words = data.cast("Q")[:: PAGE_BYTES // 8].tolist()
+    candidates = [page * PAGE_BYTES for page, word in enumerate(first_words) if not word] if 0 in first_words else []
+    empty = {at for at in candidates if data[at : at + PAGE_BYTES].tobytes() == _ZERO_PAGE}
+    if not empty:
+        return batch, []
+    kept: list[Run] = []
+    zeros: list[Run] = []
+    source = target = 0
+    for address, length in batch:
+        for is_zero, pages in itertools.groupby(range(source, source + length, PAGE_BYTES), empty.__contains__):
+            size = sum(PAGE_BYTES for _ in pages)
+            (zeros if is_zero else kept).append((address, size))
+            if not is_zero:
+                data[target : target + size] = data[source : source + size]
+                target += size
+            address, source = address + size, source + size
+    return kept, zeros
 
 
 def batches(runs: Iterable[Run]) -> Iterator[list[Run]]:
-    """Split and group the runs, in order, into batches that each fit one record."""
+    """Split and group runs of whole pages, in order, into batches that each fit one record."""
     batch: list[Run] = []
     space = RECORD_BYTES
     for address, length in runs:
@@ -230,12 +365,8 @@ def batches(runs: Iterable[Run]) -> Iterator[list[Run]]:
             part = min(length, space)
             batch.append((address, part))
             address, length, space = address + part, length - part, space - part
-            if not space or len(batch) == RUNS_LIMIT:
+            if not space:
                 yield batch
                 batch, space = [], RECORD_BYTES
     if batch:
         yield batch
-
-
-def _nonce(numbers: Iterator[int]) -> bytes:
-    return next(numbers).to_bytes(12, "big")

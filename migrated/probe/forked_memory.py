@@ -14,6 +14,7 @@ from migrated.probe.maps import read_memory_totals
 
 _TOLERATED_BYTES: Final = 32 << 20
 _TOLERATED_SHARE: Final = 0.25
+_UNSHARED_SHARE: Final = 0.98
 
 
 class ForkedMemory(msgspec.Struct, frozen=True):
@@ -35,3 +36,9 @@ def read_forked_memory(pids: Collection[int]) -> ForkedMemory:
     totals = [read_memory_totals(pid) for pid in pids]
     used, unshared = (sum(one.get(name, 0) for one in totals) for name in ("Pss_Anon", "Anonymous"))
     return ForkedMemory(used, unshared)
+
+
+def shares_pages(pid: int) -> bool:
+    """Whether a process shares a part of its anonymous memory.  Walks its page tables.  Raises ProcessGone."""
+    totals = read_memory_totals(pid)
+    return totals.get("Pss_Anon", 0) < _UNSHARED_SHARE * totals.get("Anonymous", 0)

@@ -227,6 +227,11 @@ def argument_range(pid: int) -> tuple[int, int]:
     return int(fields[45]), int(fields[48])
 
 
+def heap_start(pid: int) -> int:
+    """The address above which brk(2) grows the heap (field 47 of proc(5))."""
+    return int(read_stat(pid)[44])
+
+
 def read_timers(pid: int) -> list[dict[str, str]]:
     """The POSIX timers of /proc/PID/timers, one dictionary each with `ID`, `signal`, `notify`, `ClockID`."""
     timers: list[dict[str, str]] = []

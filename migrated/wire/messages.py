@@ -114,7 +114,12 @@ class Images(Message, tag="Images"):
 
 
 class AtBarrier(Message, tag="AtGate"):
-    """From the host: the copy is complete, and waits at the post-restore barrier without having run."""
+    """From the host: the copy is complete, and waits at the post-restore barrier without having run.
+
+    `streamed_bytes`: what the last pass of the page stream has carried.
+    """
+
+    streamed_bytes: int = 0
 
 
 class Go(Message, tag="Go"):
@@ -259,7 +264,14 @@ class Captured(Sectioned, tag="Captured"):
 
 
 class WantPages(Message, tag="WantPages"):
-    """From home: send the memory of the captured tree."""
+    """From home: send the memory of the captured tree.
+
+    With `secret`, private memory goes by the page stream, for which home has connected, and only shared memory as
+    Pages.  `held`: by PID, the pages from the rounds that the deputies still have.
+    """
+
+    secret: str = ""
+    held: dict[int, list[tuple[int, int]]] = {}
 
 
 class Pages(Message, tag="Pages"):
@@ -271,7 +283,9 @@ class Pages(Message, tag="Pages"):
 
 
 class PagesEnd(Message, tag="PagesEnd"):
-    """From the host: all of the memory was sent."""
+    """From the host: all of the memory was sent, except `kept`, the part of WantPages.held that is still current."""
+
+    kept: dict[int, list[tuple[int, int]]] = {}
 
 
 class SendOn(Message, tag="SendOn"):
@@ -282,12 +296,14 @@ class SendOn(Message, tag="SendOn"):
     node: int
     migration_id: str
     token: str
+    streamed: bool = False
 
 
 class Dumped(Sectioned, tag="Dumped"):
     """From the host: the tree is dumped and frozen, and its Images were sent.
 
     `keys`: by relay, its name in the images; `unread`, `offsets`: as in Captured; `personality`: see personality(2).
+    `memory_bytes`: how much memory the page stream has to read, if it is used.
     """
 
     keys: dict[int, str]
@@ -295,6 +311,7 @@ class Dumped(Sectioned, tag="Dumped"):
     offsets: dict[str, int]
     personality: int = 0
     attributes: dict[int, Attributes] = {}
+    memory_bytes: int = 0
 
 
 class Resume(Message, tag="Resume"):

@@ -7,23 +7,15 @@ import ctypes
 import mmap
 import os
 import socket
-import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from migrated.images.pagemap import Run
-from migrated.memory.stream import (
-    RECORD_BYTES,
-    STREAMS,
-    MemoryReceiver,
-    StreamBroken,
-    batches,
-    send_memory,
-    stream_keys,
-)
+from migrated.core.page_runs import Run
+from migrated.memory.process_vm import ProcessMemory
+from migrated.memory.stream import RECORD_BYTES, STREAMS, PageStream, Part, StreamBroken, batches
 
-KEYS = stream_keys("secret", "1234")
 PAGE = mmap.PAGESIZE
 
 
@@ -36,42 +28,59 @@ class Memory:
         self.address = ctypes.addressof(ctypes.c_char.from_buffer(self.map))
 
 
-def recorded(runs: list[Run]) -> list[bytes]:
-    """Return the bytes that are sent on each connection."""
-    return [recorded_stream(runs, number) for number in range(STREAMS)]
+class OwnMemory:
+    """A sink that writes into this process."""
+
+    def is_ready(self, pid):
+        return True
+
+    def write(self, pid, runs, data):
+        with ProcessMemory(os.getpid()) as memory:
+            memory.write(runs, data)
 
 
-def recorded_stream(runs: list[Run], number: int) -> bytes:
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        parts: list[bytes] = []
+def recorded(runs: list[Run], skips_zeros: bool = False) -> list[bytes]:
+    """Return the bytes that are sent on each connection, the longest first."""
 
-        def listen() -> None:
-            while part := theirs.recv(1 << 20):
+    def listen(connection):
+        parts = []
+        with connection:
+            connection.shutdown(socket.SHUT_WR)
+            while part := connection.recv(1 << 20):
                 parts.append(part)
+        return b"".join(parts)
 
-        listener = threading.Thread(target=listen)
-        listener.start()
-        sent = send_memory(ours, KEYS, number, os.getpid(), runs)
-        ours.close()
-        listener.join()
-    assert sent == sum(map(len, parts))
-    return b"".join(parts)
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(STREAMS) as threads:
+        with PageStream("secret", "test") as stream, ProcessMemory(os.getpid()) as memory:
+            stream.connect(*listener.getsockname())
+            heard = [threads.submit(listen, listener.accept()[0]) for _ in range(STREAMS)]
+            stream.send([Part(1, memory, runs, skips_zeros)])
+            stream.finish()
+        return sorted((one.result() for one in heard), key=len, reverse=True)
 
 
-def played(streams: list[bytes], keys: list[bytes] = KEYS, timeout_s: float = 0.2) -> None:
-    """Replay `streams` into this process.  The receiver waits `timeout_s` for each connection."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        receiver = MemoryReceiver(listener, keys, timeout_s)
-        receiver.write_into(os.getpid())
-        try:
-            for stream in streams:
-                with socket.create_connection(listener.getsockname()) as sender, contextlib.suppress(ConnectionError):
-                    sender.sendall(stream)
-            for written in receiver.written:
-                written.result()
-        finally:
-            receiver.end()
+def played(streams: list[bytes], purpose: str = "test", timeout_s: float = 0.3) -> None:
+    """Replay `streams` into this process.  The receiver waits `timeout_s` for its connections."""
+
+    def play(connection, recording):
+        with connection, contextlib.suppress(ConnectionError):
+            connection.sendall(recording)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(len(streams)) as threads:
+        for recording in streams:
+            threads.submit(play, socket.create_connection(listener.getsockname()), recording)
+        with PageStream("secret", purpose) as stream:
+            stream.accept(listener, timeout_s)
+            stream.receive(OwnMemory())
+
+
+def test_pages_of_zeros_are_left_out_where_the_receiver_has_them() -> None:
+    pages = [os.urandom(PAGE), bytes(PAGE), bytes(PAGE), bytes(PAGE - 1) + b"!", bytes(PAGE), os.urandom(PAGE)]
+    memory = Memory(b"".join(pages))
+    streams = recorded([(memory.address, 2 * PAGE), (memory.address + 2 * PAGE, 4 * PAGE)], skips_zeros=True)
+    memory.map[:] = b"?" * len(memory.map)
+    played(streams, timeout_s=60.0)
+    assert memory.map[:] == b"".join(page if any(page) else b"?" * PAGE for page in pages)
 
 
 def test_every_byte_is_written_to_its_address() -> None:
@@ -92,12 +101,12 @@ def test_every_byte_is_written_to_its_address() -> None:
     "change",
     [
         lambda stream: stream[:-1],
-        lambda stream: stream[: -(4 + 4 + 16)],
+        lambda stream: stream[: -(4 + 8 + 16)],
         lambda stream: stream[:-1] + bytes([stream[-1] ^ 1]),
         lambda stream: stream[:100] + bytes([stream[100] ^ 1]) + stream[101:],
         lambda stream: b"GET / HTTP/1.1\r\n\r\n",
         lambda stream: b"",
-        lambda stream: b"\x01" + stream[1:],
+        lambda stream: bytes([stream[0] ^ 1]) + stream[1:],
     ],
     ids=["cut", "without its end", "another end", "another byte", "a stranger", "nothing", "as another"],
 )
@@ -113,9 +122,9 @@ def test_one_stream_cannot_be_replayed_as_another() -> None:
         played(recorded([])[:1] * STREAMS)
 
 
-def test_another_migration_has_another_key() -> None:
+def test_another_transfer_has_another_key() -> None:
     with pytest.raises(StreamBroken):
-        played(recorded([]), stream_keys("secret", "1235"))
+        played(recorded([]), "another")
 
 
 def test_batches_keep_order_and_fit() -> None:

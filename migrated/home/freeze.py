@@ -1,0 +1,40 @@
+"""Freezes a process tree at home, at a moment when it can be dumped or have system calls injected."""
+
+from __future__ import annotations
+
+import time
+
+from migrated.probe.pending_connects import has_transient_socket
+from migrated.probe.status import descendants
+from migrated.probe.timed_waits import Wait, read_waits, write_time_left
+from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
+from migrated.resources.interface import CannotMove
+from migrated.survey.retry import SETTLING_S, until_settled
+from migrated.survey.transient_states import COMPARING_TRIES, may_compare_files, transient_reason
+from omprotocol.timeouts import scaled
+
+FREEZE_TIMEOUT_S = scaled(5.0)
+_FREEZE_TRIES = 100
+
+
+async def freeze_settled(pid: int, freezer: Freezer) -> list[Wait]:
+    """Freeze the tree outside any transient state, and return the timed waits that this interrupted.
+
+    Raises CannotMove if a transient state persists.
+    """
+    soon_s = time.monotonic() + SETTLING_S
+    for attempt in range(_FREEZE_TRIES):
+        waits = read_waits([pid, *descendants(pid)])
+        freezer.freeze_tree(lambda: descendants(pid), FREEZE_TIMEOUT_S)
+        waits = write_time_left(waits)
+        tree_pids = [pid, *descendants(pid)]
+        if finish_transfers(tree_pids, freezer):
+            freezer.freeze(FREEZE_TIMEOUT_S)
+        transient = transient_reason(tree_pids)
+        compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
+        if not (transient or compares) and (time.monotonic() > soon_s or not has_transient_socket(tree_pids)):
+            return waits
+        thaw_and_resume(tree_pids, freezer, waits)
+        await until_settled(has_transient_socket, tree_pids)
+    raise CannotMove(pid, [transient])

@@ -1,0 +1,201 @@
+"""Pre-copy, at home: directs the rounds that come before a move out, onward or back.
+
+The process runs meanwhile, and a body is supervised as usual.  The rounds decide nothing, so a failure in them leaves
+the process where it is.  See docs/dev/live-migration.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from migrated.core import precopy_policy as policy
+from migrated.core.commit_states import State
+from migrated.home.dispatch import Dispatcher
+from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
+from migrated.home.reservation import Reservation
+from migrated.home.state import HomeState, MoveReport
+from migrated.inplace.deputy_memory import DeputyMemory
+from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
+from migrated.memory.stream import STALL_S, PageStream
+from migrated.memory.tracking import needs_freeze
+from migrated.probe.thread_activity import until_asleep
+from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.short_transfers import thaw_and_resume
+from migrated.wire.link import LinkLost
+from migrated.wire.memory_messages import InspectMemory, MemoryLayout, RoundsStatus, StartRounds
+from omprotocol.errors import MosixError
+
+Progress = Callable[[dict[str, Any]], Awaitable[None]]
+
+
+@dataclass
+class Rounds:
+    """The outcome of the rounds.  `why_not`: the reason if the move is stop-and-copy."""
+
+    why_not: str = ""
+    count: int = 0
+    sent_bytes: int = 0
+    ms: float = 0.0
+
+    def add_to(self, report: MoveReport) -> MoveReport:
+        """Complete the report of the move that followed."""
+        report.stop_and_copy, report.rounds, report.transfer_ms = self.why_not, self.count, self.ms
+        report.bytes += self.sent_bytes
+        report.total_ms += self.ms
+        return report
+
+
+def reason_against(shim: HomeState, layout: MemoryLayout) -> str:
+    """Why this attempt gets no rounds; empty if it does."""
+    return policy.SHARED if not layout.can_stream else layout.why_not or shim.no_precopy
+
+
+async def precopy_out(
+    shim: HomeState, reservation: Reservation, layout: MemoryLayout, precopy: Precopy, progress: Progress
+) -> Rounds:
+    """Send the rounds from home.  The state is LOCAL before and after.  Raises MosixError."""
+    began, there = _begin(shim), reservation.destination
+    try:
+        await _start_tracking(shim, layout, precopy)
+        await shim.at("home-tracking")
+
+        async def send() -> None:
+            await stream.in_thread(lambda: stream.connect(there.address, reservation.ports.pages))
+            await precopy.run(stream, lambda status: _show(shim, status, progress))
+
+        with PageStream(reservation.hello.token, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(shim, "at home"):
+            await shim.cancellation.during(send())
+        await shim.at("home-precopied")
+    finally:
+        if shim.state is not State.LOCAL:
+            shim.settle(State.LOCAL)
+    return _outcome(precopy.status, began)
+
+
+async def inspect_body(shim: HomeState, dispatcher: Dispatcher) -> MemoryLayout:
+    """Ask the host how the body's memory can be sent.  Raises MosixError."""
+    assert shim.session is not None
+    shim.session.link.post(InspectMemory())
+    async with resuming_on_failure(dispatcher):
+        with _as_failed_copy(shim, f"on node {shim.session.node}"):
+            return await dispatcher.answer(MemoryLayout, STALL_S)
+
+
+async def precopy_on(
+    shim: HomeState, dispatcher: Dispatcher, reservation: Reservation, layout: MemoryLayout, progress: Progress
+) -> Rounds:
+    """Have the host send the rounds to the next host.  Raises MosixError."""
+    assert shim.session is not None
+    began, there = _begin(shim), reservation.destination
+    shim.session.link.post(StartRounds(layout.areas, reservation.hello.token, there.address, reservation.ports.pages))
+    with _as_failed_copy(shim, f"on node {shim.session.node}"):
+        return _outcome(await shim.cancellation.during(_follow(shim, dispatcher, progress)), began)
+
+
+async def precopy_back(shim: HomeState, dispatcher: Dispatcher, memory: DeputyMemory, progress: Progress) -> Rounds:
+    """Receive the host's rounds into the deputies.  Raises MosixError."""
+    session = shim.session
+    assert session is not None
+    if shim.no_precopy:
+        return Rounds(shim.no_precopy)
+    if (layout := await inspect_body(shim, dispatcher)).why_not:
+        return Rounds(layout.why_not)
+    if layout.would_multiply or not shim.deputies.keys() >= set(layout.pids):
+        return Rounds(policy.NOT_IN_PLACE)
+    began, secret = _begin(shim), secrets.token_hex(16)
+    if not (areas := memory.map_areas(layout.areas, shim.deputies)):
+        return Rounds(policy.NOT_IN_PLACE)
+
+    def receive() -> None:
+        try:
+            stream.receive(memory)
+        finally:
+            stream.end()  # the host waits for this
+
+    with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(shim, f"on node {session.node}"):
+        await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
+        session.link.post(StartRounds(areas, secret))
+        receiving = asyncio.create_task(stream.in_thread(receive), name="rounds")
+        try:
+            status = await shim.cancellation.during(_follow(shim, dispatcher, progress))
+            await receiving
+        finally:
+            receiving.cancel()
+            await asyncio.gather(receiving, return_exceptions=True)
+    return _outcome(status, began)
+
+
+@contextlib.asynccontextmanager
+async def resuming_on_failure(dispatcher: Dispatcher) -> AsyncIterator[None]:
+    """After a failure, make the host end its rounds and forget them."""
+    try:
+        yield
+    except BaseException:
+        with contextlib.suppress(LinkLost):  # the supervisor finds that the guest is lost
+            await dispatcher.resume_guest()
+        raise
+
+
+def _begin(shim: HomeState) -> float:
+    shim.precopies += 1
+    return time.monotonic()
+
+
+def _outcome(status: RoundsStatus, began: float) -> Rounds:
+    return Rounds(status.why_not, status.rounds, status.sent_bytes, (time.monotonic() - began) * 1e3)
+
+
+@contextlib.contextmanager
+def _as_failed_copy(shim: HomeState, where: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:  # TimeoutError is one
+        why = error.strerror or str(error) or "no answer in time"
+        text = f"The memory of process {shim.pid} could not be copied ({why}); it stays {where}."
+        raise MosixError("pages-lost", text, 255) from error
+
+
+async def _start_tracking(shim: HomeState, layout: MemoryLayout, precopy: Precopy) -> None:
+    """Take the step to OFFERED and start to track the tree's writes, which may need a brief freeze."""
+    pids = {pid: pid for pid in layout.areas}
+    if not needs_freeze():
+        shim.step(State.OFFERED)
+        precopy.track(layout.areas, pids, None)
+        return
+    freezer = Freezer.create(shim.pid, f"{shim.pid}")
+    try:
+        shim.record.freezer = freezer.to_json()
+        shim.step(State.OFFERED)
+        await asyncio.to_thread(freezer.enter)
+        shim.record.waits = await freeze_settled(shim.pid, freezer)
+        shim.record.freezer = freezer.to_json()
+        shim.journal.write(shim.record, sync=False)
+        until_asleep(freezer.family)
+        await shim.at("home-arming")
+        precopy.track(layout.areas, {pid: pid for pid in freezer.family}, freezer)
+        freezer.freeze(FREEZE_TIMEOUT_S)
+    finally:
+        if freezer.frozen:
+            thaw_and_resume(freezer.family, freezer, shim.record.waits)
+        freezer.release()
+        shim.record.freezer, shim.record.waits = None, []
+    shim.journal.write(shim.record, sync=False)
+
+
+async def _follow(shim: HomeState, dispatcher: Dispatcher, progress: Progress) -> RoundsStatus:
+    while not (status := await dispatcher.answer(RoundsStatus, STALL_S)).is_over:
+        await _show(shim, status, progress)
+    await shim.at("home-precopied")
+    return status
+
+
+async def _show(shim: HomeState, status: RoundsStatus, progress: Progress) -> None:
+    figures = {"round": status.rounds, "left_bytes": status.left_bytes, "bytes_per_s": round(status.bytes_per_s)}
+    await progress({"phase": "pre-copy", **figures})
+    await shim.at("home-round")

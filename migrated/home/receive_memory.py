@@ -1,0 +1,122 @@
+"""The last pass of a return, at home: writes into the deputies what the rounds have not sent, or is out of date.
+
+Private memory comes by the page stream, and shared memory over the link.  The link survives an outage and the page
+stream does not, so if that breaks, all memory is requested again over the link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import Iterator, Mapping
+
+from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.page_runs import largest, union, without
+from migrated.deputy.create import Deputy
+from migrated.home.dispatch import Dispatcher, GuestFailed
+from migrated.home.state import HostSession
+from migrated.inplace.deputy_memory import DeputyMemory
+from migrated.inplace.restore_tree import TreeRestore
+from migrated.memory.last_pass import LAST_PASS, RETURN_STALL_S
+from migrated.memory.stream import PageStream
+from migrated.wire.memory_messages import RUNS_PER_MESSAGE
+from migrated.wire.messages import Pages, PagesEnd, WantPages
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+PAGE_TIMEOUT_S = scaled(30.0)
+
+
+async def receive_memory(
+    session: HostSession,
+    dispatcher: Dispatcher,
+    restore: TreeRestore,
+    memory: DeputyMemory,
+    deputies: Mapping[int, Deputy],
+) -> int:
+    """Complete the memory of a tree whose restore has begun.  Returns the bytes that the page stream carried.
+
+    Raises MosixError, TimeoutError.
+    """
+    root, mains = next(iter(restore.held)), restore.held
+    held = {pid: without(runs, restore.replaced(pid)) for pid, runs in memory.take_written().items() if pid in mains}
+    order = WantPages(
+        secrets.token_hex(16), {pid: largest(runs, RUNS_PER_MESSAGE // len(held)) for pid, runs in held.items()}
+    )
+    with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream, _as_restore_failure(root):
+        memory.allow_all({pid: deputies[pid] for pid in mains})
+        end = await _by_stream(session, dispatcher, restore, memory, stream, order)
+        written = memory.take_written()
+        for pid, runs in held.items():
+            current = union(end.kept.get(pid, ()), written.get(pid, ())) if end is not None else []
+            memory.discard(mains[pid], without(runs, current))
+    if end is None:
+        session.link.post(WantPages())
+        await _by_link(dispatcher, restore, None)
+    return stream.carried_bytes
+
+
+async def _by_stream(
+    session: HostSession,
+    dispatcher: Dispatcher,
+    restore: TreeRestore,
+    memory: DeputyMemory,
+    stream: PageStream,
+    order: WantPages,
+) -> PagesEnd | None:
+    """Receive the answer to `order`.  Returns None if the page stream has failed."""
+
+    def receive() -> None:
+        try:
+            stream.receive(memory)
+        finally:
+            stream.end()  # the host waits for this
+
+    try:
+        await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
+    except OSError as error:
+        _log.info("home.no_page_stream", extra={"node": session.node, "why": str(error)})
+        return None
+    session.link.post(order)
+    receiving = asyncio.create_task(stream.in_thread(receive), name="last pass")
+    try:
+        end = await _by_link(dispatcher, restore, receiving)
+        await receiving
+    except TimeoutError:
+        raise
+    except (GuestFailed, OSError) as error:
+        _log.info("home.no_page_stream", extra={"node": session.node, "why": str(error)})
+        return None
+    finally:
+        receiving.cancel()
+        await asyncio.gather(receiving, return_exceptions=True)
+    return end
+
+
+async def _by_link(dispatcher: Dispatcher, restore: TreeRestore, receiving: asyncio.Task[None] | None) -> PagesEnd:
+    """Write the Pages that arrive.  The link may be silent for as long as `receiving` runs."""
+    root = next(iter(restore.held))
+    while True:
+        is_streaming = receiving is not None and not receiving.done()
+        try:
+            part = await dispatcher.next_answer(PAGE_TIMEOUT_S)
+        except TimeoutError:
+            if is_streaming:
+                continue
+            raise
+        if isinstance(part, PagesEnd):
+            return part
+        if isinstance(part, Pages):
+            restore.write_pages(part.pid or root, part.address, part.data)
+
+
+@contextlib.contextmanager
+def _as_restore_failure(pid: int) -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError:
+        raise
+    except OSError as error:
+        raise InPlaceRestoreFailed(pid, str(error)) from error

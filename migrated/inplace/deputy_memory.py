@@ -1,0 +1,134 @@
+"""Writes a returning tree's pages from the page stream directly into its deputies.
+
+For the rounds, a deputy is first given the body's large anonymous mappings at their own addresses.  It does not use
+them, and the restore later keeps those that the body still has.  The host is trusted with its guest's memory only, so
+every address is checked.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from migrated.core.page_runs import Run, size_of, union, within, without
+from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
+from migrated.deputy.create import Deputy
+from migrated.deputy.remote_calls import run_in_deputy
+from migrated.memory.layout import HUGE_PAGES, NO_RESERVE, ranges_of
+from migrated.memory.pages import extents, is_plain
+from migrated.memory.process_vm import ProcessMemory
+from migrated.memory.stream import RECORD_BYTES, StreamBroken, batches
+from migrated.probe.maps import heap_start, read_layout
+from migrated.ptrace.tracee import InjectedCallFailed, Tracee
+from migrated.wire.memory_messages import Area
+from omprotocol.errors import MosixError
+
+_READ_WRITE, _FIXED_PRIVATE_ANONYMOUS, _MAP_NORESERVE = 3, 0x32, 0x4000
+_MADV_DONTNEED, _MADV_HUGEPAGE = 4, 14
+_DISCARD_BYTES: Final = 256 << 10
+"""A shorter run of stale pages is overwritten with zeros, which is faster than an injected call."""
+
+
+class DeputyMemory:
+    """A Sink for one return, as a context manager.  If that is left by an exception, the deputies drop the rounds."""
+
+    def __init__(self) -> None:
+        self.areas: dict[int, list[Run]] = {}
+        """By PID, the ranges that were mapped for the rounds."""
+        self._deputies: dict[int, Deputy] = {}
+        self._allowed: dict[int, list[Run]] = {}
+        self._opened: dict[int, ProcessMemory] = {}
+        self._written: dict[int, list[Run]] = {}
+        self._lock = threading.Lock()
+
+    def __enter__(self) -> DeputyMemory:
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        for memory in self._opened.values():
+            memory.close()
+        for pid, areas in self.areas.items() if failure is not None else ():
+            with contextlib.suppress(MosixError, OSError):  # it has ended, or keeps the memory until the next return
+                run_in_deputy(pid, self._deputies[pid], partial(_drop_areas, areas=areas))
+
+    def map_areas(self, areas: Mapping[int, list[Area]], deputies: Mapping[int, Deputy]) -> dict[int, list[Area]]:
+        """Prepare for the rounds.  Returns the areas, by PID, for which there is room in the deputies."""
+        mapped = {}
+        for pid in areas.keys() & deputies.keys():
+            with contextlib.suppress(MosixError, OSError):  # the return itself reports what is wrong with the deputy
+                deputy = self._deputies[pid] = deputies[pid]
+                if some := run_in_deputy(pid, deputy, partial(_map_areas, deputy=deputy, areas=areas[pid])):
+                    self.areas[pid] = union(ranges_of(some))
+                    self._allow(pid, self.areas[pid])
+                    mapped[pid] = some
+        return mapped
+
+    def allow_all(self, deputies: Mapping[int, Deputy]) -> None:
+        """Prepare for the last pass, which may write to all but the deputies' own pages.  Raises OSError."""
+        for pid, deputy in deputies.items():
+            self._allow(pid, without([(0, TASK_TOP)], union((start, end - start) for start, end in deputy.own_ranges)))
+
+    def take_written(self) -> dict[int, list[Run]]:
+        """By PID, the pages written since the last call."""
+        written, self._written = self._written, {}
+        return {pid: union(runs) for pid, runs in written.items()}
+
+    def is_ready(self, pid: int) -> bool:
+        """Always true."""
+        return True
+
+    def write(self, pid: int, runs: Sequence[Run], data: memoryview) -> None:
+        """Write pages into a deputy.  Raises OSError."""
+        if without(runs, self._allowed.get(pid, [])) or pid not in self._opened:
+            raise StreamBroken(f"pages at {runs[0][0]:#x} of process {pid} are not its own")
+        with self._lock:
+            self._written.setdefault(pid, []).extend(runs)
+        self._opened[pid].write(runs, data)
+
+    def discard(self, main: Tracee, runs: Sequence[Run]) -> None:
+        """Make stale pages read as zeros.  `main`: the prepared deputy.  Raises OSError, ProcessGone."""
+        runs = within(runs, extents(filter(is_plain, read_layout(main.tid)))) if runs else []
+        for start, length in runs:
+            if length >= _DISCARD_BYTES:
+                main.call(Call.MADVISE, start, length, _MADV_DONTNEED)
+        zeros = memoryview(bytearray(RECORD_BYTES if runs else 0))
+        for batch in batches(run for run in runs if run[1] < _DISCARD_BYTES):
+            self._opened[main.tid].write(batch, zeros[: size_of(batch)])
+
+    def _allow(self, pid: int, runs: list[Run]) -> None:
+        self._allowed[pid] = runs
+        if pid not in self._opened:
+            self._opened[pid] = ProcessMemory(pid)
+
+
+def _map_areas(main: Tracee, deputy: Deputy, areas: Sequence[Area]) -> list[Area]:
+    present = read_layout(main.tid)
+    own = [(start, end - start) for start, end in deputy.own_ranges]
+    free = without(
+        [(0, TASK_TOP)], union(own, extents(one for one in present if one.is_special or one.name == "[stack]"))
+    )
+    anonymous = extents(filter(is_plain, present))
+    mapped = []
+    for area in areas:
+        run = area.start, area.end - area.start
+        if run[1] <= 0 or (area.start | area.end) % PAGE_BYTES or without([run], free):
+            continue
+        with contextlib.suppress(InjectedCallFailed):  # a resource limit: its pages come during the freeze
+            if area.heap_start and area.heap_start == heap_start(main.tid):
+                if main.call(Call.BRK, max(area.end, main.call(Call.BRK, 0))) < area.end:
+                    continue
+            elif within([run], anonymous) != [run]:
+                flags = _FIXED_PRIVATE_ANONYMOUS | (_MAP_NORESERVE if NO_RESERVE in area.flags else 0)
+                main.call(Call.MMAP, *run, _READ_WRITE, flags, WORD, 0)
+            mapped.append(area)
+            if HUGE_PAGES in area.flags:
+                main.call(Call.MADVISE, *run, _MADV_HUGEPAGE)
+    return mapped
+
+
+def _drop_areas(main: Tracee, areas: Sequence[Run]) -> None:
+    for run in within(areas, extents(filter(is_plain, read_layout(main.tid)))):
+        main.call(Call.MADVISE, *run, _MADV_DONTNEED)

@@ -1,0 +1,182 @@
+"""The last pass of a move out or onward: after the dump, sends the memory that the images leave out.
+
+The dump leaves private memory in the frozen tree.  Of that, the receiver already has what the rounds sent and is still
+current.  Pages that processes share since a fork are sent once, as a parent snapshot from which CRIU restores them
+shared.  The rest is written directly into the copy.  A MemoryPlan among the images tells the receiver which is which.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.page_runs import Run, size_of, union, within, without
+from migrated.images.pagemap import refer_to_parent, take_lazy_pages
+from migrated.memory.pages import common_runs, extents, is_plain, used_runs
+from migrated.memory.process_vm import ProcessMemory
+from migrated.memory.rounds import Current, Precopy
+from migrated.memory.stream import PageStream, Part, StreamBroken
+from migrated.probe.maps import read_layout
+from migrated.probe.status import parent_of, read_facts
+from omprotocol.timeouts import scaled
+
+LAST_PASS: Final = "last pass"
+"""The purpose of its page stream."""
+RETURN_STALL_S: Final = scaled(10)
+"""How long the stream may stall on the way home, where it never has to wait for a dump."""
+PLAN_IMAGE: Final = "memory-plan.img"
+SNAPSHOT: Final = 0
+"""In the stream, the PID of the pages of the parent snapshot."""
+_EARLY_BYTES: Final = 4 << 20
+_SHARED_BYTES: Final = 256 << 10
+"""A child that shares less with its parent gets its own copy."""
+
+
+class MemoryPlan(msgspec.Struct):
+    """What the receiver does with the pages from the rounds.  All others that it has are stale.
+
+    `kept`: by PID, those that go into the copy.  `snapshot`: all pages of the parent snapshot.  `kept_for_snapshot`: by
+    PID, those that go into the snapshot; the last pass sends the rest of it.
+    """
+
+    kept: dict[int, list[Run]] = {}
+    snapshot: list[Run] = []
+    kept_for_snapshot: dict[int, list[Run]] = {}
+
+
+class LastPass:
+    """The last pass for one frozen tree.  `pids`: PID at home -> PID on this machine, without zombies."""
+
+    def __init__(self, pids: Mapping[int, int], precopy: Precopy) -> None:
+        self.planned_bytes = 0
+        """After `plan`: how much memory the pass has to read."""
+        self._pids = pids
+        self._precopy = precopy
+        self._early: dict[int, list[Run]] = {}
+        self._rest: Future[list[tuple[int, int, list[Run], bool]]] = Future()
+        """For each Part: its name in the stream, the PID to read, the runs, and whether zeros are skipped."""
+
+    def unscanned(self) -> dict[int, list[Run]]:
+        """By PID at home, the ranges that the dump need not look at, because `plan` does."""
+        return {name: areas for name, pid in self._pids.items() if (areas := self._tracked(name, pid))}
+
+    def start_early(self) -> None:
+        """Have the large mappings of a single process without pre-copy sent during the dump.
+
+        CRIU changes only executable memory, and only temporarily.  Mappings far larger than the resident size are
+        skipped, since walking their page tables would prolong the freeze.
+        """
+        if len(self._pids) == 1 and not self.unscanned():
+            ((name, pid),) = self._pids.items()
+            areas, room = [], 2 * read_facts(pid).rss_bytes
+            for start, length in extents(one for one in read_layout(pid) if is_plain(one) and one.flags == "rw-p"):
+                if _EARLY_BYTES <= length <= room:
+                    areas.append((start, length))
+                    room -= length
+            self._early = {name: used_runs(pid, areas)}
+
+    @contextlib.asynccontextmanager
+    async def sending(self, address: str, port: int, secret: str) -> AsyncIterator[None]:
+        """Send in the background while the context is open.  The receiver notices and reports any error."""
+
+        def send() -> None:
+            if not any(self._early.values()):
+                self._rest.result()  # do not connect before there is something to send
+            stream.connect(address, port)
+            with contextlib.ExitStack() as opened:
+                stream.send(self._parts(opened))
+            stream.finish()
+
+        with PageStream(secret, LAST_PASS) as stream:
+            task = asyncio.create_task(stream.in_thread(send), name="last pass")
+            try:
+                yield
+            finally:
+                if not self._rest.done():
+                    self._rest.set_exception(StreamBroken("there is no dump"))
+                task.cancel()
+                await asyncio.gather(task, return_exceptions=True)
+
+    def plan(self, images: Path) -> None:
+        """After the dump: edit its images, add the plan to them, and let the sending go on.
+
+        Raises OSError, ValueError, ProcessGone.
+        """
+        plain: dict[int, list[Run]] = {}
+        pages: dict[int, list[Run]] = {}
+        for name, pid in self._pids.items():
+            plain[name], pages[name] = self._left_in_process(images, name, pid)
+        shared, owned = self._share(images, pages)
+        plan = MemoryPlan(snapshot=union(*owned.values()))
+        for_snapshot, direct = [], []
+        for name, pid in self._pids.items():
+            current = self._precopy.current(name, pid) if pages[name] else Current()
+            plan.kept[name] = without(current.held, shared[name])
+            plan.kept_for_snapshot[name] = within(current.held, owned[name])
+            for_snapshot.append((SNAPSHOT, pid, without(owned[name], current.held), False))
+            rest = without(pages[name], union(*current, shared[name], self._early.get(name, ())))
+            direct += [(name, pid, within(rest, plain[name]), True), (name, pid, without(rest, plain[name]), False)]
+        (images / PLAN_IMAGE).write_bytes(msgspec.msgpack.encode(plan))
+        parts = [part for part in (*for_snapshot, *direct) if part[2]]
+        self.planned_bytes = sum(size_of(part[2]) for part in parts) + sum(map(size_of, self._early.values()))
+        self._rest.set_result(parts)
+
+    def _tracked(self, name: int, pid: int) -> list[Run]:
+        """The areas of the rounds, as far as they are still plain mappings."""
+        areas = self._precopy.areas(name)
+        return within(areas, extents(filter(is_plain, read_layout(pid)))) if areas else []
+
+    def _left_in_process(self, images: Path, name: int, pid: int) -> tuple[list[Run], list[Run]]:
+        """A process's plain mappings, and its pages that are not in the images."""
+        mappings = read_layout(pid)
+        # Mappings that only look like files, such as huge pages, have a different kind of pages.
+        files = [one for one in mappings if one.is_file and not one.is_shared and not one.name.endswith(DELETED)]
+        lazy = take_lazy_pages(str(images), name, extents(one for one in files if one.flags[1] == "w"))
+        return extents(filter(is_plain, mappings)), union(lazy, used_runs(pid, self._tracked(name, pid)))
+
+    def _share(self, images: Path, pages: Mapping[int, list[Run]]) -> tuple[dict[int, list[Run]], dict[int, list[Run]]]:
+        """Make the images refer to the snapshot for pages that a child shares with its parent.
+
+        Returns, for each process, the pages that it gets from the snapshot, and those that it contributes.  The
+        snapshot has one page per address, so a second page that is shared at the same address is not shared any more.
+        """
+        names = {pid: name for name, pid in self._pids.items()}
+        parents = {name: names.get(parent_of(pid)) for name, pid in self._pids.items()}
+        shared: dict[int, list[Run]] = {name: [] for name in pages}
+        owned: dict[int, list[Run]] = {name: [] for name in pages}
+        taken: list[Run] = []
+        for name in _parents_first(parents):
+            if (parent := parents[name]) is None:
+                continue
+            common = common_runs(self._pids[name], self._pids[parent], within(pages[name], pages[parent]))
+            if size_of(common) >= _SHARED_BYTES:
+                new = without(common, taken)
+                taken, owned[parent] = union(taken, new), union(owned[parent], new)
+                shared[parent] = union(shared[parent], new)
+                shared[name] = within(common, shared[parent])
+        for name, runs in shared.items():
+            if runs:
+                refer_to_parent(images, name, runs)
+        return shared, owned
+
+    def _parts(self, opened: contextlib.ExitStack) -> Iterator[Part]:
+        for name, runs in self._early.items():
+            yield Part(name, opened.enter_context(ProcessMemory(self._pids[name])), runs, skips_zeros=True)
+        for name, pid, runs, skips_zeros in self._rest.result():
+            yield Part(
+                name, opened.enter_context(ProcessMemory(pid, keeps_sharing=name == SNAPSHOT)), runs, skips_zeros
+            )
+
+
+def _parents_first(parents: Mapping[int, int | None]) -> Sequence[int]:
+    def depth(name: int | None) -> int:
+        return 0 if name is None else 1 + depth(parents[name])
+
+    return sorted(parents, key=depth)
