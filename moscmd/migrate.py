@@ -6,6 +6,7 @@ original, it waits until the process runs at the destination, so the exit status
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -42,7 +43,9 @@ def parser() -> CommandParser:
     arg_parser.add_argument("pid", help="the process, by its PID on this node, its home")
     arg_parser.add_argument("to", metavar="{NODE|home|balance}", help=f"where to; NODE is a {FORMS}")
     arg_parser.add_argument(
-        "--stats", action="store_true", help="print how long it was frozen, bytes sent, and total time"
+        "--stats",
+        action="store_true",
+        help="print how long it was frozen, bytes sent, total time, and how it was copied",
     )
     return arg_parser
 
@@ -67,18 +70,36 @@ def _migrate(arguments: Sequence[str]) -> int:
             raise MosixError(error.code, error.message, EXIT_FAILED) from None
         raise _as_original(error, pid) from None
     except KeyboardInterrupt:
-        message = f"Interrupted. A move that has begun goes on; 'mps -p {pid}' shows where the process is."
-        raise MosixError("interrupted", message, EXIT_INTERRUPTED) from None
+        progress.clear()
+        raise MosixError("interrupted", _call_off(pid), EXIT_INTERRUPTED) from None
     finally:
         progress.clear()
     if options.json:
         print_json("migrate", result)
     elif options.stats:
-        print(
-            f"frozen {result.get('frozen_ms', 0):.1f} ms, {result.get('bytes', 0)} bytes, "
-            f"total {result.get('total_ms', 0):.1f} ms"
-        )
+        print(_statistics(result))
     return EXIT_OK
+
+
+def _call_off(pid: int) -> str:
+    """Cancel the move unless it has committed, and return what to tell the user."""
+    with contextlib.suppress(MosixError, KeyboardInterrupt):  # an older daemon, or a second Ctrl-C
+        answer = request("migrate-cancel", {"pid": pid})
+        if not answer["moving"]:
+            return f"Interrupted. Process {pid} runs {f'on node {node}' if (node := answer['node']) else 'at home'}."
+    return f"Interrupted. The move may go on; 'mps -p {pid}' shows where the process is."
+
+
+def _statistics(result: dict[str, Any]) -> str:
+    line = (
+        f"frozen {result.get('frozen_ms', 0):.1f} ms, {result.get('bytes', 0)} bytes, "
+        f"total {result.get('total_ms', 0):.1f} ms"
+    )
+    if rounds := result.get("rounds"):
+        line += f"\npre-copy: {rounds} round{'s' * (rounds > 1)} in {result['transfer_ms']:.1f} ms"
+    if why := result.get("stop_and_copy"):
+        line += f"\nstop-and-copy: {why}"
+    return line
 
 
 def _destination(text: str) -> int | str:
@@ -117,8 +138,13 @@ class _Progress:
         phase = body.get("phase")
         if not isinstance(phase, str) or not sys.stderr.isatty():
             return
-        sent = body.get("bytes")
-        amount = f" {sent / 1e6:.1f} MB" if isinstance(sent, int | float) else ""
+        match body:
+            case {"round": int(number), "left_bytes": int(left), "bytes_per_s": int(rate)}:
+                amount = f" round {number}: {left / 1e6:.0f} MB left" + (f", {rate / 1e6:.0f} MB/s" if rate else "")
+            case {"bytes": int(sent) | float(sent)}:
+                amount = f" {sent / 1e6:.1f} MB"
+            case _:
+                amount = ""
         shown = "".join(character for character in phase if character.isprintable())[:40]
         sys.stderr.write(f"\r{shown}{amount}\x1b[K")
         sys.stderr.flush()

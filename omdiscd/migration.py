@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
@@ -24,7 +24,7 @@ from migrated.daemon.refusal import refusal
 from migrated.daemon.service import GUEST_PORTS, MigrationService
 from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import Guest
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import ProcessFacts, ProcessVanished, read_facts
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
 from omdiscd.config import Seconds, section
@@ -43,6 +43,7 @@ log = logging.getLogger(__name__)
 GRACE_MAX_S = 20 * GRACE_S
 """The limit of poll(2)'s timeout."""
 HOMEWARD_S = scaled(120.0)
+_CANCEL_TIMEOUT_S, _CANCEL_POLL_S = scaled(20.0), 0.02
 Balance = Callable[[int], int | None]
 Moved = Callable[[int, Mapping[str, Any]], None]
 Homecoming = Callable[[int, int, Hints], None]
@@ -101,6 +102,8 @@ class Migration:
         self._moved: list[Moved] = []
         self._attempted: list[Callable[[Attempt], None]] = []
         self._turns = Turns()
+        self._requested: dict[int, asyncio.Event] = {}
+        """By PID, the move in progress that the verb `migrate` has requested.  The event is set when it is over."""
         self.recalls = Recalls()
         self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
@@ -139,6 +142,7 @@ class Migration:
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs of migration."""
         verbs.add("migrate", self._migrate, "owner")
+        verbs.add("migrate-cancel", self._cancel, "owner")
         verbs.add("where", self._where, "anyone")
         verbs.add("cantmove", self._cantmove, "anyone")
         verbs.add("away", self._list_away, "anyone")
@@ -267,17 +271,43 @@ class Migration:
         return next((entry.node for entry in self.away() if pid in entry.family), self._node.number)
 
     async def _migrate(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        facts = find_process_or_deputy(args.get("pid"))
-        if not all(map(caller.may_act_for, facts.uids)):  # a setuid program does not belong to its caller
-            raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
+        facts = _own_process(caller, args)
         try:
             recall = msgspec.convert(args.get("recall") if caller.is_admin else None, RecallOrder | None)
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The reason for the recall cannot be read: {error}.", 255) from None
-        report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
+        with self._cancellable(facts.pid):
+            report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
         if recall is not None and (report.get("in_place") or report["origin"] != report["target"]):
             self._note_recall(facts.pid, recall)
         return report
+
+    @contextlib.contextmanager
+    def _cancellable(self, pid: int) -> Iterator[None]:
+        over = asyncio.Event()
+        self._requested.setdefault(pid, over)
+        try:
+            yield
+        finally:
+            over.set()
+            if self._requested.get(pid) is over:
+                del self._requested[pid]
+
+    async def _cancel(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        """Call off the requested move of a process, wait for its end, and say where the process is then."""
+        pid = _own_process(caller, args).pid
+        over = self._requested.get(pid)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_CANCEL_TIMEOUT_S):
+                while over is not None and not over.is_set():
+                    await self.service.cancel(pid)  # again and again: the shim may not have begun yet
+                    await asyncio.sleep(_CANCEL_POLL_S)
+        node = self._current(pid)
+        return {
+            "pid": pid,
+            "node": 0 if node == self._node.number else node,
+            "moving": bool(over and not over.is_set()),
+        }
 
     def _note_recall(self, root: int, recall: RecallOrder) -> None:
         log.info("process.recalled", extra={"pid": root, "why": recall.why})
@@ -381,6 +411,13 @@ class _Facts:
         if not member.is_up:
             raise MosixError("node-down", f"Node #{node} is down: see 'mosctl doctor {node}'.", EXIT_NOT_FOUND)
         return member.address
+
+
+def _own_process(caller: Caller, args: Mapping[str, Any]) -> ProcessFacts:
+    facts = find_process_or_deputy(args.get("pid"))
+    if not all(map(caller.may_act_for, facts.uids)):  # a setuid program does not belong to its caller
+        raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
+    return facts
 
 
 def _guest_here(guest: Guest) -> GuestHere:
