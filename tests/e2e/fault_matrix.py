@@ -30,6 +30,9 @@ RUNS = ("home-running", "home-hollow-prepare", "home-hollow-pages", "home-hollow
 ARRIVING = ("guest-prepare", "guest-gate", "guest-go")
 ARRIVED = ("guest-ran", "guest-running")
 RETURN = ("home-returning", "home-captured", "home-refilling", "home-refilled", "home-home")
+ROUNDS_OUT = ("home-arming", "home-tracking", "home-round", "home-precopied")
+ROUNDS_BACK = ("home-round", "guest-round", "home-precopied")
+OUT, BACK = "live out", "live back"
 RESET_S = 1.0
 OUTAGE_S = LEASE_S + 0.5
 """Longer than the lease, and over well within the grace time; "cable" lasts longer than both."""
@@ -43,10 +46,12 @@ class Case:
     fault: str
     allowed: frozenset[str]
     quiet: bool = True
+    live: str = ""
+    """OUT or BACK for a move with pre-copy."""
 
     @property
     def name(self) -> str:
-        return f"{self.step} {self.fault} {'quiet' if self.quiet else 'busy'}"
+        return f"{self.step} {self.fault} {'quiet' if self.quiet else 'busy'} {self.live}".rstrip()
 
 
 def cases() -> Iterator[Case]:
@@ -92,13 +97,35 @@ def cases() -> Iterator[Case]:
         yield Case(step, "process", frozenset({KILLED}), quiet=False)
         yield Case(step, "home daemon", frozenset({HOME}), quiet=False)
         yield Case(step, "host daemon", frozenset({HOME}), quiet=False)
+    yield from _live_cases()
+
+
+def _live_cases() -> Iterator[Case]:
+    def case(live: str, step: str, fault: str, *allowed: str) -> Case:
+        return Case(step, fault, frozenset(allowed), quiet=False, live=live)
+
+    for step in ROUNDS_OUT:
+        yield case(OUT, step, "home shim", HOME, AWAY)  # the daemon may begin again
+        yield from (case(OUT, step, fault, HOME) for fault in ("guest shim", "cable"))
+        yield from (case(OUT, step, fault, AWAY) for fault in ("home daemon", "host daemon"))
+        yield from (case(OUT, step, fault, HOME, AWAY) for fault in ("reset", "outage"))
+        yield case(OUT, step, "process", KILLED)
+    for step in ("home-frozen", "home-dumped", "guest-gate"):
+        yield from (case(OUT, step, fault, HOME) for fault in ("home shim", "guest shim"))
+    # From here on it is away, where it depends on both shims.
+    yield from (case(OUT, "guest-filling", fault, KILLED) for fault in ("guest shim", "process"))
+    yield from (case(OUT, "guest-filling", fault, AWAY) for fault in ("reset", "outage", "host daemon"))
+    for step in (*ROUNDS_BACK, "home-refilling"):
+        yield from (case(BACK, step, fault, KILLED) for fault in ("home shim", "guest shim", "process"))
+        yield from (case(BACK, step, fault, HOME) for fault in ("home daemon", "host daemon"))
+        yield from (case(BACK, step, fault, HOME, AWAY) for fault in ("reset", "outage"))
 
 
 def run(lab: FaultLab, case: Case, *, family: bool = False) -> str:
     """Inject the fault and return the outcome.  Raises AssertionError if anything is duplicated, lost or left over."""
-    returns = case.step in RETURN or case.step == "guest-captured"
+    returns = case.step in RETURN or case.step == "guest-captured" or case.live == BACK
     node = lab.host if case.step.startswith("guest") else lab.home
-    with Program(lab, "sequence", quiet=case.quiet, family=family) as program:
+    with Program(lab, "sequence", quiet=case.quiet, family=family, large=bool(case.live)) as program:
         program.ask()
         if returns:
             moved = program.move().result()
@@ -250,7 +277,7 @@ def node_deaths() -> int:
         fault = f"{which} off{' + cable' if cut else ''}"
         mark = "ok   " if seen == must else "WRONG"
         print(
-            f"{mark} {step or 'away':20} {fault:15} busy  {must:20} {seen}  ({time.monotonic() - began:.1f} s)",
+            f"{mark} {step or 'away':20} {fault:15} busy  {'':10}{must:20} {seen}  ({time.monotonic() - began:.1f} s)",
             flush=True,
         )
     return wrong
@@ -282,7 +309,7 @@ def main() -> int:
             must = " or ".join(sorted(case.allowed))
             print(
                 f"{'ok   ' if right else 'WRONG'} {case.step:20} {case.fault:13} {'quiet' if case.quiet else 'busy':6}"
-                f"{must:20} {seen}  ({time.monotonic() - began:.1f} s)",
+                f"{case.live:10}{must:20} {seen}  ({time.monotonic() - began:.1f} s)",
                 flush=True,
             )
             if not right:

@@ -191,12 +191,26 @@ class Program:
     """Runs sequence.py, which logs consecutive numbers, on the home node. With `family` it also has a child."""
 
     def __init__(
-        self, lab: FaultLab, name: str, *, quiet: bool = False, user: str | None = None, family: bool = False
+        self,
+        lab: FaultLab,
+        name: str,
+        *,
+        quiet: bool = False,
+        user: str | None = None,
+        family: bool = False,
+        large: bool = False,
     ) -> None:
         self.lab = lab
         self.log = lab.home.path_of(f"/tmp/{name}")
         self.log.unlink(missing_ok=True)
-        argv = [PYTHON, "/tmp/sequence.py", f"/tmp/{name}", *["quiet"] * quiet, *["family"] * family]
+        argv = [
+            PYTHON,
+            "/tmp/sequence.py",
+            f"/tmp/{name}",
+            *["quiet"] * quiet,
+            *["family"] * family,
+            *["large"] * large,
+        ]
         self.process = lab.home.popen(argv, user=user, stdin=PIPE, stdout=PIPE, directory="/tmp")
         self.mover: Mover | None = None
         self.message = ""

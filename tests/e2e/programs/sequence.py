@@ -1,7 +1,8 @@
 """Appends 1, 2, 3 ... to the file argv[1], one per line, so that a second running copy would show in the file.
 
 It appends when asked on its standard input, and also every few milliseconds unless the argument "quiet" follows.  With
-"family" a child does the work, and the parent relays input, output and exit status.
+"family" a child does the work, and the parent relays input, output and exit status.  With "large" it has enough
+memory for pre-copy.
 """
 
 import os
@@ -11,6 +12,7 @@ import sys
 log = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 quiet = "quiet" in sys.argv
 count = 0
+ballast = bytearray(b"x") * (40 << 20 if "large" in sys.argv else 0)
 
 
 def step() -> int:
@@ -53,5 +55,5 @@ while True:
     *lines, pending = (pending + part).split(b"\n")
     for line in lines:
         if line.startswith(b"exit"):
-            os._exit(int(line.split()[1]))
+            os._exit(int(line.split()[1]) if ballast.count(b"x") == len(ballast) else 1)
         os.write(1, f"{step()}\n".encode())

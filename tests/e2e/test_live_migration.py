@@ -1,0 +1,190 @@
+"""Memory is copied while the process runs, in all three directions, and arrives exactly."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import signal
+import subprocess
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from omlab.process import PIPE
+from tests.e2e.conftest import PROGRAMS, ask, read_line, start
+from tests.support.fault_lab import held
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+
+PYTHON = "/usr/bin/python3"
+TOUR = (2, 3, "home")
+MB = 1 << 20
+STRESS_MOVES = int(os.environ.get("OPENMOSIX_STRESS_MOVES", "6"))
+
+
+def move(home, process, to):
+    done = home.run(["migrate", "--json", str(process.pid), str(to)], user="om", timeout_s=200)
+    return json.loads(done.stdout)["data"]
+
+
+@pytest.fixture(scope="module")
+def churn(whole_run_cluster):
+    built = whole_run_cluster.nodes[1].path_of("/tmp/churn")
+    subprocess.run(["gcc", "-O2", "-pthread", "-o", built, PROGRAMS / "churn.c"], check=True)
+    return "/tmp/churn"
+
+
+@pytest.mark.timeout(120 + 20 * STRESS_MOVES)
+def test_memory_that_changes_in_every_way_arrives_exactly(home, churn):
+    outcomes = Counter()
+    with start(home, churn, "72", user="om") as process:
+        modes = itertools.cycle("wwwauaaaauaa")
+        for to in itertools.islice(itertools.cycle(TOUR), STRESS_MOVES):
+            assert ask(process, next(modes)) == "ok"
+            report = move(home, process, to)
+            outcomes[to, report["in_place"], report["rounds"] > 0] += 1
+        assert ask(process, "w") == "ok"
+    print(outcomes)
+    assert all(outcomes[to, to != 3, True] for to in TOUR), outcomes
+
+
+@pytest.fixture
+def holder(home):
+    """Starts memory.py with some orders carried out."""
+    with contextlib.ExitStack() as started:
+
+        def begin(*orders):
+            process = started.enter_context(start(home, PYTHON, "/tmp/memory.py", user="om"))
+            assert [ask(process, order) for order in orders] == ["ok"] * len(orders)
+            return process
+
+        yield begin
+
+
+def where(home, process):
+    (row,) = json.loads(home.run(["mps", "--json", "-p", str(process.pid)]).stdout)["data"]
+    return row["node"]
+
+
+def anonymous_mb(pids):
+    rollups = [Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in pids]
+    return sum(int(text.split("Pss_Anon:")[1].split()[0]) for text in rollups) >> 10
+
+
+def guest_record(node):
+    (found,) = node.wait_for(lambda: list(node.path_of("/run/openmosix/guests").glob("*/guest.json")), "a guest")
+    return json.loads(found.read_text())
+
+
+def test_unchanged_memory_is_sent_once_and_zeros_not_at_all(home, holder):
+    process = holder("random 40", "zeros 40")
+    for to in TOUR:
+        report = move(home, process, to)
+        assert (report["stop_and_copy"], report["rounds"]) == ("", 1)
+        assert 40 * MB < report["bytes"] < 55 * MB
+        assert ask(process, "check") == ask(process, "zeros 40") == "ok"
+
+
+def test_a_process_that_has_started_another_program_returns_with_precopy(home, holder):
+    process = holder()
+    assert move(home, process, 2)["stop_and_copy"] == "the process is small"
+    assert ask(process, "exec") == "ready"
+    assert ask(process, "random 24") == ask(process, "heap 24") == "ok"
+    report = move(home, process, "home")
+    assert (report["in_place"], report["stop_and_copy"]) == (True, "")
+    assert 48 * MB < report["bytes"] < 60 * MB
+    assert ask(process, "check") == ask(process, "heap 8") == "ok"
+
+
+def test_pages_that_a_tree_shares_travel_once_and_stay_shared(home, holder):
+    process = holder("random 48", "fork", "fork")
+    for to in TOUR:
+        assert 48 * MB < move(home, process, to)["bytes"] < 70 * MB
+        assert ask(process, "check") == "ok"
+        assert int(ask(process, "proportional")) < 48 / 3 + 10
+
+
+@pytest.mark.parametrize("step", ["home-round", "home-precopied"])
+def test_memory_that_is_rewritten_during_the_rounds_is_sent_again_once(home, holder, step):
+    process = holder("random 48")
+    for to in TOUR if step == "home-precopied" else TOUR[:1]:
+        with ThreadPoolExecutor(1) as thread:
+            with held(home, step) as reached:
+                moving = thread.submit(move, home, process, to)
+                reached()
+                assert ask(process, "rewrite") == ask(process, "discard") == "ok"
+            report = moving.result()
+        assert report["bytes"] < 2.5 * 54 * MB
+        assert ask(process, "check") == ask(process, "rewrite") == "ok"
+    if step == "home-round":
+        assert report["stop_and_copy"] == "it writes its memory faster than the link carries it"
+
+
+@pytest.mark.parametrize("orders", [("discard", "stat", "check"), ("fork", "check"), ("grow", "check")])
+def test_a_process_runs_before_it_has_all_its_pages(cluster, home, holder, orders):
+    process, host = holder("random 48"), cluster.nodes[2]
+    with held(host, "guest-filling") as reached:
+        move(home, process, 2)
+        reached()
+        assert int(ask(process, "proportional")) < 24
+        process.stdin.write(f"{orders[0]}\n".encode())
+        if orders[0] == "discard":
+            assert [read_line(process), *(ask(process, order) for order in orders[1:])] == ["ok"] * 3
+            return
+    assert read_line(process) == ask(process, "check") == "ok"
+
+
+def test_without_tracking_the_move_is_stop_and_copy(home, holder):
+    switches = [home.path_of(f"/run/openmosix/features-off/{name}") for name in ("write-tracking", "soft-dirty")]
+    process = holder("random 40")
+    switches[0].parent.mkdir(exist_ok=True)
+    try:
+        for switch in switches:
+            switch.touch()
+        said = home.run(["migrate", "--stats", str(process.pid), "2"]).stdout
+    finally:
+        for switch in switches:
+            switch.unlink()
+    assert said.splitlines()[1:] == ["stop-and-copy: its writes cannot be tracked"]
+    assert ask(process, "check") == "ok"
+
+
+def test_ctrl_c_before_the_commit_calls_the_move_off(home, holder):
+    process = holder("random 40")
+
+    def interrupt(to, step):
+        argv = ["env", "--default-signal", "migrate", str(process.pid), str(to)]
+        with held(home, step) as reached, home.popen(argv, user="om", stderr=PIPE) as command:
+            reached()
+            command.send_signal(signal.SIGINT)
+            said = command.communicate(timeout_s=60)[1].decode()
+        assert command.returncode == 130
+        assert ask(process, "check") == "ok"
+        return said
+
+    assert interrupt(2, "home-round") == f"migrate: Interrupted. Process {process.pid} runs at home.\n"
+    move(home, process, 2)
+    for to in (3, "home"):
+        assert interrupt(to, "home-round") == f"migrate: Interrupted. Process {process.pid} runs on node 2.\n"
+    assert anonymous_mb([process.host_pid]) < 4
+    assert move(home, process, "home")["in_place"]
+    assert ask(process, "check") == "ok"
+
+
+def test_the_loss_of_the_next_host_in_a_round_leaves_it_on_its_host(cluster, home, holder):
+    process, target = holder("random 40"), cluster.nodes[3]
+    move(home, process, 2)
+    target.wait_for(lambda: not list(target.path_of("/run/openmosix/guests").glob("*/guest.json")), "no guest")
+    with ThreadPoolExecutor(1) as thread:
+        with held(home, "home-round") as reached:
+            moving = thread.submit(home.run, ["migrate", str(process.pid), "3"], check=False)
+            reached()
+            target.run(["sh", "-c", f"kill -9 {guest_record(target)['shim_pid']}"])
+        assert moving.result().returncode == 255
+    assert (ask(process, "check"), where(home, process)) == ("ok", 2)
+    assert move(home, process, 3)["rounds"]
+    assert ask(process, "check") == "ok"
