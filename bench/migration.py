@@ -1,27 +1,32 @@
-"""A migration beside what an administrator does by hand, between the same two virtual nodes.
+"""Migration in all three directions, beside what an administrator does by hand between the same virtual nodes.
 
-    python bench/migration.py [--sizes 16,64,512,2048] [--rounds N] [--json]
+    python bench/migration.py [--sizes 16,1024,4096] [--hot 8,all] [--rates 0,1000] [--rounds N] [--json]
 
 "by hand" is `criu dump` to a page server on the other node, then `criu restore` there. It uses plain TCP, the page
-server is already listening, the small images are copied locally, and no deputy stays at home. "ours" sends the same
-request as `migrate`, and ends when the process runs on the other node and the original has become the deputy.
+server is already listening, the small images are copied locally, and no deputy stays at home. "out", "on" and "back"
+send the same request as `migrate`.
 
-The two methods alternate on processes of the same size, and the figures are medians. CPU time covers all processes of a
-node, bytes are those sent by the home node, and memory is the peak increase in the home node's cgroup. The nodes have
-already fingerprinted their directories, as they would have after any earlier migration. Needs root.
+The process keeps writing to the `hot` megabytes of its memory. Its *standstill* is the longest time between two
+readings of its own clock. The *total* ends when it runs at the target and has all its pages. *Sent* is what the source
+node has sent, and *peak* the most memory that either node has used for the move, the process's own included; both are
+multiples of the process's memory. The methods alternate, and the figures are medians. Needs root.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import itertools
 import json
 import os
 import shutil
 import statistics
 import sys
 import time
-from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, astuple, dataclass
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
@@ -36,99 +41,113 @@ from omprotocol.control import request
 from omprotocol.paths import Paths
 
 PYTHON = "/usr/bin/python3"
-IMAGES, PAGE_PORT = "/dev/shm/by-hand", 7000
-TIMEOUT_S = 300.0
-FIRST_PID, PID_STEP = 20_000, 1000
-"""Plain CRIU needs the PID to be free on the other node, so each round uses a new high PID."""
-JOB = """\
-import os, sys, time
+IMAGES, PAGE_PORT, GAP_FILE = "/dev/shm/by-hand", 7000, "/tmp/longest-gap"
+BY_HAND = "by hand"
+TOUR = (("out", 1, 2), ("on", 2, 3), ("back", 3, 1))
+TIMEOUT_S = 600.0
+_PIDS = itertools.cycle(range(10_000, 30_000, 100))
+"""Plain CRIU needs the PID to be free on the other node, so each process gets a new high PID."""
+JOB = f"""\
+import os, signal, sys, time
 os.setsid() if os.getpid() != os.getsid(0) else None
-megabyte = os.urandom(1 << 20)
-held = bytearray(int(sys.argv[1]) << 20)
-for at in range(0, len(held), 1 << 20):
+size, hot = (int(word) << 20 for word in sys.argv[1:])
+megabyte, held = os.urandom(1 << 20), bytearray(size)
+for at in range(0, size, 1 << 20):
     held[at:at + (1 << 20)] = megabyte
+asked = []
+signal.signal(signal.SIGUSR1, lambda *_: asked.append(True))
 os.write(1, b"ready\\n")
 null = os.open("/dev/null", os.O_RDWR)
 os.dup2(null, 1)
 os.close(null)
+longest, last = 0.0, time.time()
 while True:
-    time.sleep(0.01)
+    for at in range(0, hot, 1 << 20):
+        held[at:at + (1 << 20):4096] = megabyte[:256]
+        longest, last = max(longest, (now := time.time()) - last), now
+        if asked and asked.pop():
+            with open("{GAP_FILE}.new", "w") as answer:
+                answer.write(str(longest))
+            os.rename("{GAP_FILE}.new", "{GAP_FILE}")
+            longest, last = 0.0, time.time()
+    time.sleep(0.001)
 """
 
 
 @dataclass
 class Move:
-    """The cost of one move. With plain CRIU the process is frozen for the whole move."""
+    """The cost of one move. `sent` and `peak` are multiples of the process's memory."""
 
+    standstill_ms: float
     total_ms: float
-    frozen_ms: float
-    home_cpu_s: float
-    host_cpu_s: float
-    sent_bytes: int
-    home_extra_bytes: int
+    cpu_s: float
+    sent: float
+    peak: float
 
 
 class Meter:
-    """Measures a move by the cgroup and network counters of the two nodes."""
+    """Measures moves by the cgroup and network counters of the nodes. Create it while they are idle."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._home = cluster.nodes[1]
-        self._groups = [group / f"node{number}" for group in cgroups.lab_groups(cluster.name) for number in (1, 2)]
+        self._nodes = cluster.nodes
+        self._groups = cgroups.lab_groups(cluster.name)
+        self._idle_bytes = {
+            number: self._read(number, "memory.usage_in_bytes", "memory.current") for number in cluster.nodes
+        }
 
-    def measure(self, move: Callable[[], float | None]) -> Move:
-        """Measure `move`, which returns the frozen time in milliseconds, or None if frozen throughout."""
-        memory, cpu_s, sent = self._memory(), [self._cpu_s(node) for node in (1, 2)], self._sent_bytes()
-        began = time.monotonic()
-        frozen_ms = move()
+    def measure(self, move: Callable[[], None], source: int, target: int, memory_bytes: int) -> Move:
+        """Measure `move`. The caller fills in the standstill."""
+        for number, group in itertools.product((source, target), self._groups):
+            with contextlib.suppress(FileNotFoundError):  # version 2 keeps the peak of the whole run
+                with (group / f"node{number}/memory.max_usage_in_bytes").open("r+") as peak:
+                    peak.write("0")
+        cpu_s, sent_bytes, began = self._cpu_s(), self._sent_bytes(source), time.monotonic()
+        move()
         total_ms = (time.monotonic() - began) * 1e3
-        return Move(
-            total_ms=total_ms,
-            frozen_ms=total_ms if frozen_ms is None else frozen_ms,
-            home_cpu_s=self._cpu_s(1) - cpu_s[0],
-            host_cpu_s=self._cpu_s(2) - cpu_s[1],
-            sent_bytes=self._sent_bytes() - sent,
-            home_extra_bytes=max(0, self._peak() - memory),
+        peak_bytes = max(
+            self._read(number, "memory.max_usage_in_bytes", "memory.peak") - self._idle_bytes[number]
+            for number in (source, target)
         )
+        sent = (self._sent_bytes(source) - sent_bytes) / memory_bytes
+        return Move(0.0, total_ms, self._cpu_s() - cpu_s, sent, peak_bytes / memory_bytes)
 
-    def _read(self, name: str, node: int) -> int | None:
-        for group in self._groups:
-            if group.name == f"node{node}" and (group / name).exists():
-                return int((group / name).read_text().split()[0])
-        return None
+    def _files(self, node: int, *names: str) -> list[Path]:
+        paths = (group / f"node{node}" / name for name in names for group in self._groups)
+        return [path for path in paths if path.exists()]
 
-    def _cpu_s(self, node: int) -> float:
-        if (used_ns := self._read("cpuacct.usage", node)) is not None:
-            return used_ns / 1e9
-        files = [group / "cpu.stat" for group in self._groups if group.name == f"node{node}"]
-        stats = [file.read_text().split() for file in files if file.exists()]
+    def _read(self, node: int, *names: str) -> int:
+        return int(self._files(node, *names)[0].read_text())
+
+    def _cpu_s(self) -> float:
+        if self._files(1, "cpuacct.usage"):
+            return sum(self._read(node, "cpuacct.usage") for node in self._nodes) / 1e9
+        stats = [file.read_text().split() for node in self._nodes for file in self._files(node, "cpu.stat")]
         return sum(int(stat[stat.index("usage_usec") + 1]) for stat in stats if "usage_usec" in stat) / 1e6
 
-    def _memory(self) -> int:
-        """Return the home node's memory usage, and reset its peak counter where the kernel allows that."""
-        for group in self._groups:
-            if group.name == "node1" and (group / "memory.max_usage_in_bytes").exists():
-                (group / "memory.max_usage_in_bytes").write_text("0")
-        return self._read("memory.usage_in_bytes", 1) or self._read("memory.current", 1) or 0
-
-    def _peak(self) -> int:
-        return self._read("memory.max_usage_in_bytes", 1) or self._read("memory.peak", 1) or 0
-
-    def _sent_bytes(self) -> int:
-        lines = Path(f"/proc/{self._home.init_pid}/net/dev").read_text().splitlines()
+    def _sent_bytes(self, node: int) -> int:
+        lines = Path(f"/proc/{self._nodes[node].init_pid}/net/dev").read_text().splitlines()
         return sum(int(line.split()[9]) for line in lines if line.strip().startswith("eth1:"))
 
 
-def start(node: Node, megabytes: int, number: int) -> NodeProcess:
-    """Start a nearly idle process that holds `megabytes` of memory."""
-    first = FIRST_PID + number * PID_STEP
-    node.run(["/bin/sh", "-c", f"echo {first} > /proc/sys/kernel/ns_last_pid"])
-    process = node.popen([PYTHON, "-c", JOB, str(megabytes)], stdout=PIPE, directory="/")
-    assert process.stdout is not None
-    if process.stdout.read(6) != b"ready\n":
-        raise RuntimeError("the process did not start")
-    process.stdout.close()
-    process.stdout = None
-    return process
+@contextlib.contextmanager
+def job(node: Node, megabytes: int, hot: int) -> Iterator[tuple[NodeProcess, int]]:
+    """Start the process, and yield it with its resident bytes."""
+    node.run(["/bin/sh", "-c", f"echo {next(_PIDS)} > /proc/sys/kernel/ns_last_pid"])
+    with node.popen([PYTHON, "-c", JOB, str(megabytes), str(hot)], stdout=PIPE, directory="/") as process:
+        assert process.stdout is not None
+        if process.stdout.read(6) != b"ready\n":
+            raise RuntimeError("the process did not start")
+        process.stdout.close()
+        process.stdout = None
+        yield process, int(Path(f"/proc/{process.host_pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
+
+
+def longest_gap_ms(node: Node, pid: int) -> float:
+    """Ask the process, whose files are those of `node`, for its longest standstill since it was last asked."""
+    answer = node.path_of(GAP_FILE)
+    answer.unlink(missing_ok=True)
+    node.run(["/bin/sh", "-c", f"kill -USR1 {pid}"])
+    return float(node.wait_for(answer.read_text, "the answer of the process")) * 1e3
 
 
 def by_hand(cluster: Cluster, process: NodeProcess) -> Callable[[], None]:
@@ -153,81 +172,109 @@ def by_hand(cluster: Cluster, process: NodeProcess) -> Callable[[], None]:
     return move
 
 
-def compare(cluster: Cluster, megabytes: int, rounds: int) -> tuple[Move, Move]:
-    """Return the medians of `rounds` moves with plain CRIU and of `rounds` moves with openMosix."""
+def migrate(cluster: Cluster, pid: int, target: int) -> None:
+    """Move the process, and wait until it has all its pages."""
+    paths = Paths(run_dir=cluster.nodes[1].path_of("/run/openmosix"))
+    request("migrate", {"pid": pid, "to": target}, timeout_s=TIMEOUT_S, paths=paths)
+    node = cluster.nodes[target]
+    for record in node.path_of("/run/openmosix/guests").glob("*/guest.json"):
+        while _has_userfaultfd(node, json.loads(record.read_text())["shim_pid"]):
+            time.sleep(0.01)
+
+
+def _has_userfaultfd(node: Node, pid: int) -> bool:
+    for fd in node.path_of(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if "userfaultfd" in os.readlink(fd):
+                return True
+    return False
+
+
+def compare(cluster: Cluster, meter: Meter, megabytes: int, hot: int, rounds: int) -> dict[str, Move]:
+    """Return the medians of `rounds` moves with plain CRIU and of `rounds` tours with openMosix, by method."""
     home, host = cluster.nodes[1], cluster.nodes[2]
-    meter = Meter(cluster)
-    paths = Paths(run_dir=home.path_of("/run/openmosix"))
-    hand, ours = [], []
-    for number in range(rounds):
-        with start(home, megabytes, number) as process:
+    moves: dict[str, list[Move]] = defaultdict(list)
+    for _ in range(rounds):
+        with job(home, megabytes, hot) as (process, memory_bytes):
             move_by_hand = by_hand(cluster, process)
-            hand.append(meter.measure(move_by_hand))
-            host.run(["/bin/kill", "-9", str(process.pid)])
+            longest_gap_ms(home, process.pid)
+            moves[BY_HAND].append(move := meter.measure(move_by_hand, 1, 2, memory_bytes))
+            move.standstill_ms = longest_gap_ms(host, process.pid)
+            host.run(["/bin/sh", "-c", f"kill -9 {process.pid}"])
+            host.wait_for(lambda pid=process.pid: not host.path_of(f"/proc/{pid}").exists(), "the end of the process")
         shutil.rmtree(host.path_of(IMAGES))
-        with start(home, megabytes, number) as process:
-            order = {"pid": process.pid, "to": 2}
+        with job(home, megabytes, hot) as (process, memory_bytes):
+            for name, source, target in TOUR:
+                longest_gap_ms(home, process.pid)
+                move = meter.measure(partial(migrate, cluster, process.pid, target), source, target, memory_bytes)
+                move.standstill_ms = longest_gap_ms(home, process.pid)
+                moves[name].append(move)
+                wait_for_no_guest(cluster.nodes[source])
+    return {
+        name: Move(*map(statistics.median, zip(*map(astuple, found), strict=True))) for name, found in moves.items()
+    }
 
-            def migrate(order: dict[str, int] = order) -> float:
-                return float(request("migrate", order, timeout_s=TIMEOUT_S, paths=paths)["frozen_ms"])
 
-            ours.append(meter.measure(migrate))
-    return median(hand), median(ours)
+def wait_for_no_guest(node: Node) -> None:
+    """Wait until the node has freed the memory of its last guest."""
+    node.wait_for(lambda: not list(node.path_of("/run/openmosix/guests").glob("*/guest.json")), "the end of its guest")
 
 
 def acquaint(cluster: Cluster) -> None:
-    """Migrate one process, which makes the nodes fingerprint their directories, and wait for the fingerprints."""
-    home = cluster.nodes[1]
-    with start(home, 1, 0) as process:
-        home.run(["migrate", str(process.pid), "2"])
-        for node in cluster.nodes.values():
-            node.wait_for(lambda node=node: fingerprints(node.path_of("/run/openmosix")), "its fingerprints", TIMEOUT_S)
+    """Take a process on a tour, which makes the nodes fingerprint their directories, and wait for the fingerprints."""
+    with job(cluster.nodes[1], 1, 1) as (process, _):
+        for _, _, target in TOUR:
+            migrate(cluster, process.pid, target)
+    for node in cluster.nodes.values():
+        node.wait_for(partial(fingerprints, node.path_of("/run/openmosix")), "its fingerprints", TIMEOUT_S)
+        wait_for_no_guest(node)
 
 
-def median(moves: list[Move]) -> Move:
-    """Return the median of each field."""
-    return Move(**{name: statistics.median(asdict(move)[name] for move in moves) for name in asdict(moves[0])})
-
-
-def show(megabytes: int, hand: Move, ours: Move) -> None:
-    """Print the table's three lines for one process size."""
-    for name, move in (("by hand", hand), ("ours", ours)):
+def show(case: str, moves: dict[str, Move]) -> None:
+    """Print the table's lines for one case."""
+    for name, move in moves.items():
+        standstill, total = move.standstill_ms / moves[BY_HAND].standstill_ms, move.total_ms / moves[BY_HAND].total_ms
         print(
-            f"{megabytes:>5} MB  {name:<8}{move.total_ms:>9.0f}{move.frozen_ms:>10.0f}{move.home_cpu_s:>8.3f}"
-            f"{move.host_cpu_s:>8.3f}"
-            f"{move.sent_bytes / 1e6:>9.1f}{move.home_extra_bytes / 1e6:>9.1f}"
+            f"{case:<30}{name:<8}{move.standstill_ms:>8.0f}{standstill:>7.2f}{move.total_ms:>9.0f}{total:>7.2f}"
+            f"{move.cpu_s:>8.2f}{move.sent:>7.2f}{move.peak:>7.2f}",
+            flush=True,
         )
-    total, frozen, cpu = (
-        ours.total_ms / hand.total_ms,
-        ours.frozen_ms / hand.total_ms,
-        (ours.home_cpu_s + ours.host_cpu_s) / (hand.home_cpu_s + hand.host_cpu_s),
-    )
-    print(f"          ratio   {total:>9.2f}{frozen:>10.2f}{cpu:>8.2f}", flush=True)
+
+
+def _numbers(text: str) -> list[int]:
+    return [sys.maxsize if word == "all" else int(word) for word in text.split(",")]
 
 
 def main() -> int:
-    """Benchmark each process size with both methods, and print the results and their ratios."""
+    """Benchmark each case with both methods, and print the results and their ratios."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("--sizes", default="16,64,512,2048", help="megabytes of the processes")
-    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--sizes", type=_numbers, default="16,1024,4096", help="megabytes of the process")
+    parser.add_argument("--hot", type=_numbers, default="8,all", help="megabytes that it keeps writing")
+    parser.add_argument("--rates", type=_numbers, default="0,1000", help="Mbit/s of the links; 0 for no limit")
+    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
+    if min(*options.sizes, *options.hot, options.rounds, min(options.rates) + 1) < 1:
+        parser.error("sizes, hot sizes and rounds must be at least 1, and rates at least 0")
     if os.geteuid() != 0:
         print("bench/migration.py needs root: it makes namespaces and migrates processes.", file=sys.stderr)
         return 3
     found = {}
-    with Cluster(2) as cluster:
+    with Cluster(3) as cluster:
+        home = cluster.nodes[1]
         for node in cluster.nodes.values():
             node.run(["mosctl", "stay"])
-        home = cluster.nodes[1]
-        home.wait_for(lambda: len(json.loads(home.run(["showmap", "--json"]).stdout)["data"]["entries"]) == 2, "a map")
+        home.wait_for(lambda: len(json.loads(home.run(["showmap", "--json"]).stdout)["data"]["entries"]) == 3, "a map")
         acquaint(cluster)
+        meter = Meter(cluster)
         print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
-        print("                    total ms frozen ms CPU home s, host s MB sent  MB more at home")
-        for megabytes in map(int, options.sizes.split(",")):
-            hand, ours = compare(cluster, megabytes, options.rounds)
-            show(megabytes, hand, ours)
-            found[megabytes] = {"by hand": asdict(hand), "ours": asdict(ours)}
+        print(f"{'':32}standstill ms  ratio total ms  ratio   CPU s   sent   peak")
+        for rate, hot, size in itertools.product(options.rates, options.hot, options.sizes):
+            for node in cluster.nodes.values():
+                node.limit_rate(rate)
+            case = f"{size} MB, {min(hot, size)} hot, {f'{rate} Mbit/s' if rate else 'no limit'}"
+            show(case, moves := compare(cluster, meter, size, min(hot, size), options.rounds))
+            found[case] = {name: asdict(move) for name, move in moves.items()}
     if options.json:
         print(json.dumps(found))
     return 0
