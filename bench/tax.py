@@ -101,7 +101,7 @@ def started(cluster: Cluster, *, is_away: bool) -> Iterator[Job]:
         yield job
         where = home.run(["cat", f"/run/openmosix/hpc/pid/{process.pid}/where"]).stdout.strip()
         if where != ("2" if is_away else "0"):
-            raise RuntimeError(f"the job has moved to node {where}")
+            raise RuntimeError(f"the job has moved to node {where}:\n{cluster.logs()}")
         process.communicate()
 
 
