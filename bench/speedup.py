@@ -1,11 +1,12 @@
 """How much faster a second machine makes everyday parallel work, with unchanged commands.
 
-    python -m bench.speedup [--rounds N] [--only NAME]... [--rate MBIT] [--scale FACTOR]
+    python -m bench.speedup [--rounds N] [--only NAME]... [--rate MBIT] [--scale FACTOR] [--save FILE] [--plot FILE]
+    python -m bench.speedup --load FILE... --plot FILE
 
 Each workload runs on one node with one core, on two such nodes with the balancer, and on one node with both cores,
 which is the limit.  distcc and GNU parallel over ssh do the same work on the two nodes where they can.  The rounds are
 interleaved, every output is compared, and the table shows medians.  Needs root, two idle cores, and Debian's packages
-that it names when they are missing.
+that it names when they are missing.  Three rounds of everything take about 12 minutes.
 """
 
 from __future__ import annotations
@@ -14,24 +15,23 @@ import argparse
 import contextlib
 import os
 import shutil
-import statistics
 import subprocess
 import sys
 import time
 from collections import defaultdict
-from dataclasses import dataclass
+from collections.abc import Sequence
 from pathlib import Path
 
+from bench.speedup_report import ALONE, BALANCER, LIMIT, Result, Run, load, plot, save, table
 from bench.speedup_workloads import DISTCC, FILES, PARALLEL, SSH_PORT, Workload, download_source, workloads
 from bench.spread_jobs import Bench, one_core_each
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 
-ALONE, BALANCER, LIMIT = "one node", "balancer", "limit"
 PEER_PACKAGES = {DISTCC: ("distcc",), PARALLEL: ("parallel", "openssh-server", "openssh-client")}
 _TIMEOUT_S = 600.0
-_SETTLE_S = 2.0
+_SETTLE_S = 0.5
 """After a run, so that the next does not begin with its load."""
 _SSH_CONFIG = f"""\
 Port {SSH_PORT}
@@ -40,15 +40,6 @@ UserKnownHostsFile /dev/null
 StrictHostKeyChecking no
 LogLevel ERROR
 """
-
-
-@dataclass(frozen=True)
-class Run:
-    """One run of one workload."""
-
-    seconds: float
-    output: str
-    moves: int
 
 
 def run(node: Node, command: str, *, is_balanced: bool) -> Run:
@@ -61,8 +52,8 @@ def run(node: Node, command: str, *, is_balanced: bool) -> Run:
     return Run(time.monotonic() - began, done.stdout, node.log().count("move.done ") - moves)
 
 
-def measure(pair: Cluster, both_cores: Node, chosen: list[Workload], rounds: int) -> dict[str, dict[str, list[Run]]]:
-    """All runs, by workload and method."""
+def measure(pair: Cluster, both_cores: Node, chosen: list[Workload], rounds: int) -> list[Result]:
+    """Run all workloads by all methods, in interleaved rounds."""
     runs: dict[str, dict[str, list[Run]]] = {one.name: defaultdict(list) for one in chosen}
     for number in range(rounds):
         for one in chosen:
@@ -71,24 +62,7 @@ def measure(pair: Cluster, both_cores: Node, chosen: list[Workload], rounds: int
                 node = both_cores if method == LIMIT else pair.nodes[1]
                 runs[one.name][method].append(done := run(node, methods[method], is_balanced=method == BALANCER))
                 print(f"round {number + 1}: {one.name}, {method}: {done.seconds:.1f} s", file=sys.stderr)
-    return runs
-
-
-def row(workload: Workload, runs: dict[str, list[Run]]) -> str:
-    """One line of the table."""
-    seconds = {method: statistics.median(one.seconds for one in found) for method, found in runs.items()}
-    speedup = {method: seconds[ALONE] / value for method, value in seconds.items()}
-    cells = [
-        workload.name,
-        f"{seconds[ALONE]:.1f} s",
-        f"{speedup[BALANCER]:.2f}",
-        f"{speedup[LIMIT]:.2f}",
-        f"{speedup[BALANCER] / speedup[LIMIT]:.2f}",
-        f"{workload.target:.2f}" if workload.target else "",
-        f"{statistics.median(one.moves for one in runs[BALANCER]):g}",
-        ", ".join(f"{peer}: {speedup[peer]:.2f}" for peer in workload.peers),
-    ]
-    return f"| {' | '.join(cells)} |"
+    return [Result(one.name, one.target, dict(runs[one.name])) for one in chosen]
 
 
 def _install_files(nodes: list[Node], source: Path | None) -> None:
@@ -124,19 +98,27 @@ def _missing(packages: set[str]) -> list[str]:
     return sorted(name for name in packages if not is_installed(name))
 
 
-def main() -> int:
-    """Print the table.  The exit status is 1 if two runs of a workload gave different results."""
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench.speedup", description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--only", action="append", metavar="NAME", help="workloads whose names begin so; repeatable")
     parser.add_argument("--rate", type=float, metavar="MBIT", help="limit the link between the nodes, such as 1000")
     parser.add_argument("--scale", type=float, default=1.0, help="multiply the amount of work (default: 1)")
-    options = parser.parse_args()
+    parser.add_argument("--all-tools", action="store_true", help="run GNU parallel for all job lengths, not only 0.5 s")
+    parser.add_argument("--save", type=Path, metavar="FILE.json", help="write every run's time and output")
+    parser.add_argument(
+        "--load", type=Path, action="append", metavar="FILE.json", help="run nothing, use saved results; repeatable"
+    )
+    parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="draw the speed-ups")
+    return parser
+
+
+def _benchmark(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[Result]:
     if options.rounds < 1 or options.scale < 0.1 or (options.rate is not None and options.rate <= 0):
         parser.error("--rounds must be at least 1, --scale at least 0.1, and --rate above 0")
     if os.geteuid() != 0 or len(os.sched_getaffinity(0)) < 2 or not shutil.which("dpkg-query"):
         parser.error("this needs root and two cores, on Debian")
-    known = workloads(options.scale)
+    known = workloads(options.scale, options.all_tools)
     chosen = [one for one in known if one.name.startswith(tuple(options.only or [""]))]
     if not chosen:
         parser.error(f"no such workload; there are {', '.join(one.name for one in known)}")
@@ -155,16 +137,28 @@ def main() -> int:
             pair.nodes[2].limit_rate(options.rate)
         _install_files([*pair.nodes.values(), single], source)
         _start_peers(pair, peers)
-        runs = measure(pair, single, chosen, options.rounds)
+        return measure(pair, single, chosen, options.rounds)
 
-    print("| workload | one node | with the balancer | limit | share of the limit | target | moves | other tools |")
-    print("|---" * 8 + "|")
-    for one in chosen:
-        print(row(one, runs[one.name]))
-    differing = [
-        name for name, found in runs.items() if len({run.output for some in found.values() for run in some}) > 1
-    ]
-    if differing:
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Print the table.  The exit status is 1 if two runs of a workload gave different results."""
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    for path in filter(None, (options.save, options.plot)):
+        if path.is_dir() or not os.access(path.parent, os.W_OK):
+            parser.error(f"cannot write {path}")
+    try:
+        results = load(options.load or [])
+    except (OSError, ValueError) as error:
+        parser.error(str(error))
+    if not options.load:
+        results = _benchmark(parser, options)
+    print(table(results))
+    if options.save:
+        save(results, options.save)
+    if options.plot:
+        options.plot.write_text(plot(results))
+    if differing := [one.name for one in results if not one.is_consistent]:
         print(f"Different results in: {', '.join(differing)}.", file=sys.stderr)
     return 1 if differing else 0
 

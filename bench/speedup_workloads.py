@@ -5,6 +5,7 @@ Each is a shell command that prints a digest of its results.  Sizes are in CPU s
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import tempfile
 import time
@@ -14,6 +15,10 @@ from pathlib import Path
 SSH_PORT = 2222
 DISTCC, PARALLEL = "distcc", "parallel over ssh"
 SOURCE_PACKAGE = "lua5.4"
+POOL_S, TASKS = 10.0, 32
+"""The CPU seconds of a pool's work, and the number of tasks in POOL and MCLAPPLY."""
+_PYTHON_LOOP = "def work(x):\n    for _ in range({}): x = (x * 48271 + 1) % 2147483647\nwork(1)"
+_R_LOOP = "compiler::cmpfun(function(x) for (i in seq_len({})) x <- (x * 48271 + 1) %% 2147483647)(1)"
 
 SPIN = "BEGIN { x = ARGV[2]; for (i = 0; i < ARGV[1]; i++) x = (x * 48271 + 1) % 2147483647; print ARGV[2], x }"
 POOL = """\
@@ -53,13 +58,15 @@ class Workload:
     peers: dict[str, str] = field(default_factory=dict)
 
 
-def workloads(scale: float) -> list[Workload]:
-    """All workloads.  `scale` multiplies the amount of work, but not the length of a short job."""
+def workloads(scale: float, all_tools: bool = False) -> list[Workload]:
+    """All workloads.  `scale` multiplies the amount of work, but not the length of a short job.
+
+    GNU parallel runs only the jobs of 0.5 s, unless `all_tools` is set.
+    """
     awk_per_s = _per_second(["awk", SPIN, "{}", "1"])
-    python_per_s = _per_second(
-        ["/usr/bin/python3", "-c", "x = 1\nfor _ in range({}): x = (x * 48271 + 1) % 2147483647"]
-    )
-    task = round(python_per_s * scale / 2)
+    task_s = POOL_S * scale / TASKS
+    task = round(_per_second(["/usr/bin/python3", "-c", _PYTHON_LOOP]) * task_s)
+    r_task = round(_per_second(["Rscript", "-e", _R_LOOP], 20_000_000) * task_s) if shutil.which("Rscript") else 0
     build = "rm -rf lua && mkdir lua && tar -xf source.tar.gz -C lua --strip-components=1 && cd lua/src && {}"
     build += " && sha256sum *.o"
     distcc = "DISTCC_HOSTS='localhost/2 node2/2' DISTCC_FALLBACK=0 make -s -j4 o CC='distcc gcc' >&2"
@@ -68,9 +75,8 @@ def workloads(scale: float) -> list[Workload]:
         job = f"awk -f $PWD/spin.awk {round(awk_per_s * length_s)}"
         over_ssh = f"parallel --will-cite -M -S 2/:,'2/ssh -F {{work}}/ssh_config node2' {job}"
         command = f"seq {count} | xargs -n1 -P4 {job} | sort -n"
-        return Workload(
-            f"xargs-{length_s:g}s", command, target, peers={PARALLEL: f"seq {count} | {over_ssh} | sort -n"}
-        )
+        peers = {PARALLEL: f"seq {count} | {over_ssh} | sort -n"} if all_tools or length_s == 0.5 else {}
+        return Workload(f"xargs-{length_s:g}s", command, target, peers=peers)
 
     return [
         Workload(
@@ -80,10 +86,10 @@ def workloads(scale: float) -> list[Workload]:
         Workload("executor", f"/usr/bin/python3 pool.py executor {task}", 0.90),
         Workload("joblib", f"/usr/bin/python3 pool.py joblib {task}", 0.90, ("python3-joblib",)),
         jobs(10 * scale, 4, 0.95),
-        jobs(0.5, round(32 * scale), 0.75),
-        jobs(0.05, round(200 * scale), None),
-        Workload("mclapply", f"Rscript mclapply.R {task}", 0.90, ("r-base-core",)),
-        Workload("pipeline", f"seq {round(2e8 * scale)} | tr 0-9 a-j | cat | cksum"),
+        jobs(0.5, round(24 * scale), 0.75),
+        jobs(0.05, round(100 * scale), None),
+        Workload("mclapply", f"Rscript mclapply.R {r_task}", 0.90, ("r-base-core",)),
+        Workload("pipeline", f"seq {round(1e8 * scale)} | tr 0-9 a-j | cat | cksum"),
     ]
 
 

@@ -1,4 +1,4 @@
-"""A small line chart as SVG text: enough for slowdown against rho, or ages against the number of nodes."""
+"""Small charts as SVG text: lines for slowdown against rho or ages against nodes, and bars for speed-ups."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from xml.sax.saxutils import escape
 
 WIDTH, HEIGHT = 720, 440
 LEFT, RIGHT, TOP, BOTTOM = 70, 170, 40, 60
+BAR, BAR_GAP, BAR_LEFT = 14, 12, 110
 COLOURS = ("#1b6ca8", "#c0392b", "#2e8b57", "#8e44ad", "#d68910", "#555555", "#16a085")
 
 
@@ -53,6 +54,45 @@ def line_chart(
         y = TOP + 14 + 18 * i
         parts.append(f'<rect x="{WIDTH - RIGHT + 14}" y="{y - 9}" width="12" height="4" fill="{colour}"/>')
         parts.append(_text(WIDTH - RIGHT + 32, y - 3, name, 12, "start"))
+    parts.append("</svg>")
+    return "\n".join(parts) + "\n"
+
+
+def bar_chart(title: str, x_label: str, groups: Mapping[str, Mapping[str, float]], *, mark: float = 0.0) -> str:
+    """Horizontal bars as an SVG document: for each group, a value >= 0 by series. A dashed line is drawn at `mark`."""
+    series = list(dict.fromkeys(name for bars in groups.values() for name in bars))
+    colours = {name: COLOURS[i % len(COLOURS)] for i, name in enumerate(series)}
+    values = [value for bars in groups.values() for value in bars.values()]
+    axis = _Axis([0.0, mark, *(1.1 * value for value in values)], False, BAR_LEFT, WIDTH - RIGHT)
+    bottom = TOP + BAR * len(values) + BAR_GAP * (len(groups) + 1)
+    height = bottom + BOTTOM
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" font-family="sans-serif">',
+        f'<rect width="{WIDTH}" height="{height}" fill="white"/>',
+        _text(WIDTH / 2, 22, title, 15, "middle"),
+        _text((BAR_LEFT + WIDTH - RIGHT) / 2, height - 18, x_label, 12, "middle"),
+    ]
+    for value in axis.ticks():
+        x = axis.place(value)
+        parts.append(f'<line x1="{x:.1f}" y1="{TOP}" x2="{x:.1f}" y2="{bottom}" stroke="#eee"/>')
+        parts.append(_text(x, bottom + 16, f"{value:g}", 11, "middle"))
+    x = axis.place(mark)
+    parts.append(f'<line x1="{x:.1f}" y1="{TOP}" x2="{x:.1f}" y2="{bottom}" stroke="#555" stroke-dasharray="4"/>')
+    y = TOP
+    for group, bars in groups.items():
+        y += BAR_GAP
+        parts.append(_text(BAR_LEFT - 8, y + BAR * len(bars) / 2 + 4, group, 12, "end"))
+        for name, value in bars.items():
+            width = axis.place(value) - BAR_LEFT
+            parts.append(
+                f'<rect x="{BAR_LEFT}" y="{y}" width="{width:.1f}" height="{BAR - 2}" fill="{colours[name]}"/>'
+            )
+            parts.append(_text(BAR_LEFT + width + 4, y + BAR - 4, f"{value:.2f}", 10, "start"))
+            y += BAR
+    for i, name in enumerate(series):
+        y = TOP + BAR_GAP + 18 * i
+        parts.append(f'<rect x="{WIDTH - RIGHT + 8}" y="{y}" width="12" height="12" fill="{colours[name]}"/>')
+        parts.append(_text(WIDTH - RIGHT + 24, y + 10, name, 12, "start"))
     parts.append("</svg>")
     return "\n".join(parts) + "\n"
 
