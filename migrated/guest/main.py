@@ -88,11 +88,8 @@ def _host(
     keeper: Keeper | None = None
     if spec.streamed:
         memory = StreamedMemory(pages, spec.token)
-        if spec.may_precopy and readable([listeners["control"], pages], CONNECT_TIMEOUT_S) == [pages]:
-            try:
-                memory.receive_rounds()
-            except OSError as error:
-                _log.info("guest.precopy_ended", extra={"pid": spec.pid, "home": spec.home, "why": str(error)})
+        if spec.may_precopy:
+            if not _receive_rounds(spec, memory, listeners["control"], pages):
                 if init is not None:
                     init.dismiss()
                 return
@@ -115,6 +112,19 @@ def _host(
     listeners["files"].close()
     files_of_home = GuestRoot(fuse_fd, proxy, tell_mounted, init=init)
     asyncio.run(_serve(spec, identity, hello, listeners, directory, files_of_home, memory, order))
+
+
+def _receive_rounds(spec: GuestSpec, memory: StreamedMemory, control: socket.socket, pages: socket.socket) -> bool:
+    """Receive the rounds, unless home connects without any.  Returns False if the move has ended."""
+    try:
+        if not (ready := readable([control, pages], CONNECT_TIMEOUT_S)):
+            raise TimeoutError("nothing came")
+        if control not in ready:
+            memory.receive_rounds()
+    except OSError as error:
+        _log.info("guest.precopy_ended", extra={"pid": spec.pid, "home": spec.home, "why": str(error)})
+        return False
+    return True
 
 
 async def _serve(
