@@ -13,7 +13,7 @@ from tests.conformance.protocol import HOME_DIRECTORY, Verdict
 from tests.conformance.rows import Row, all_rows, build
 from tests.vm.cache import CHECKOUT
 from tests.vm.debian import tree
-from tests.vm.machine import Machine
+from tests.vm.machine import WORKER, Machine
 from tests.vm.pair import Pair, on
 from tests.vm.waiting import PATIENCE_S
 
@@ -94,3 +94,23 @@ def test_a_job_that_ends_away_on_either_kernel_has_its_status(pair: Pair) -> Non
         assert not_passed(run(home, [["exits/status"], ["exits/by_signal"]], host.number)) == {}
 
     pair.both_ways(end_away)
+
+
+@on("12+13")
+def test_memory_is_copied_while_it_runs_by_either_kind_of_tracking(pair: Pair) -> None:
+    """Linux 6.1 has soft-dirty bits, and 6.12 write protection.  Each is the source twice."""
+
+    def round_trip(home: Machine, host: Machine) -> None:
+        job = home.start(f"{WORKER} large")
+        job.goes_on()
+        for destination in (host.number, "home"):
+            said = job.migrate(destination)
+            assert "pre-copy: " in said
+            assert "stop-and-copy" not in said
+            assert int(said.split(" bytes")[0].split()[-1]) < 60 << 20
+            job.goes_on()
+        job.signal("USR1")
+        assert job.wait() == 7
+        job.assert_no_line_lost()
+
+    pair.both_ways(round_trip)

@@ -4,6 +4,7 @@ import hashlib
 import itertools
 import mmap
 import os
+import random
 import signal
 import sys
 import threading
@@ -51,7 +52,25 @@ def shared() -> Iterator[None]:
         yield
 
 
+def large() -> Iterator[None]:
+    """Enough memory for pre-copy, of which it keeps rewriting and discarding pages."""
+    pages, chance = 10_000, random.Random(1)
+    area = mmap.mmap(-1, pages * mmap.PAGESIZE, mmap.MAP_PRIVATE)
+    values = bytearray(b"\1" * pages)
+    area[:: mmap.PAGESIZE] = values
+    for _ in idle():
+        for _ in range(10):
+            page, value = chance.randrange(pages), chance.randrange(4)
+            if value:
+                area[page * mmap.PAGESIZE] = value
+            else:
+                area.madvise(mmap.MADV_DONTNEED, page * mmap.PAGESIZE, mmap.PAGESIZE)
+            values[page] = value
+        assert area[:: mmap.PAGESIZE] == values, "its memory has changed"
+        yield
+
+
 signal.signal(signal.SIGUSR1, lambda *_: sys.exit(7))
-work = {"idle": idle, "busy": busy, "threads": threads, "shared": shared}[sys.argv[1]]
+work = {"idle": idle, "busy": busy, "threads": threads, "shared": shared, "large": large}[sys.argv[1]]
 for number, _ in zip(itertools.count(1), work()):
     print(number, flush=True)
