@@ -4,7 +4,7 @@
 
 static pid_t idler(void) {
     pid_t child = fork();
-    if (child == 0) alarm(300), pause();
+    if (child == 0) alarm(3600), pause();
     return child;
 }
 
@@ -70,7 +70,7 @@ ROW(adopts, "", "it becomes a subreaper away, and keeps the grandchild that it a
 
 ROW(exit_signal, "", "a child was cloned with an exit signal other than SIGCHLD") {
     pid_t child = syscall(SYS_clone, SIGURG, 0, 0, 0, 0);
-    if (child == 0) alarm(300), pause();
+    if (child == 0) alarm(3600), pause();
     while (step("")) CHECK(waitpid(child, NULL, WNOHANG) < 0);
     CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, __WCLONE) == child);
 }
@@ -87,12 +87,12 @@ static pid_t with_mourner(int ends[2], pid_t *mourner) {
         signal(SIGRTMIN, on_death);
         prctl(PR_SET_PDEATHSIG, SIGRTMIN);
         CHECK(write(ends[1], &told, sizeof told) > 0);
-        alarm(300), pause();
+        alarm(3600), pause();
         while (usleep(1000000)) continue;
         told = deaths;
         _exit(write(ends[1], &told, sizeof told) < 0);
     }
-    if (child == 0) alarm(300), pause();
+    if (child == 0) alarm(3600), pause();
     CHECK(read(ends[0], mourner, sizeof *mourner) > 0);
     return child;
 }

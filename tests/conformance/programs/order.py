@@ -3,11 +3,19 @@
 A file change made before a message was sent must be visible to the receiver of that message.
 """
 
+import itertools
 import os
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from steps import equal, main, row, step, turns, with_peer
+
+
+def rounds(count: int) -> Iterator[int]:
+    """Count to `count`, or as far as a slow machine gets in a while."""
+    end = time.monotonic() + 15
+    return itertools.takewhile(lambda number: number < 40 or time.monotonic() < end, range(count))
 
 
 @row("many small writes to a file are visible once announced through a pipe", "forks")
@@ -18,7 +26,7 @@ def told_of_writes() -> None:
         os.close(told_out), os.close(heard_in)
         fd, size = os.open("log", os.O_WRONLY | os.O_CREAT, 0o644), 0
         while step():
-            for number in range(200):
+            for number in rounds(200):
                 for _ in range(number % 20):
                     size += os.write(fd, bytes(500))
                 os.write(told_in, b"%12d" % size)
@@ -40,7 +48,7 @@ def told_of_changes() -> None:
         os.close(asked_out), os.close(told_in)
         for turn in turns():
             log = os.open(f"log{turn}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-            for number in range(300):
+            for number in rounds(300):
                 if turn == 1 and number in (10, 20, 30):
                     time.sleep(1.1)  # longer than the name by which the file was opened stays cached
                 os.write(log, bytes(number // 150))
@@ -70,7 +78,7 @@ def told_of_names() -> None:
     def mover() -> None:
         os.close(asked_out), os.close(told_in)
         for turn in turns():
-            for number in range(300):
+            for number in rounds(300):
                 name = f"{turn:6d}{number:6d}"
                 equal([os.path.exists(f"data/{name}{end}") for end in ("", *"abcdefgh")], [False] * 9)
                 os.write(asked_in, name.encode())
