@@ -205,12 +205,11 @@ class GuestShim:
                 self._guest.jail.hold()
                 self._link.close()  # which ends the guest
                 return
-            if fill.is_holding:
-                with contextlib.suppress(TimeoutError):  # it has been thawed then
-                    await freeze_jail(self._guest.jail, self._calls)  # so that its interrupted calls are resumed
         self._memory.end()
         self._calls.lacks_pages = False
         if fill is not None and fill.is_holding:
+            with contextlib.suppress(TimeoutError):  # it has been thawed then
+                await freeze_jail(self._guest.jail, self._calls)  # completely, so that its interrupted calls resume
             self._thaw_if_leased()
         await asyncio.to_thread(remove_pages, self._images)
 

@@ -1,10 +1,9 @@
 """Migrate out, at home: freeze, dump, restore on the host, commit, and turn the original into the deputy.
 
-A large tree first has its memory copied while it runs (precopy.py).  The process and its descendants move
-together or not at all.  Any failure before COMMITTED thaws the original, which
-continues unchanged.  After COMMITTED the original stays frozen until the host confirms that the copy runs.  Without
-that confirmation, home first closes the epoch, so that the copy can have no more effects, and then asks the host for
-the outcome.  See docs/dev/commit-protocol.md.
+A large tree first has its memory copied while it runs (precopy.py).  The process and its descendants move together or
+not at all.  Any failure before COMMITTED thaws the original, which continues unchanged.  After COMMITTED the original
+stays frozen until the host confirms that the copy runs.  Without that confirmation, home first closes the epoch, so
+that the copy can have no more effects, and then asks the host for the outcome.  See docs/dev/commit-protocol.md.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ import contextlib
 import signal
 import time
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Any
 
 from migrated.core import precopy_policy
@@ -106,17 +104,20 @@ async def _attempt_move(
     pids = {one.facts.pid: one.facts.pid for one in shim.tree.all_processes}
     layout = inspect_memory(pids)
     rounds = Rounds(reason_against(shim, layout))
-    reserved = partial(_reservation, shim, destination, layout)
+    reservation: Reservation | None = None
     if not rounds.why_not:
-        reservation = await reserved()
-        reserved = partial(asyncio.sleep, 0, reservation)
+        reservation = await _reservation(shim, destination, layout)
         if reservation.may_precopy and reservation.streamed:
             async with cancelling_on_failure(shim.spec, reservation):
                 rounds = await precopy_out(shim, reservation, layout, precopy, progress)
                 await _check(shim)
         else:  # it has grown since the daemon made the offer
             rounds.why_not = precopy_policy.SMALL
-    report = rounds.add_to(await _stop_and_copy(shim, destination, reserved, precopy, dispatch, progress))
+
+    async def reserved() -> Reservation:
+        return reservation or await _reservation(shim, destination, layout)
+
+    report = rounds.add_to(await _freeze_and_move(shim, destination, reserved, precopy, dispatch, progress))
     report.total_ms = (time.monotonic() - began) * 1e3
     return report
 
@@ -128,7 +129,7 @@ async def _check(shim: HomeState) -> None:
         raise CannotMove(shim.pid, reasons)
 
 
-async def _stop_and_copy(
+async def _freeze_and_move(
     shim: HomeState,
     destination: Destination,
     reserved: Callable[[], Awaitable[Reservation]],
@@ -136,6 +137,7 @@ async def _stop_and_copy(
     dispatch: Dispatch,
     progress: Progress,
 ) -> MoveReport:
+    """Everything after the rounds.  `reserved` is awaited while the process enters the freezer's cgroup."""
     shim.relays.other_ends = await asyncio.to_thread(flags_elsewhere, shim.tree)
     for kind in shim.kinds:
         await kind.before_freeze()

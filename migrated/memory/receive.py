@@ -167,6 +167,8 @@ class StreamedMemory(Memory):
 
         if kept:
             await asyncio.wrap_future(self._use_staging(hand_over))
+        if self.fill is not None and self.fill.done.done():
+            self.fill.done.result()  # it has failed already, while the move can still be undone
 
     def end(self) -> None:
         """Stop the threads, and free the staging area."""
