@@ -6,7 +6,8 @@
 Each workload runs on one node with one core, on two such nodes with the balancer, and on one node with both cores,
 which is the limit.  distcc and GNU parallel over ssh do the same work on the two nodes where they can.  The rounds are
 interleaved, every output is compared, and the table shows medians.  Needs root, two idle cores, and Debian's packages
-that it names when they are missing.  Three rounds of everything take about 12 minutes.
+that it names when they are missing.  Three rounds of everything take about 20 minutes.  A run without `--only` ends
+with the table of `bench/tax.py`: what calls cost a process that is away.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from pathlib import Path
 from bench.speedup_report import ALONE, BALANCER, LIMIT, Result, Run, load, plot, save, table
 from bench.speedup_workloads import DISTCC, FILES, PARALLEL, SSH_PORT, Workload, download_source, workloads
 from bench.spread_jobs import Bench, one_core_each
+from bench.tax import measure_tax
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
@@ -158,6 +160,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         save(results, options.save)
     if options.plot:
         options.plot.write_text(plot(results))
+    if not (options.load or options.only):
+        print(f"\n{measure_tax(options.rounds, options.scale, options.rate)}")
     if differing := [one.name for one in results if not one.is_consistent]:
         print(f"Different results in: {', '.join(differing)}.", file=sys.stderr)
     return 1 if differing else 0
