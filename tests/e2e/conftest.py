@@ -23,7 +23,7 @@ def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
     with Cluster(3, name=f"{run_label}-e2e") as made:
         for node in made.nodes.values():
             node.run(["mosctl", "stay"])  # only the tests move processes
-        for source in PROGRAMS.iterdir():
+        for source in filter(Path.is_file, PROGRAMS.iterdir()):
             for node in made.nodes.values():
                 node.path_of(f"/tmp/{source.name}").write_bytes(source.read_bytes())
         yield made

@@ -175,6 +175,14 @@ def test_ctrl_c_before_the_commit_calls_the_move_off(home, holder):
     assert ask(process, "check") == "ok"
 
 
+def test_a_terminal_shows_the_round_and_the_bytes_left(screen, holder):
+    process = holder("random 40")
+    screen.type(f"migrate {process.pid} 2; echo status=$?\n")
+    screen.expect("pre-copy round 1: ")
+    screen.expect(" MB left")
+    screen.expect("status=0")
+
+
 def test_the_loss_of_the_next_host_in_a_round_leaves_it_on_its_host(cluster, home, holder):
     process, target = holder("random 40"), cluster.nodes[3]
     move(home, process, 2)

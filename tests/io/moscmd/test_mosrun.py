@@ -215,6 +215,15 @@ async def test_migrate(bench: CommandBench) -> None:
     assert json.loads(said.out)["data"]["frozen_ms"] == 12.5
 
 
+async def test_migrate_says_how_the_memory_was_copied(bench: CommandBench) -> None:
+    async def in_rounds(_caller, _args):
+        return {"frozen_ms": 1, "bytes": 2, "total_ms": 3, "rounds": 2, "transfer_ms": 2.0, "stop_and_copy": "why"}
+
+    bench.registry.add("migrate", in_rounds, "owner")
+    said = await bench.say(migrate.main, "4", "2", "--stats")
+    assert said.out.splitlines()[1:] == ["pre-copy: 2 rounds in 2.0 ms", "stop-and-copy: why"]
+
+
 async def test_migrate_refusals_are_255(bench: CommandBench) -> None:
     bench.registry.add("migrate", Moves().migrate, "owner")
     for pid, text in (
