@@ -87,6 +87,12 @@ def walked_away() -> None:
 
 @row("a working directory that home renames: getcwd says so soon")
 def renamed_directory() -> None:
+    def is_named(path: str) -> bool:
+        try:
+            return os.getcwd() == path
+        except FileNotFoundError:  # for a moment, on a host without FUSE_EXPIRE_ONLY
+            return False
+
     start = os.getcwd()
     os.mkdir("one")
     os.chdir("one")
@@ -94,7 +100,7 @@ def renamed_directory() -> None:
         with open(f"file-{turn}", "w") as file:
             file.write("x")
         name = "two" if turn % 2 else "one"
-        eventually(lambda name=name: os.getcwd() == f"{start}/{name}", "its new name")
+        eventually(lambda name=name: is_named(f"{start}/{name}"), "its new name")
         equal(os.path.exists(f"{start}/{name}/file-{turn}"), True)
 
 
