@@ -18,8 +18,8 @@ from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.recalls import GuestRecalls
 from migrated.guest.state import GuestState
 from migrated.jail.jail import Jail
-from migrated.linux.fault_in import fault_in
 from migrated.linux.seccomp_notify import RECALLING, InterceptedCall, answer, next_call
+from migrated.ptrace.fault_in import fault_in
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)

@@ -225,5 +225,14 @@ def _refusal(why: str) -> MosixError:
 
 def swap_bytes() -> int:
     """How much swap space this machine has."""
+    return _meminfo_bytes("SwapTotal")
+
+
+def available_bytes() -> int:
+    """How much more memory this machine can provide without swapping."""
+    return _meminfo_bytes("MemAvailable")
+
+
+def _meminfo_bytes(name: str) -> int:
     with open("/proc/meminfo", encoding="ascii") as file:
-        return next((int(line.split()[1]) << 10 for line in file if line.startswith("SwapTotal:")), 0)
+        return next((int(line.split()[1]) << 10 for line in file if line.startswith(f"{name}:")), 0)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import socket
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -20,9 +21,9 @@ import msgspec
 from migrated.core.page_runs import Run, size_of, union
 from migrated.images.pagemap import ParentSnapshot
 from migrated.linux import kernel_features
+from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.fork_child import Child
 from migrated.linux.kernel_features import Feature
-from migrated.linux.procfs import fields_of
 from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPlan
 from migrated.memory.lazy_fill import Keeper, LazyFill
 from migrated.memory.process_vm import ProcessMemory
@@ -126,7 +127,7 @@ class StreamedMemory(Memory):
         self._sink.snapshot.set_result(snapshot)
         # A fork during the fill copies the pages for the child too, and keeps them staged until both have them.
         kept_bytes = sum(map(size_of, plan.kept.values()))
-        is_lazy = _LAZY_BYTES <= kept_bytes <= _room_bytes(jail.limit_bytes) / 2
+        is_lazy = _LAZY_BYTES <= kept_bytes <= min(available_bytes(), jail.limit_bytes or math.inf) / 2
         if self.keeper is not None and is_lazy and kernel_features.has(Feature.USERFAULTFD):
             self.fill = LazyFill(images, self.keeper, jail.hold)
 
@@ -231,11 +232,6 @@ class _LastPassSink:
             if name in pids and name not in self._opened:
                 self._opened[name] = ProcessMemory(pids[name])
             return self._opened.get(name)
-
-
-def _room_bytes(limit_bytes: int | None) -> int:
-    available_bytes = int(fields_of(Path("/proc/meminfo").read_text().splitlines())["MemAvailable"].split()[0]) << 10
-    return min(available_bytes, limit_bytes or available_bytes)
 
 
 def _in_thread(work: Callable[[], None]) -> tuple[threading.Thread, Future[None]]:

@@ -24,9 +24,9 @@ from migrated.core.errors import ProcessGone
 from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 from migrated.images.processes import signal_number
 from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS
-from migrated.linux.fault_in import fault_in
 from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout, read_status, vdso_of
+from migrated.ptrace.fault_in import fault_in
 from migrated.ptrace.rseq import address_to_resume
 from omprotocol.timeouts import scaled
 
