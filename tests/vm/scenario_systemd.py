@@ -91,10 +91,11 @@ def test_a_poweroff_sends_guests_home_and_names_the_one_that_cannot_leave(pair: 
     stuck.wait_for_line("traced")
     two.root(f"cp {CONFIG} /root/settings; sed -i 's/^scale = .*/scale = 1/' {CONFIG}")  # It waits 60 s then.
     two.power_off()
+    two.power_on()
+    print(two.root("journalctl --boot -1 --lines 200"))  # shown if the scenario fails
     assert free.where() == one.number
     free.goes_on()
     assert stuck.wait() == KILLED
-    two.power_on()
     log = two.root("journalctl --boot -1 --unit openmosix --output cat")
     assert f"shutdown.guest_left_behind pid={stuck.pid} home={one.number} " in log
     assert f"pid={free.pid} " not in log
