@@ -235,7 +235,7 @@ def show(case: str, moves: dict[str, Move]) -> None:
     for name, move in moves.items():
         standstill, total = move.standstill_ms / moves[BY_HAND].standstill_ms, move.total_ms / moves[BY_HAND].total_ms
         print(
-            f"{case:<30}{name:<8}{move.standstill_ms:>8.0f}{standstill:>7.2f}{move.total_ms:>9.0f}{total:>7.2f}"
+            f"{case:<33}{name:<8}{move.standstill_ms:>8.0f}{standstill:>7.2f}{move.total_ms:>9.0f}{total:>7.2f}"
             f"{move.cpu_s:>8.2f}{move.sent:>7.2f}{move.peak:>7.2f}",
             flush=True,
         )
@@ -268,7 +268,7 @@ def main() -> int:
         acquaint(cluster)
         meter = Meter(cluster)
         print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
-        print(f"{'':32}standstill ms  ratio total ms  ratio   CPU s   sent   peak")
+        print(f"{'':36}standstill ms  ratio total ms  ratio   CPU s   sent   peak")
         for rate, hot, size in itertools.product(options.rates, options.hot, options.sizes):
             for node in cluster.nodes.values():
                 node.limit_rate(rate)

@@ -6,7 +6,7 @@
 Each workload runs on one node with one core, on two such nodes with the balancer, and on one node with both cores,
 which is the limit.  distcc and GNU parallel over ssh do the same work on the two nodes where they can.  The rounds are
 interleaved, every output is compared, and the table shows medians.  Needs root, two idle cores, and Debian's packages
-that it names when they are missing.  Three rounds of everything take about 20 minutes.  A run without `--only` ends
+that it names when they are missing.  Three rounds of everything take about 17 minutes.  A run without `--only` ends
 with the table of `bench/tax.py`: what calls cost a process that is away.
 """
 
