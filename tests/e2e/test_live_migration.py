@@ -141,7 +141,7 @@ def test_a_process_runs_before_it_has_all_its_pages(cluster, home, holder, order
 def test_without_tracking_the_move_is_stop_and_copy(home, holder):
     switches = [home.path_of(f"/run/openmosix/features-off/{name}") for name in ("write-tracking", "soft-dirty")]
     process = holder("random 40")
-    switches[0].parent.mkdir(exist_ok=True)
+    switches[0].parent.mkdir()
     try:
         for switch in switches:
             switch.touch()
@@ -149,6 +149,7 @@ def test_without_tracking_the_move_is_stop_and_copy(home, holder):
     finally:
         for switch in switches:
             switch.unlink()
+        switches[0].parent.rmdir()
     assert said.splitlines()[1:] == ["stop-and-copy: its writes cannot be tracked"]
     assert ask(process, "check") == "ok"
 
