@@ -11,8 +11,6 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Awaitable, Callable
-from typing import Any
 
 import msgspec
 
@@ -21,7 +19,7 @@ from migrated.core.errors import InPlaceRestoreFailed
 from migrated.home.dispatch import Dispatcher
 from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
-from migrated.home.state import HomeState, HostSession, MoveReport
+from migrated.home.state import HomeState, HostSession, MoveReport, Progress
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
@@ -36,7 +34,6 @@ from omprotocol.timeouts import scaled
 CAPTURE_TIMEOUT_S = scaled(30.0)
 OUTPUT_TIMEOUT_S = scaled(0.5)
 """How long to wait for slow readers of the body's output.  After that their pipes are enlarged, permanently."""
-Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
 async def migrate_back(

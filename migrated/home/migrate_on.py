@@ -10,8 +10,7 @@ A process that cannot be restored in place comes home in the same way, with this
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
-from typing import Any
+from collections.abc import Callable
 
 from migrated.core.commit_states import State
 from migrated.home.dispatch import Dispatcher
@@ -23,7 +22,7 @@ from migrated.home.reconnect import survive_outages
 from migrated.home.remote_session import close_session, open_session, while_served
 from migrated.home.reservation import Reservation, cancelling_on_failure, reserve
 from migrated.home.send_memory import PAGES_TIMEOUT_S
-from migrated.home.state import Destination, HomeState, HostSession, MoveReport
+from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
 from migrated.linux.clock import now
 from migrated.resources.interface import Move
 from migrated.wire.image_transfer import send_images
@@ -33,7 +32,6 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 CLOSE_TIMEOUT_S = scaled(10.0)
-Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Dispatch = Callable[[HostSession], Dispatcher]
 
 

@@ -13,7 +13,6 @@ import contextlib
 import signal
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 from migrated.core import precopy_policy
 from migrated.core.commit_states import State
@@ -35,7 +34,7 @@ from migrated.home.precopy import Rounds, precopy_out, reason_against
 from migrated.home.reconnect import survive_outages
 from migrated.home.remote_session import close_session, open_session, while_served
 from migrated.home.reservation import Reservation, cancelling_on_failure, reservation_from_reply, reserve
-from migrated.home.state import Destination, HomeState, HostSession, MoveReport
+from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
 from migrated.home.stopped_tasks import after_deputies_made, stop_reasons, stopped_of
 from migrated.linux.clock import now
 from migrated.memory.last_pass import LastPass
@@ -65,7 +64,6 @@ RUNNING_TIMEOUT_S = scaled(10.0)
 SILENCE_TIMEOUT_S = scaled(10.0)
 _TRIES = 10
 _PAUSE_S = 0.1
-Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Dispatch = Callable[[HostSession], Dispatcher]
 
 

@@ -10,16 +10,15 @@ import asyncio
 import contextlib
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
-from typing import Any
 
 from migrated.core import precopy_policy as policy
 from migrated.core.commit_states import State
 from migrated.home.dispatch import Dispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.reservation import Reservation
-from migrated.home.state import HomeState, MoveReport
+from migrated.home.state import HomeState, MoveReport, Progress
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
 from migrated.memory.stream import STALL_S, PageStream
@@ -30,8 +29,6 @@ from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.wire.link import LinkLost
 from migrated.wire.memory_messages import InspectMemory, MemoryLayout, RoundsStatus, StartRounds
 from omprotocol.errors import MosixError
-
-Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
 @dataclass
@@ -112,16 +109,10 @@ async def precopy_back(shim: HomeState, dispatcher: Dispatcher, memory: DeputyMe
     if not (areas := memory.map_areas(layout.areas, shim.deputies)):
         return Rounds(policy.NOT_IN_PLACE)
 
-    def receive() -> None:
-        try:
-            stream.receive(memory)
-        finally:
-            stream.end()  # the host waits for this
-
     with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(shim, f"on node {session.node}"):
         await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
         session.link.post(StartRounds(areas, secret))
-        receiving = asyncio.create_task(stream.in_thread(receive), name="rounds")
+        receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(memory)), name="rounds")
         try:
             status = await shim.cancellation.during(_follow(shim, dispatcher, progress))
             await receiving

@@ -68,19 +68,13 @@ async def _by_stream(
 ) -> PagesEnd | None:
     """Receive the answer to `order`.  Returns None if the page stream has failed."""
 
-    def receive() -> None:
-        try:
-            stream.receive(memory)
-        finally:
-            stream.end()  # the host waits for this
-
     try:
         await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
     except OSError as error:
         _log.info("home.no_page_stream", extra={"node": session.node, "why": str(error)})
         return None
     session.link.post(order)
-    receiving = asyncio.create_task(stream.in_thread(receive), name="last pass")
+    receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(memory)), name="last pass")
     try:
         end = await _by_link(dispatcher, restore, receiving)
         await receiving

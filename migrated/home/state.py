@@ -50,6 +50,7 @@ from omprotocol.errors import MosixError
 _log = logging.getLogger(__name__)
 BodyEvent = BodyEnded | DescendantGone | DescendantStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
 Event = BodyEvent | Callable[[], Awaitable[None]]
+Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
 class HomeSpec(msgspec.Struct):

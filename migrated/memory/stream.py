@@ -172,7 +172,7 @@ class PageStream:
             connection.socket.recv(1)
 
     def receive(self, sink: Sink) -> None:
-        """Receive until the sender has finished."""
+        """Receive until the sender has finished, and then end the stream, for which the sender waits."""
 
         def receive_share(connection: _Connection) -> None:
             try:
@@ -182,6 +182,7 @@ class PageStream:
                 raise StreamBroken("its memory has stopped arriving") from None
 
         self._on_all(receive_share)
+        self.end()
 
     def end(self) -> None:
         """Break off the transfer.  Idempotent."""
