@@ -16,6 +16,7 @@ from collections.abc import Callable
 
 from migrated.linux.process_title import set_title
 from migrated.linux.syscalls import close_descriptors_except, set_parent_death_signal
+from migrated.linux.syslog import log_descriptors
 
 _log = logging.getLogger(__name__)
 _POLL_S = 0.005
@@ -62,7 +63,7 @@ class Child:
 
 
 def fork_child(name: str, keep: set[int], job: Callable[[], int]) -> Child:
-    """Run `job` in a child that keeps only the descriptors in `keep` (and 2); its result is the exit status.
+    """Run `job` in a child that keeps only `keep`, standard error and the log; its result is the exit status.
 
     `name`: its role, see migrated.linux.process_title.
     """
@@ -80,7 +81,7 @@ def fork_child(name: str, keep: set[int], job: Callable[[], int]) -> Child:
         signal.set_wakeup_fd(-1)
         for signo in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
             signal.signal(signo, signal.SIG_DFL)
-        close_descriptors_except(keep | {2})
+        close_descriptors_except(keep | {2} | log_descriptors())
         status = job()
     except BaseException:
         _log.exception("child.failed", extra={"child": name})

@@ -35,3 +35,14 @@ def log_to_syslog(program: str) -> None:
         handler = logging.StreamHandler()
     handler.setFormatter(FieldsFormatter(f"%(asctime)s {program}[{os.getpid()}]: %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
+
+
+def log_descriptors() -> set[int]:
+    """The descriptors that the log writes to.  A child that closed them would log into whatever gets their numbers."""
+    found = set()
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler, logging.FileHandler) and handler.stream is not None:
+            found.add(handler.stream.fileno())
+        elif (connection := getattr(handler, "socket", None)) is not None:
+            found.add(connection.fileno())
+    return found - {-1}
