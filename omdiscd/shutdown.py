@@ -34,6 +34,7 @@ _POLL_S, _RETRY_S = 0.25, 1.0
 
 def evacuate(paths: Paths, patience_s: float = PATIENCE_S) -> int:
     """Send all guests home, then bring local processes home.  Blocks.  Returns the exit status: 1 if a guest stays."""
+    log.info("shutdown.starting")
     shutdown = _Shutdown(paths)
     try:
         left = shutdown.wait_for_guests(patience_s)
