@@ -19,6 +19,7 @@ from migrated.resources.interface import Session
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
     BadMessage,
+    BodyEnded,
     ChildForked,
     Failed,
     LeaseAsked,
@@ -52,6 +53,7 @@ class Dispatcher:
         self._answers: asyncio.Queue[Message | None] = asyncio.Queue(_QUEUE_LENGTH)
         self.lost = asyncio.Event()
         self.why_lost = ""
+        self.has_body_ended = False
         self._why_failed = ""
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
@@ -61,7 +63,7 @@ class Dispatcher:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(shim.relays.handles, shim.relays.handle)
         self._add(get_args(BodyEvent), shim.events.put_nowait)
-        self._add((ChildForked, RecallWanted, LeaseAsked, Usage, Resumed), self._handle)
+        self._add((BodyEnded, ChildForked, RecallWanted, LeaseAsked, Usage, Resumed), self._handle)
 
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
         for message in messages:
@@ -90,7 +92,9 @@ class Dispatcher:
                 await self._take(message)
         except TimeoutError:
             self.why_lost = f"no sign of life for {self._silence_timeout_s} s"
-        except (LinkLost, BadMessage) as error:
+        except LinkLost as error:
+            self.why_lost = error.why
+        except BadMessage as error:
             self.why_lost = str(error)
         finally:
             self.lost.set()
@@ -162,6 +166,8 @@ class Dispatcher:
 
     def _handle(self, message: Message) -> None:
         match message:
+            case BodyEnded():
+                self.has_body_ended = True
             case ChildForked():
                 self._shim.remote_children.exist = True
                 if self._shim.is_away:

@@ -35,7 +35,7 @@ from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.home.supervise import Supervisor
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.resources.interface import NotInPlace, Pinned
-from omprotocol.errors import MosixError
+from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -157,7 +157,7 @@ class HomeShim:
         try:
             answer: dict[str, Any] = {"ok": True, "result": await self._do(request, progress)}
         except MosixError as error:
-            answer = {"ok": False, "error": error.to_wire()}
+            answer = {"ok": False, "error": self._cause_of(error).to_wire()}
         except Exception as error:
             _log.exception("shim.request_failed", extra={"pid": self._shim.pid})
             message = f"Moving process {self._shim.pid} failed ({error}); it is {self._location()}."
@@ -170,6 +170,14 @@ class HomeShim:
         with contextlib.suppress(OSError):
             writer.write(json.dumps(answer | {"over": over}).encode() + b"\n")
             await writer.drain()
+
+    def _cause_of(self, error: MosixError) -> MosixError:
+        """The daemon cannot see that a body has ended, since its deputy lives until the last output is read."""
+        shim = self._shim
+        if shim.state is not State.AWAY or self._dispatcher is None or not self._dispatcher.has_body_ended:
+            return error
+        text = f"Process {shim.pid} has ended on node {shim.record.node}; it is listed until its output has been read."
+        return MosixError("ended", text, EXIT_NOT_FOUND)
 
     async def _do(self, request: dict[str, Any], progress: Any) -> dict[str, Any]:
         if request.get("op") == "status":

@@ -43,6 +43,7 @@ class LinkLost(MosixError):
 
     def __init__(self, why: str) -> None:
         super().__init__("link-lost", f"The connection to the other node was lost: {why}.")
+        self.why = why
 
 
 class ReservationCancelled(LinkLost):

@@ -89,14 +89,31 @@ def test_a_pipe_end_that_the_body_closes_is_closed_at_home(home: Node) -> None:
 
 
 def test_unread_output_does_not_prevent_migrating_back(home: Node) -> None:
-    script = "print('ready', flush=True); [print('%07d' % number) for number in range(300_000)]"
+    lines = 1_000_000  # more than pipes and relays can hold, or the process could end before its last move
+    script = f"print('ready', flush=True); [print('%07d' % number) for number in range({lines})]"
     with start(home, PYTHON, "-c", script, user="om") as process:
         for node in (2, 3, "home", 2, "home"):
             migrate(home, process, node, "om")
         assert where(home, process.pid) == 0
         assert process.stdout is not None
-        assert process.stdout.read().split() == [b"%07d" % number for number in range(300_000)]
+        assert process.stdout.read().split() == [b"%07d" % number for number in range(lines)]
         assert process.wait() == 0
+
+
+@pytest.mark.parametrize("to", ["home", "3"])
+def test_an_end_away_with_unread_output_is_reported_by_migrate(home: Node, cluster: Cluster, to: str) -> None:
+    script = "import sys; print('ready', flush=True); input(); print('x' * 200_000); sys.exit(7)"
+    with start(home, PYTHON, "-c", script, user="om") as process:
+        migrate(home, process, 2, "om")
+        assert process.stdin is not None
+        assert process.stdout is not None
+        process.stdin.write(b"go\n")
+        home.wait_for(lambda: not guests(cluster.nodes[2]), "the end of the body")
+        refused = home.run(["migrate", str(process.pid), to], user="om", check=False)
+        assert refused.returncode == 255
+        assert f"Process {process.pid} has ended on node 2" in refused.stderr
+        assert process.stdout.read() == b"x" * 200_000 + b"\n"
+        assert process.wait() == 7
 
 
 @pytest.mark.parametrize("starts_away", [False, True])
