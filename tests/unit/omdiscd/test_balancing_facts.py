@@ -36,12 +36,14 @@ USER = 1234
 
 @pytest.fixture
 def spinner() -> Iterator[int]:
-    process = subprocess.Popen([sys.executable, "-c", "while True: pass"])
-    try:
-        yield process.pid
-    finally:
-        process.kill()
-        process.wait()
+    code = "print(flush=True)\nwhile True: pass"
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout is not None
+            process.stdout.readline()  # right after the exec it has no resident pages yet
+            yield process.pid
+        finally:
+            process.kill()
 
 
 def _found(sampler: Sampler, pid: int) -> Seen:
