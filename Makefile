@@ -36,7 +36,7 @@ browser: setup ## every page in a real Chromium, photographed into docs/screensh
 faults: setup ## every fault at every step of a move, as a table; about ten minutes (root)
 	$(BIN)/python -m tests.e2e.fault_matrix
 
-vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; about an hour (root, installs)
+vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; 70 minutes (root, installs)
 	@sh setup/vm.sh
 	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -o log_level=INFO \
 		--log-format='%(asctime)s %(message)s' -vv tests/vm $(ARGS)
