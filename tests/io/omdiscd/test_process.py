@@ -216,6 +216,11 @@ def test_wrong_options_end_with_one_clear_error(one: OneDaemon, options: list[st
     assert "Traceback" not in refused.stderr
 
 
+def test_an_evacuation_does_not_wait_for_the_imports_of_the_daemon() -> None:
+    code = "import sys, omdiscd.main; print({'omdiscd.daemon', 'omdiscd.settings', 'uvloop'} & set(sys.modules))"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"
+
+
 def test_help_names_the_options(one: OneDaemon) -> None:
     shown = one.run("omdiscd.main", "-h")
     assert shown.returncode == 0

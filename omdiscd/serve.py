@@ -1,0 +1,62 @@
+"""Runs the daemon's event loop, and starts it again after a change of its settings or address."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+import uvloop
+
+from omdiscd.daemon import Daemon
+from omdiscd.io.sd_notify import notify_ready
+from omdiscd.membership import AddressChanged
+from omdiscd.settings import Settings
+from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
+from omprotocol.paths import Paths
+
+log = logging.getLogger(__name__)
+
+
+def serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], report: Callable[[str], None]) -> int:
+    """Block until the daemon ends, and return the exit status.  `report` gets an error, or "" once it is ready."""
+
+    def ready() -> None:
+        report("")
+        notify_ready()
+
+    while True:
+        try:
+            if not _run_once(settings, paths, reread, ready):
+                return EXIT_OK
+            settings = reread()
+        except AddressChanged:
+            log.warning("daemon.address_changed")
+        except (MosixError, OSError) as error:
+            text = error.message if isinstance(error, MosixError) else f"Unable to initialize network: {error}"
+            report(text)
+            log.error("daemon.failed", extra={"error": text})
+            return EXIT_FAILED
+        except Exception:
+            log.exception("daemon.crashed")
+            report("internal error: the system log has the details")
+            return EXIT_FAILED
+
+
+def _run_once(settings: Settings, paths: Paths, reread: Callable[[], Settings], ready: Callable[[], None]) -> bool:
+    """Run one `Daemon`; returns True if it is to restart. Known errors are unwrapped from their exception group."""
+    daemon = Daemon(settings, paths, reread)
+    log.info("daemon.starting", extra={"node": daemon.node.number, "address": daemon.node.address})
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(daemon.run(ready))
+    except ExceptionGroup as group:
+        known = group.subgroup((AddressChanged, MosixError, OSError))
+        if known is None:
+            raise
+        raise _first(known) from group
+
+
+def _first(group: BaseExceptionGroup[Exception]) -> Exception:
+    first = group.exceptions[0]
+    return _first(first) if isinstance(first, BaseExceptionGroup) else first
