@@ -20,6 +20,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.t
 SPIN = "while True: pass"
 JOBS = 4
 QUOTA_PERCENT = 50
+AT_REST = re.compile("no other node has clearly|node 2: distrusted: promised")
+"""Home stops sending by its own count of the jobs, or by the CPU time that they get, whichever comes first."""
 DAEMON = """\
 import sys
 from balancer.leases import LeaseBook
@@ -72,7 +74,7 @@ def test_nodes_with_false_loads_are_distrusted(home: Node) -> None:
             ends.callback(job.kill)
         home.wait_for(on_node_2, "a job that believes node 2", 90.0)
         home.wait_for(lambda: believed_of_node_2(jobs) >= 1.5, "home to count what it sent there", 90.0)
-        home.wait_for(lambda: any("no other node has clearly" in said_of(job, 2) for job in jobs), "rest", 90.0)
+        home.wait_for(lambda: any(AT_REST.search(said_of(job, 2)) for job in jobs), "rest", 90.0)
         assert on_node_2() < JOBS
         assert any("says its load is nan" in said_of(job, 3) for job in jobs)
         assert all(job.poll() is None for job in jobs)
