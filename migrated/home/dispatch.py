@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, TypeVar, get_args
 
 from migrated.deputy.renice import SettingsWatch
-from migrated.home.state import BodyEvent, HomeState
+from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.linux.clock import now
 from migrated.resources.interface import Session
 from migrated.wire.link import LinkLost
@@ -182,3 +182,7 @@ class Dispatcher:
                 self._shim.usage = message
             case Resumed():
                 self._resuming -= 1
+
+
+Dispatch = Callable[[HostSession], Dispatcher]
+"""Starts the dispatcher of a new session."""

@@ -10,10 +10,9 @@ A process that cannot be restored in place comes home in the same way, with this
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 
 from migrated.core.commit_states import State
-from migrated.home.dispatch import Dispatcher
+from migrated.home.dispatch import Dispatch, Dispatcher
 from migrated.home.jail_request import preparation
 from migrated.home.migrate_out import BARRIER_TIMEOUT_S, SLOWEST_BYTES_PER_S, ProcessLost, until_running
 from migrated.home.outcome_query import ask_outcome
@@ -32,7 +31,6 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 CLOSE_TIMEOUT_S = scaled(10.0)
-Dispatch = Callable[[HostSession], Dispatcher]
 
 
 class StaysThere(MosixError):

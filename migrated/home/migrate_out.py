@@ -25,7 +25,7 @@ from migrated.deputy.create import make_deputies
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import ProcessLocked
 from migrated.home.descendants import Descendants
-from migrated.home.dispatch import Dispatcher
+from migrated.home.dispatch import Dispatch, Dispatcher
 from migrated.home.dump import Dump, dumping
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.jail_request import preparation
@@ -64,7 +64,6 @@ RUNNING_TIMEOUT_S = scaled(10.0)
 SILENCE_TIMEOUT_S = scaled(10.0)
 _TRIES = 10
 _PAUSE_S = 0.1
-Dispatch = Callable[[HostSession], Dispatcher]
 
 
 class _NotNow(Exception):
