@@ -138,13 +138,9 @@ def _print_status(name: str, node: int, as_json: bool) -> int:
         no_response = error
     is_up = bool(status & UP)
     words = [flag for flag, bit in FLAGS if status & bit]
-    shown = list(words)
-    if name == "status" and "block" in words:
-        # A draining node also sets the "block" status bit. Only its settings tell the two apart.
-        settings = admin_request("admin.get", node)["settings"]
-        if settings["drain"]:
-            words.append("drain")
-            shown = [word for word in words if word != "block" or settings["block"]]
+    # A drained node has no status bit of its own, but sets that of "block".
+    if name == "status" and "block" in words and admin_request("admin.get", node)["settings"]["drain"]:
+        words.append("drain")
     problem = problems_of_nodes().get(node, "") if name == "status" and is_up else ""
     owner_active = name == "status" and node == 0 and _is_owner_active()
     if as_json:
@@ -156,7 +152,7 @@ def _print_status(name: str, node: int, as_json: bool) -> int:
         print_json(name, data)
     elif name == "status":
         unable = f", but cannot take guests: {printable(problem).rstrip('.')}" if problem else ""
-        print(",".join(["up" if is_up else "down", *shown]) + unable + ".")
+        print(",".join(["up" if is_up else "down", *words]) + unable + ".")
         if owner_active:
             print("Takes no guests now: its owner is using it ([balancing] lend).")
     elif no_response is None:

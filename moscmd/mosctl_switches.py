@@ -73,7 +73,10 @@ def switch(name: str, node: int, as_json: bool) -> int:
     """Run the on/off subcommand `name`. Raises MosixError."""
     chosen = SWITCHES[name]
     answer = admin_request("admin.set", node, name=chosen.setting, value=chosen.value)
-    _print_result(name, node, answer, chosen.already if answer["already"] else chosen.changed, as_json)
+    text = chosen.already if answer["already"] else chosen.changed
+    if name == "noblock" and admin_request("admin.get", node)["settings"]["drain"]:
+        text = "This node is drained: remote processes are not allowed in until mosctl undrain."
+    _print_result(name, node, answer, text, as_json)
     return 0
 
 

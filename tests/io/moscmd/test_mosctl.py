@@ -177,8 +177,9 @@ async def test_emptying_a_node(bench: CommandBench) -> None:
     assert "its home does not answer" in said.err
     assert bench.service.settings.drain
     assert (await bench.say(mosctl.main, "status")).out == "up,lstay,block,drain.\n"
-    await bench.say(mosctl.main, "noblock")
-    assert (await bench.say(mosctl.main, "status")).out == "up,lstay,drain.\n"
+    assert "until mosctl undrain" in (await bench.say(mosctl.main, "noblock")).out
+    assert not bench.service.settings.block
+    assert (await bench.say(mosctl.main, "status")).out == "up,lstay,block,drain.\n"
     flags = json.loads((await bench.say(mosctl.main, "status", "--json", "1")).out)["data"]["flags"]
     assert flags == ["lstay", "block", "drain"]
     assert (await bench.say(mosctl.main, "undrain")).status == 0
