@@ -13,69 +13,102 @@ from migrated.deputy.create import Deputy
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import read_guest
 from migrated.probe.status import read_facts
+from omdiscd.accounting import store as accounting_store
 from omdiscd.admin import rules_file
 from omdiscd.admin.store import load_settings
+from omdiscd.balancing.speed import kept_speed
 from omdiscd.core.admin import to_plain
 from omprotocol import cluster_key, static_map
 from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
 from tests.support.paths import TESTS
 
-SAMPLES = TESTS / "samples/0.1.0"
+SAMPLES = TESTS / "samples"
 
 
-def stored(name):
-    return json.loads((SAMPLES / name).read_text())
+@pytest.fixture(params=["0.1.0", "0.2.0"])
+def release(request):
+    return SAMPLES / request.param
+
+
+def stored(path):
+    return json.loads(path.read_text())
 
 
 def holds_all_of(sample, value):
     return sample.items() <= json.loads(msgspec.json.encode(value)).items()
 
 
-def test_journal_record(tmp_path):
-    sample = stored("journal.json")
-    shutil.copy(SAMPLES / "journal.json", tmp_path / f"{sample['pid']}.json")
+def test_journal_record(release, tmp_path):
+    sample = stored(release / "journal.json")
+    shutil.copy(release / "journal.json", tmp_path / f"{sample['pid']}.json")
     (record,) = Journal(tmp_path).records()
     assert holds_all_of(sample, record)
     assert holds_all_of(sample["hollow"], Deputy.from_json(record.hollow).to_json())
 
 
-def test_guest_record(tmp_path):
-    sample = stored("guest.json") | {"shim_pid": os.getpid()}
+def test_guest_record(release, tmp_path):
+    sample = stored(release / "guest.json") | {"shim_pid": os.getpid()}
     living = sample | {"shim_start_ticks": read_facts(os.getpid()).start_ticks}
     (tmp_path / "guest.json").write_text(json.dumps(living))
     del sample["shim_start_ticks"]
+    assert sample.pop("version", 1) == 1
     guest = read_guest(tmp_path)
     assert holds_all_of(sample.pop("hints"), guest.hints)
     assert holds_all_of(sample, guest)
 
 
-def test_settings():
-    assert holds_all_of(stored("admin.json"), to_plain(load_settings(SAMPLES)))
+def test_settings(release):
+    assert holds_all_of(stored(release / "admin.json"), to_plain(load_settings(release)))
 
 
-def test_process_rules(monkeypatch):
-    sample = stored("processes.json")
+def test_process_rules(release, monkeypatch):
+    sample = stored(release / "processes.json")
     monkeypatch.setattr(rules_file, "boot_id", lambda: sample["boot_id"])
-    ((pid, start_ticks, rules),) = sample["rules"]
-    assert holds_all_of(rules, rules_file.load_rules(SAMPLES)[pid, start_ticks])
+    loaded = rules_file.load_rules(release)
+    assert len(loaded) == len(sample["rules"]) > 0
+    for pid, start_ticks, rules in sample["rules"]:
+        assert holds_all_of(rules, loaded[pid, start_ticks])
 
 
 @pytest.mark.root
-def test_key(tmp_path):
-    shutil.copy(SAMPLES / "example.key", key := tmp_path / "cluster.key")
+def test_key(release, tmp_path):
+    shutil.copy(release / "example.key", key := tmp_path / "cluster.key")
     key.chmod(0o400)
-    assert cluster_key.fingerprint(cluster_key.load(key)) == "32bedfa67be372be"
+    fingerprints = {"0.1.0": "32bedfa67be372be", "0.2.0": "588dc29f168c60d6"}
+    assert cluster_key.fingerprint(cluster_key.load(key)) == fingerprints[release.name]
 
 
-def test_map():
-    table = static_map.parse_map((SAMPLES / "openmosix.map").read_text(), lambda _name: None)
+def test_map(release):
+    table = static_map.parse_map((release / "openmosix.map").read_text(), lambda _name: None)
     assert static_map.own_node(table, IPv4Address("192.168.0.5")) == 5
-    assert static_map.render_map(table) == (SAMPLES / "openmosix.map").read_text()
+    assert static_map.render_map(table) == (release / "openmosix.map").read_text()
 
 
 def test_collector_database(tmp_path):
-    shutil.copy(SAMPLES / "history.db", tmp_path)
+    shutil.copy(SAMPLES / "0.1.0/history.db", tmp_path)
     with contextlib.closing(open_history(tmp_path / "history.db")) as history:
         (move,) = reading.events(history, 1_700_000_000, 1_700_001_000)["moves"]
     assert (move["pid"], move["to"], move["command"]) == (7, 2, "job")
+
+
+def test_collector_database_with_every_table_filled(tmp_path):
+    shutil.copy(SAMPLES / "0.2.0/history.db", tmp_path)
+    with contextlib.closing(open_history(tmp_path / "history.db")) as history:
+        whole = reading.as_json(history, 0, 2**40)
+        processes = [reading.processes_at(history, node, 2**40)["rows"] for node in reading.process_nodes(history)]
+    assert [(move["pid"], move["from"], move["to"]) for move in whole["moves"]] == [(43, 1, 2), (43, 2, 1), (43, 1, 2)]
+    assert [mark["text"] for mark in whole["marks"]] == ["sample"]
+    assert {node: facts["speed"] for node, facts in whole["nodes"].items()} == {1: 12345, 2: 10800, 3: 12423}
+    assert sorted(sample["load"] for sample in whole["samples"]) == [5.8, 9.9, 10.8, 11.6, 13.0, 22.0]
+    assert [sum(row["command"] == "om-zygote" for row in rows) for rows in processes] == [1, 1, 1]
+
+
+def test_accounting():
+    sample, loaded = stored(SAMPLES / "0.2.0/accounting.json"), accounting_store.load(SAMPLES / "0.2.0")
+    assert all(holds_all_of(*pair) for pair in zip(sample.pop("rows"), loaded.rows, strict=True))
+    assert holds_all_of(sample, loaded)
+
+
+def test_measured_speed():
+    assert kept_speed(SAMPLES / "0.2.0") == 12226
