@@ -1,6 +1,7 @@
-"""Where the public names of release 0.1.0 are now.  All paths are below `migrated`; alias_finder.py reads the table.
+"""Where the public names of the releases are now.  All paths are below `migrated`; alias_finder.py reads the table.
 
-Whenever such a name is moved or renamed, it gets an entry here.  `migrated.shim` was never public.
+Whenever such a name is moved or renamed, it gets an entry here.  If its arguments change too, the entry points to a
+wrapper in alias_adapters.py.  docs/dev/compatibility.md says which names are public.
 """
 
 MODULES: dict[str, str] = {
@@ -188,6 +189,7 @@ MODULES: dict[str, str] = {
     "readiness": "linux.poll",
     "recovery": "daemon.recovery",
     "service": "daemon.service",
+    "shim_client": "daemon.shim_client",
     "survey.activity": "probe.thread_activity",
     "survey.anonymous": "resources.anonfd.kind",
     "survey.common_pipes": "resources.pipes.shared",
@@ -349,7 +351,8 @@ NAMES: dict[str, dict[str, str]] = {
     "deputy.stops": {"Stop": "BodyStop", "follow_stop": "match_stop_state", "stop_copy": "stop_restored"},
     "holds": {"Holds": "Suspensions"},
     "jail.attributes": {"differ_from": "needs_other_personality", "follow_attributes": "sync_attributes"},
-    "jail.chain": {"Chain": "AncestorChain", "hold_group": "fork_group_leader"},
+    "jail.chain": {"Chain": "alias_adapters.Chain", "hold_group": "fork_group_leader"},
+    "jail.guest_limits": {"GuestLimits": "alias_adapters.GuestLimits"},
     "jail.heard_calls": {
         "HeardCall": "InterceptedCall",
         "is_jails": "is_jail_filter",
@@ -488,6 +491,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "network.world": {"World": "ProxyNamespace", "plain": "normalize_address"},
     "processes": {"LOOK_AGAIN": "RELOAD_SIGNAL"},
+    "shim_client": {"ShimOver": "ShimExited"},
     "survey.anonymous": {"acquired_kinds": "unsupported_descriptors"},
     "survey.common_pipes": {"with_parted_pipes": "with_split_pipes"},
     "survey.descriptors": {"spare_reason": "descriptor_limit_reason"},
@@ -515,6 +519,7 @@ NAMES: dict[str, dict[str, str]] = {
     "survey.patience": {
         "survey_patiently": "survey_with_retries",
         "until_asleep": "probe.thread_activity.until_asleep",
+        "until_settled": "alias_adapters.until_settled",
     },
     "survey.quiet_stat": {"quiet_stat": "stat_cached"},
     "survey.socket_queue": {"look_into": "peek_queue"},

@@ -23,6 +23,7 @@ from omprotocol.timeouts import scaled
 
 PEER_VERB = "explain-guest"
 ANSWER_S = scaled(5.0)
+_NOT_AUTOMATIC = "automatic migration is off ([balancing] automatic in openmosix.toml)"
 
 
 class Explained(msgspec.Struct, frozen=True):
@@ -45,15 +46,22 @@ class Explaining:
         core: BalancerCore,
         node: Node,
         migration: Migration,
-        facts: ProcessFactsOfHere,
-        why_off: Callable[[], str],
+        facts: ProcessFactsOfHere | bool | None = None,
+        why_off: Callable[[], str] | None = None,
+        *,
+        is_automatic: bool = True,
     ) -> None:
-        """`why_off` returns why automatic migration is off, for any reason other than the `stay` switch."""
+        """`why_off` returns why automatic migration is off, for any reason other than the `stay` switch.
+
+        Callers of release 0.1.0 give `is_automatic` in place of `facts` and `why_off`, by name or by position.
+        """
+        if isinstance(facts, bool):
+            is_automatic = facts
         self._core = core
         self._node = node
         self._migration = migration
-        self._facts = facts
-        self._why_off = why_off
+        self._facts = None if isinstance(facts, bool) else facts
+        self._why_off = why_off or (lambda: "" if is_automatic else _NOT_AUTOMATIC)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
@@ -98,7 +106,9 @@ class Explaining:
     def _explain_local(self, pid: int, node: int | None) -> Explained:
         now = time.monotonic()
         explanation = self._core.explain(pid, node, now)
-        obstacles, cure = self._facts.obstacles(pid, now) if pid not in self._core.departures else ([], "")
+        obstacles, cure = list[str](), ""
+        if self._facts is not None and pid not in self._core.departures:
+            obstacles, cure = self._facts.obstacles(pid, now)
         reason = "; ".join(filter(None, (*obstacles, self._why_off())))
         first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary
         lines = [first, *filter(None, [cure]), *explanation.lines]
