@@ -11,9 +11,7 @@ import functools
 import os
 
 from omprotocol.errors import MosixError
-
-MARKER_PID = 0x7F4D4F53
-"""The PID passed to getsid(2); above the kernel's PID_MAX_LIMIT."""
+from omprotocol.home_marker import MARKER_PID as MARKER_PID
 
 
 class NotAtHome(MosixError):

@@ -19,20 +19,30 @@ class Cause(enum.StrEnum):
     PROGRAM_32_BIT = "32-bit"
     COMMAND = "command"
     HPC_TREE = "hpc"
+    SYSTEM_CALL = "system-call"
+    NAMESPACE = "namespace"
+    SECCOMP = "seccomp"
+    DESCRIPTOR = "descriptor"
+
+
+NEWER_CAUSES: Final = frozenset({Cause.SYSTEM_CALL, Cause.NAMESPACE, Cause.SECCOMP, Cause.DESCRIPTOR})
+"""The causes that a home shim of release 0.2.0 does not know.  It is sent SYSTEM_V, which it always acts on."""
 
 
 class Rule(NamedTuple):
     """How one cause of a recall is handled.
 
-    `text`: the explanation for the user; {name} is the file's name.  `error`: the system call's errno if the process
-    cannot come home, or 0 to let the call run on the host.  `is_retried`: whether the process first waits for further
-    attempts to bring it home.  `is_optional`: most programs that make the call can do without it, so they wait less.
+    `text`: the explanation for the user; {name} is the file, command or action.  `error`: the system call's errno if
+    the process cannot come home, or 0 to let the call run on the host.  `is_retried`: whether the process first waits
+    for further attempts to bring it home.  `is_optional`: most programs that make the call can do without it, so they
+    wait less.  `needs_place`: the call does not work in a local guest either, only after a restore in place.
     """
 
     text: str
     error: int
     is_retried: bool
     is_optional: bool = False
+    needs_place: bool = False
 
 
 RULES: Final = {
@@ -43,8 +53,12 @@ RULES: Final = {
     Cause.IO_URING: Rule("it was about to create an io_uring", errno.ENOSYS, True, is_optional=True),
     Cause.AMX: Rule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP, True),
     Cause.PROGRAM_32_BIT: Rule("it was about to start the 32-bit program {name}", 0, False),
-    Cause.COMMAND: Rule("it started the openMosix command {name}", errno.EREMOTE, False),
+    Cause.COMMAND: Rule("it started the openMosix command {name}", errno.EREMOTE, False, needs_place=True),
     Cause.HPC_TREE: Rule("it was about to use the hpc tree", errno.EREMOTE, False),
+    Cause.SYSTEM_CALL: Rule("it was about to {name}", errno.ENOSYS, True),
+    Cause.NAMESPACE: Rule("it was about to {name}", errno.EPERM, True, is_optional=True, needs_place=True),
+    Cause.SECCOMP: Rule("it was about to use a seccomp filter", 0, True, is_optional=True),
+    Cause.DESCRIPTOR: Rule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
 }
 RUNS_32_BIT: Final = "it runs a 32-bit program"
 """A reason why a host cannot capture a process for a restore in place."""

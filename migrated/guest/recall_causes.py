@@ -1,106 +1,89 @@
-"""Decides which of a guest's intercepted system calls may need a recall.
+"""Decides whether an intercepted system call needs a recall, from the table's verdict and what a filter cannot see.
 
-Changes nothing, but accesses the guest's file system and so may block.  Numbers and arguments are those of x86-64.
+Changes nothing, but accesses the guest's file system and so may block.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-import stat
-from collections.abc import Iterable
+from collections.abc import Callable
 from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
-from migrated.linux import seccomp_notify as calls
-from migrated.linux.cached_stat import stat_cached
+from migrated.core.syscall_rules import Recall, decide
+from migrated.core.syscall_table import entry_for
+from migrated.guest.recall_request import recall_request
+from migrated.guest.shared_mappings import new_mapping
+from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
-from migrated.probe.fds import open_flags
-from migrated.probe.file_users import shared_for_writing
-from migrated.probe.maps import own_id, read_status
-from migrated.probe.relatives import in_vfork
+from migrated.probe.maps import read_status, read_threads
+from migrated.probe.status import children_or_empty
 from migrated.probe.sysv_ipc import objects
-from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by, read_path
 from migrated.wire.recall_messages import RecallWanted
 
-_ALWAYS: Final = {
-    calls.SHMGET: Cause.SYSTEM_V,
-    calls.SEMGET: Cause.SYSTEM_V,
-    calls.MSGGET: Cause.SYSTEM_V,
-    calls.MQ_OPEN: Cause.MESSAGE_QUEUE,
-    calls.MQ_UNLINK: Cause.MESSAGE_QUEUE,
-    calls.IO_URING_SETUP: Cause.IO_URING,
-    calls.ARCH_PRCTL: Cause.AMX,
-}
-_ELF_32_BIT: Final = b"\x7fELF\x01"
-_INSTALLED: Final = "/usr/"
-"""Read-only mappings below it, such as glibc's gconv cache, are not checked: they are common, and never written."""
+_SYSTEM_V_IDS_MAX: Final = 4096
 
 
-def cause_of(call: InterceptedCall) -> RecallWanted | None:
-    """The recall request for an intercepted system call, or None if the call may run on this host.
-
-    Raises OSError, ValueError, OverflowError, ProcessGone.
-    """
-    if call.number in _ALWAYS:
-        return _wanted(call.tid, _ALWAYS[call.number])
-    if call.number == calls.GETSID:
-        return _wanted(call.tid, Cause.COMMAND, read_status(call.tid)["Name"])
-    if call.number == calls.SHMAT:
-        return None if call.integer(0) in objects("shm", call.tid) else _wanted(call.tid, Cause.SYSTEM_V)
-    if call.number == calls.MMAP:
-        fd = call.integer(4)
-        is_writable = open_flags(call.tid, fd) & os.O_ACCMODE == os.O_RDWR  # mprotect(2) may follow
-        return _mapping(call.tid, Cause.MAPPING, f"/proc/{call.tid}/fd/{fd}", is_writable=is_writable)
-    return _program(call)
+def possible_recall(call: InterceptedCall) -> Recall | None:
+    """The table's verdict if it is a recall, assuming that any process that the call names is outside the tree."""
+    verdict = decide(entry_for(call.number)[1], call.words, ())
+    return verdict if isinstance(verdict, Recall) else None
 
 
-def hpc_entry(tid: int) -> RecallWanted:
-    """The recall request for a thread that enters the hpc tree.  Raises ProcessGone."""
-    return _wanted(tid, Cause.HPC_TREE)
+class RecallCauses:
+    """Examines the calls of one guest.  `tree_pids` lists its processes by their PIDs on this machine."""
 
+    def __init__(self, tree_pids: Callable[[], list[int]]) -> None:
+        self._tree_pids = tree_pids
+        self._own_objects: set[tuple[str, int]] = set()
+        """System V objects that were found in the jail.  Looking for one takes a fork."""
 
-def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
-    """Home's files that these processes have mapped shared and writable, each once."""
-    found: dict[int, RecallWanted] = {}
-    for pid in pids:
-        with contextlib.suppress(OSError, ProcessGone):  # it has ended, or unmapped the file
-            for link in shared_for_writing(pid):
-                if (wanted := _mapping(pid, Cause.MAPPED, str(link), is_writable=True)) is not None:
-                    found.setdefault(wanted.inode, wanted)
-    return list(found.values())
-
-
-def _mapping(tid: int, cause: Cause, link: str, *, is_writable: bool) -> RecallWanted | None:
-    status, name = stat_cached(link), os.readlink(link)
-    is_homes = stat.S_ISREG(status.st_mode) and status.st_dev == stat_cached(f"/proc/{tid}/root").st_dev
-    if not is_homes or (not is_writable and name.startswith(_INSTALLED)):
-        return None
-    return _wanted(tid, cause, name, status.st_ino, is_writable=is_writable)
-
-
-def _program(call: InterceptedCall) -> RecallWanted | None:
-    is_at = call.number == calls.EXECVEAT
-    directory = call.integer(0) if is_at else AT_FDCWD
-    path = os.fsdecode(read_path(call, call.words[1 if is_at else 0]))
-    fd = open_as_seen_by(call.tid, directory, path) if path else os.open(f"/proc/{call.tid}/fd/{directory}", os.O_PATH)
-    try:
-        link = f"/proc/self/fd/{fd}"
-        if not stat.S_ISREG(stat_cached(link).st_mode):
+    def request_for(self, call: InterceptedCall) -> RecallWanted | None:
+        """The recall request for a call, or None if it may run on this host.  Raises OSError, ProcessGone."""
+        name, rule = entry_for(call.number)
+        verdict = decide(rule, call.words, _TreeIds(self._tree_pids))
+        if not isinstance(verdict, Recall):
             return None
-        with open(link, "rb", buffering=0) as file:
-            if file.read(len(_ELF_32_BIT)) != _ELF_32_BIT:
+        status = read_status(call.tid)
+        if (tracer := int(status["TracerPid"])) and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
+            return None  # CRIU's parasite
+        match verdict.cause:
+            case Cause.MAPPING:
+                return new_mapping(call)
+            case Cause.SYSTEM_V if not name.endswith("get") and self._is_own_object(name[:3], call):
                 return None
-        name = os.readlink(link)
-    finally:
-        os.close(fd)
-    # After a vfork no recall is possible: the parent cannot be stopped until this call has run.
-    is_vforked = in_vfork(int(read_status(call.tid)["PPid"]), call.tid)
-    return None if is_vforked else _wanted(call.tid, Cause.PROGRAM_32_BIT, name)
+            case Cause.COMMAND:
+                return recall_request(call.tid, verdict.cause, status["Name"])
+            case Cause.PROGRAM_32_BIT:
+                return recall_request(call.tid, verdict.cause, os.readlink(f"/proc/{call.tid}/exe"))
+        return recall_request(call.tid, verdict.cause, verdict.action.format(call=name))
+
+    def _is_own_object(self, kind: str, call: InterceptedCall) -> bool:
+        """Whether the call's first argument is the id of a "shm", "sem" or "msg" object in the jail."""
+        wanted = kind, call.integer(0)
+        if wanted in self._own_objects:
+            return True
+        if wanted[1] not in objects(kind, call.tid):
+            return False
+        if len(self._own_objects) >= _SYSTEM_V_IDS_MAX:
+            self._own_objects.clear()
+        self._own_objects.add(wanted)
+        return True
 
 
-def _wanted(tid: int, cause: Cause, name: str = "", inode: int = 0, *, is_writable: bool = False) -> RecallWanted:
-    status = read_status(tid)
-    text = os.fsencode(name).decode(errors="replace")
-    return RecallWanted(cause, own_id(status, "NStgid"), own_id(status, "NSpid"), text, inode, is_writable)
+class _TreeIds:
+    """The ids in the jail of a tree's threads and zombies, read only when asked for.  The filter knows most of them."""
+
+    def __init__(self, tree_pids: Callable[[], list[int]]) -> None:
+        self._tree_pids = tree_pids
+
+    def __contains__(self, wanted: object) -> bool:
+        for pid in self._tree_pids():
+            with contextlib.suppress(ProcessGone):
+                for tid in (*read_threads(pid), *children_or_empty(pid)):
+                    with contextlib.suppress(OSError):  # it has ended
+                        if innermost_id(tid) == wanted:
+                            return True
+        return False

@@ -17,11 +17,15 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from migrated.core.errors import ProcessGone
-from migrated.core.recall import Cause
+from migrated.core.recall import NEWER_CAUSES, RULES, Cause
 from migrated.core.x86 import ERESTARTNOINTR
-from migrated.guest.recall_causes import cause_of, hpc_entry, mapped_files
-from migrated.linux.seccomp_notify import GETSID, InterceptedCall, answer
+from migrated.guest.recall_causes import RecallCauses, possible_recall
+from migrated.guest.recall_request import recall_request
+from migrated.guest.shared_mappings import mapped_files
+from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
@@ -40,12 +44,16 @@ class GuestRecalls:
         self._post = post
         self._listener = -1
         self._tree_pids: Callable[[], list[int]] = list
+        self._causes = RecallCauses(list)
         self._has_remote_files = False
+        self._home_revision = 0
         self._held: dict[RecallWanted, Callable[[int], None]] = {}
         """For each held call, a function that ends it with an errno, or lets it run if given 0."""
         self._asked: set[RecallWanted] = set()
         self._declined: dict[RecallWanted, int] = {}
         """Answers that came while their calls were being restarted."""
+        self._staying_32_bit: set[tuple[int, str]] = set()
+        """The 32-bit programs that could not come home, by PID and path.  All their calls are intercepted."""
         self._readable: dict[int, float] = {}
 
     @property
@@ -53,8 +61,11 @@ class GuestRecalls:
         """Whether a call is still being examined."""
         return bool(self._examined)
 
-    def begin(self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool) -> None:
+    def begin(
+        self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool, home_revision: int
+    ) -> None:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
+        self._causes, self._home_revision = RecallCauses(tree_pids), home_revision
         self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
         for wanted in mapped_files(tree_pids()) if has_remote_files else ():
             self._post(wanted)
@@ -65,8 +76,9 @@ class GuestRecalls:
         self._held.clear()
 
     def take(self, listener: int, call: InterceptedCall) -> None:
-        """Handle a system call listed in RECALLING: let it run, or hold it and ask home."""
-        if self._listener >= 0 and (self._has_remote_files or call.number == GETSID):
+        """Handle a system call that no resource kind has taken: let it run, or hold it and ask home."""
+        recall = possible_recall(call) if self._listener >= 0 else None
+        if recall is not None and (self._has_remote_files or RULES[recall.cause].needs_place):
             own = os.dup(listener)  # the original may be closed, and its number reused, meanwhile
             self._examined.add(call.id)
             examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
@@ -74,11 +86,18 @@ class GuestRecalls:
         else:
             answer(listener, call, None)
 
+    def hold(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
+        """Hold a call that a resource kind cannot carry out, and ask home.  Raises ProcessGone."""
+        if self._listener < 0:
+            answer(listener, call, None)
+        else:
+            self._hold(recall_request(call.tid, cause, name), partial(self._end_call, call))
+
     def enter_hpc(self, tid: int, end: Callable[[int], None]) -> None:
         """Hold a thread that enters the hpc tree; see GuestHpc."""
         try:
             is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._tree_pids()
-            wanted = hpc_entry(tid) if is_guest else None
+            wanted = recall_request(tid, Cause.HPC_TREE) if is_guest else None
         except ProcessGone:
             wanted = None
         if wanted is None:
@@ -90,6 +109,8 @@ class GuestRecalls:
         """Home has declined the recall: fail the held call or let it run, as the message says."""
         wanted = message.wanted
         self._asked.discard(wanted)
+        if wanted.cause is Cause.PROGRAM_32_BIT:
+            self._staying_32_bit.add((wanted.pid, wanted.name))
         if wanted.cause is Cause.MAPPING and not wanted.is_writable and not message.error:
             now = time.monotonic()
             self._readable = {inode: until for inode, until in self._readable.items() if until > now}
@@ -115,7 +136,7 @@ class GuestRecalls:
         """In a thread, since it may wait for home.  Nearly every call may run, and then the loop is not woken."""
         wanted = None
         try:
-            wanted = _cause_if_any(call)
+            wanted = _cause_if_any(self._causes, call)
         finally:
             if wanted is None:
                 self._decide(listener, call, None)
@@ -139,6 +160,11 @@ class GuestRecalls:
         answer(self._listener, call, error or None)
 
     def _hold(self, wanted: RecallWanted, end: Callable[[int], None]) -> None:
+        if wanted.cause in NEWER_CAUSES and not self._home_revision:
+            wanted = msgspec.structs.replace(wanted, cause=Cause.SYSTEM_V)
+        if (wanted.pid, wanted.name) in self._staying_32_bit and wanted.cause is Cause.PROGRAM_32_BIT:
+            end(0)
+            return
         if wanted in self._declined:
             end(self._declined.pop(wanted))
             return
@@ -148,8 +174,8 @@ class GuestRecalls:
             self._post(wanted)
 
 
-def _cause_if_any(call: InterceptedCall) -> RecallWanted | None:
+def _cause_if_any(causes: RecallCauses, call: InterceptedCall) -> RecallWanted | None:
     try:
-        return cause_of(call)
+        return causes.request_for(call)
     except (OSError, ValueError, OverflowError, ProcessGone):
         return None  # a bad argument, which the kernel reports itself

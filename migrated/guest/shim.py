@@ -220,6 +220,7 @@ class GuestShim:
         guest, prepare = self._guest, arrival.prepare
         if unknown := {spec.kind for spec in prepare.relays}.difference(*(kind.relayed for kind in guest.kinds)):
             raise ValueError(f"no relay for a {min(unknown)}")
+        guest.home_revision = prepare.revision
         prepare.jail["lacks_state"] = needs_adjusting(prepare)
         for kind in guest.kinds:
             kind.prepare(arrival)

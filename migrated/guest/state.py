@@ -5,9 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection
 
+from migrated.core.recall import Cause
+from migrated.guest.recalls import GuestRecalls
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
 from migrated.linux.procfs import innermost_id
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.status import state_of
 from migrated.registry.table import RESOURCES
 from migrated.relay.guest_table import GuestRelays
@@ -26,6 +29,8 @@ class GuestState:
         self.relays = GuestRelays()
         self.started_jail: Jail | None = None
         self.body = 0
+        self.home_revision = 0
+        self.recalls = GuestRecalls(link.post)
         self.kinds = [resource.guest(self) for resource in RESOURCES]
 
     @property
@@ -52,6 +57,9 @@ class GuestState:
                 kind.before_output()
             self.relays.report_peeked_reads()
         self.link.post(message)
+
+    def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
+        self.recalls.hold(listener, call, cause, name)
 
     def drain_output(self) -> None:
         """Post all that the stopped or ended body has written."""

@@ -15,10 +15,9 @@ from pathlib import Path
 
 from migrated.core.errors import ProcessGone
 from migrated.guest.hpc_mount import GuestHpc
-from migrated.guest.recalls import GuestRecalls
 from migrated.guest.state import GuestState
 from migrated.jail.jail import Jail
-from migrated.linux.seccomp_notify import RECALLING, InterceptedCall, answer, next_call
+from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
 from migrated.ptrace.fault_in import fault_in
 from omprotocol.timeouts import scaled
 
@@ -37,7 +36,7 @@ class GuestCalls:
         self._listener = -1
         self.lacks_pages = False
         """Whether some of the guest's pages are still supplied on demand."""
-        self.recalls = GuestRecalls(guest.link.post)
+        self.recalls = guest.recalls
         self._hpc = GuestHpc(self.recalls.enter_hpc)
 
     def listen(self, listener: int, _: Jail) -> None:
@@ -56,7 +55,13 @@ class GuestCalls:
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs, if its home shim supports them."""
         if self._listener >= 0:
-            self.recalls.begin(self._listener, self._guest.jail.pids, has_remote_files=self._guest.spec.root == "mfs")
+            guest = self._guest
+            self.recalls.begin(
+                self._listener,
+                guest.jail.pids,
+                has_remote_files=guest.spec.root == "mfs",
+                home_revision=guest.home_revision,
+            )
 
     def accept(self) -> None:
         """Start or resume accepting intercepted calls.  Idempotent."""
@@ -101,12 +106,8 @@ class GuestCalls:
             fault_in(call.tid, word, _POINTED_BYTES)
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
-            if any(kind.intercept(self._listener, call) for kind in kinds):
-                return
-            if call.number in RECALLING:
+            if not any(kind.intercept(self._listener, call) for kind in kinds):
                 self.recalls.take(self._listener, call)
-            else:
-                answer(self._listener, call, None)
         except (ProcessGone, ProcessLookupError):
             answer(self._listener, call, None)
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core.compatibility import REVISION
 from migrated.home.state import HomeState
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
@@ -20,7 +21,7 @@ from migrated.wire.messages import Prepare
 
 def preparation(shim: HomeState, move: Move) -> Prepare:
     """Build the Prepare message, which describes the frozen tree to the target of `move`.  Raises OSError."""
-    prepare, dumped = Prepare(_jail_facts(shim), [], shim.descendants.pids), move.dumped
+    prepare, dumped = Prepare(_jail_facts(shim), [], shim.descendants.pids, revision=REVISION), move.dumped
     if dumped is None:
         prepare.relays = shim.relays.specs()
         prepare.attributes = read_attributes(one.facts.pid for one in shim.tree.all_processes)

@@ -11,10 +11,11 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterable, Mapping
 
+from migrated.core.syscall_rules import is_intercepted, verdicts
+from migrated.core.syscall_table import TABLE
 from migrated.images.image import edit_core, images_of
 from migrated.images.messages import Entry
 from migrated.images.processes import core_path, queued_signals, signal_number, tasks
-from migrated.linux.seccomp_notify import RECALLING
 from migrated.probe.finished_connects import CONNECT
 from migrated.probe.timed_waits import RESTARTED, Wait
 
@@ -31,8 +32,12 @@ epoll_pwait2: even stopping or freezing makes them fail with EINTR.  The same ho
 SO_RCVTIMEO or SO_SNDTIMEO (signal(7))."""
 ALWAYS_INTERRUPTED = frozenset({7, 23, 34, 35, 65, 69, 70, 128, 130, 220, 230, 232, 270, 271, 281, 441})
 """Sleeps, and waits for descriptors, signals or System V objects: SA_RESTART does not apply (signal(7))."""
-NEVER_INTERRUPTED = frozenset({56, 57, 58, 435}) | RECALLING
-"""clone, fork, vfork, clone3, and the calls that block only because the jail intercepts them."""
+_INTERCEPTED = frozenset(number for number, (_, rule) in TABLE.items() if any(map(is_intercepted, verdicts(rule))))
+_MAY_BLOCK = ALWAYS_INTERRUPTED | {2, 16, 46, 72, 103, 208, 242, 243, 249, 257, 307, 333, 426, 455}
+"""Also open, ioctl, sendmsg, fcntl, syslog, io_getevents, mq_timedsend, mq_timedreceive, request_key, openat, sendmmsg,
+io_pgetevents, io_uring_enter and futex_wait: the intercepted calls that a signal can interrupt at home too."""
+NEVER_INTERRUPTED = frozenset({56, 57, 58, 59, 322, 435}) | _INTERCEPTED - _MAY_BLOCK
+"""clone, fork, vfork, execve, execveat, clone3, and the calls that block only because the jail intercepts them."""
 _SA_RESTART = 0x10000000
 _SIG_IGN = 1
 _SIGNALS_WITH_ACTIONS = [signo for signo in range(1, 65) if signo not in (signal.SIGKILL, signal.SIGSTOP)]

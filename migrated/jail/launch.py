@@ -122,12 +122,13 @@ def launch(
     started_by = partial(_start, chain)
     if heard:
         calling = mark_high_statuses(images_dir)
-        members = [task.pid for task in tasks(images_dir) if task.pid not in calling]
+        tree = [task for task in tasks(images_dir) if task.pid not in calling]
+        members = [*(task.pid for task in tree), *(tid for task in tree for tid in task.threads if tid != task.pid)]
         future_pids = range(spec.children_from, spec.children_until)
         future_pids = range(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
-        intercepted = filter_program(members, future_pids, stats=stats, polls=polls)
+        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, is_at_home=spec.root == "local")
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + intercepted
         started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

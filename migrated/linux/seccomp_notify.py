@@ -1,34 +1,25 @@
-"""The seccomp filter that intercepts the few system calls of a guest that the host cannot answer as home would.
-
-- kill(2) and sigqueue(3): most possible targets are at home.
-- fstatfs(2): it reveals which file system a file is on.
-- bind(2) and listen(2): home must know where the guest can be reached.
-- inotify_add_watch(2), and a non-blocking open(2) for writing, whose target may be a FIFO.
-- The stat(2) calls, only for a guest that compares device numbers.
-- The calls in POLLS, only for a guest that shares semaphores and a pipe with processes at home.
-- getsid(2) of SEMAPHORE_PID, by which a guest asks for a call on a semaphore at home.
-- The calls in RECALLING, before which the guest may have to come home.
+"""The seccomp filter of a jail, and the system calls that it intercepts.  `migrated.core.syscall_table` says which.
 
 The filter applies to the processes in a jail and to no others.  It blocks the calling thread until the process that
 holds the listener descriptor has answered.  Filters are inherited, so this one must be installed before the restore
 begins: `start_intercepted` starts a program under it.
-Sources: seccomp(2), seccomp_unotify(2), linux/bpf_common.h.
+Sources: seccomp(2), seccomp_unotify(2).
 """
 
 from __future__ import annotations
 
 import ctypes
 import fcntl
-import mmap
 import os
 import select
 import struct
-import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 
+from migrated.core import syscall_filter, syscall_table
+from migrated.core.syscall_rules import Recall, verdicts
 from migrated.linux import syscalls
-from omprotocol.at_home import MARKER_PID
 
 OPEN, OPENAT = 2, 257
 BIND: Final = 49
@@ -42,33 +33,23 @@ STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)
 POLLS: Final = (7, 23, 232, 270, 271, 281, 441)
 """poll, select, epoll_wait, pselect6, ppoll, epoll_pwait, epoll_pwait2."""
-SEMAPHORE_PID: Final = MARKER_PID + 1
+SEMAPHORE_PID: Final = syscall_table.SEMAPHORE_PID
+SENDMSG, SENDMMSG = 46, 307
 MMAP, SHMGET, SHMAT, EXECVE, SEMGET, MSGGET, GETSID = 9, 29, 30, 59, 64, 68, 124
 ARCH_PRCTL, MQ_OPEN, MQ_UNLINK, EXECVEAT, IO_URING_SETUP = 158, 240, 241, 322, 425
-_REQUEST_XCOMP_PERM: Final = 0x1023
-_WITH_ANY_ARGUMENT: Final = (SHMAT, EXECVE, EXECVEAT, MQ_OPEN, MQ_UNLINK, IO_URING_SETUP)
-_WITH_A_KEY: Final = (SHMGET, SEMGET, MSGGET)
-RECALLING: Final = frozenset({MMAP, GETSID, ARCH_PRCTL, *_WITH_A_KEY, *_WITH_ANY_ARGUMENT})
-"""The system calls that may cause a recall.
-
-MMAP is intercepted only for a shared mapping of a file, GETSID only with MARKER_PID, ARCH_PRCTL only when it requests
-AMX, and the System V lookups only with a key other than IPC_PRIVATE.
-"""
+RECALLING: Final = frozenset(
+    number
+    for number, (_, rule) in syscall_table.TABLE.items()
+    if any(isinstance(verdict, Recall) for verdict in verdicts(rule))
+)
+"""The listed system calls that cause a recall with at least some arguments."""
 FILTERS_OF_A_JAIL: Final = 1
 """The number of seccomp filters of a guest that has installed none itself."""
-NOTIFY: Final = 0x7FC00000
-_ALLOW: Final = 0x7FFF0000
-_X86_64: Final = 0xC000003E
-_LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06
-_NUMBER_AT, _ARCHITECTURE_AT, _TARGET_AT, _SECOND_AT, _THIRD_AT, _FOURTH_AT = 0, 4, 16, 24, 32, 40
-_OPEN_FLAGS: Final = os.O_ACCMODE | os.O_NONBLOCK | os.O_CREAT
-"""The open flags that the filter tests.  O_CREAT is among them so that touch(1) is not intercepted."""
+NOTIFY: Final = syscall_filter.NOTIFY
 _SET_MODE_FILTER: Final = 1
 _SPEC_ALLOW, _NEW_LISTENER, _WAIT_KILLABLE = 4, 8, 32
 _RECEIVE, _SEND, _IS_VALID = 0xC0502100, 0xC0182101, 0x40082102
 _CONTINUE: Final = 1
-_MEMBERS_MAX: Final = 200
-"""The most PIDs that the filter lists: a BPF jump skips at most 255 instructions."""
 _NOTIFICATION: Final = struct.Struct("=QIIiIQ6Q")
 _ANSWER: Final = struct.Struct("=QqiI")
 _ID: Final = struct.Struct("=Q")
@@ -77,8 +58,8 @@ _ID: Final = struct.Struct("=Q")
 class InterceptedCall(NamedTuple):
     """A system call in which a thread waits for the listener's answer.
 
-    `tid`: the thread's id in the listener's PID namespace.  `number`: KILL, QUEUE, FSTATFS, BIND, LISTEN, WATCH, OPEN,
-    OPENAT, or one of STATS, POLLS or RECALLING.  `words`: the argument registers.
+    `tid`: the thread's id in the listener's PID namespace.  `number`: that of x86-64, or `syscall_table.FOREIGN`.
+    `words`: the argument registers.
     """
 
     id: int
@@ -91,76 +72,23 @@ class InterceptedCall(NamedTuple):
         return int(ctypes.c_int(self.words[which] & 0xFFFFFFFF).value)
 
 
-def filter_program(members: Sequence[int], unborn: range, *, stats: bool, polls: bool = False) -> bytes:
+def filter_program(
+    members: Sequence[int], unborn: range, *, stats: bool, polls: bool = False, is_at_home: bool = False
+) -> bytes:
     """Build the filter.  With `stats` it intercepts the calls in STATS too, and with `polls` those in POLLS.
 
-    kill(2) is not intercepted if its target is in `members` or in `unborn`, the PIDs for children forked on the host.
-    An intercepted call fails with EINTR if a signal arrives before the listener has received it, and a real kill(2)
-    never does.
+    A call on a process is not intercepted if its target is in `members` or in `unborn`, the ids for children and
+    threads created on the host.  `is_at_home`: the jail is on the home node, where 32-bit programs may run.
     """
-    always = (QUEUE, FSTATFS, BIND, LISTEN, WATCH, *(STATS if stats else ()), *(POLLS if polls else ()))
-    members = members[:_MEMBERS_MAX]
-    kill = 3 + len(always) + 7
-    notify = kill + 4 + len(members)
-    allow = notify + 1
-    return _recalling_program() + b"".join(
-        (
-            _instruction(_LOAD, _ARCHITECTURE_AT),
-            _instruction(_IF_EQUAL, _X86_64, 0, allow - 2),
-            _instruction(_LOAD, _NUMBER_AT),
-            *(_instruction(_IF_EQUAL, number, notify - at - 1) for at, number in enumerate(always, 3)),
-            _instruction(_IF_EQUAL, OPEN, 0, 2),
-            _instruction(_LOAD, _SECOND_AT),
-            _instruction(_IF_AT_LEAST, 0, 2),
-            _instruction(_IF_EQUAL, OPENAT, 0, 3),
-            _instruction(_LOAD, _THIRD_AT),
-            _instruction(_AND, _OPEN_FLAGS),
-            _instruction(_IF_EQUAL, os.O_WRONLY | os.O_NONBLOCK, notify - kill, allow - kill),
-            _instruction(_IF_EQUAL, KILL, 0, allow - kill - 1),
-            _instruction(_LOAD, _TARGET_AT),
-            *(_instruction(_IF_EQUAL, member, allow - at - 1) for at, member in enumerate(members, kill + 2)),
-            _instruction(_IF_AT_LEAST, unborn.start, 0, 1),
-            _instruction(_IF_AT_LEAST, unborn.stop, 0, 1),
-            _instruction(_RETURN, NOTIFY),
-            _instruction(_RETURN, _ALLOW),
-        )
+    options = {syscall_table.STATS_OPTION: stats, syscall_table.POLLS_OPTION: polls}
+    return syscall_filter.compile_filter(
+        members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home
     )
-
-
-def _recalling_program() -> bytes:
-    """The first part of the filter: it intercepts the calls in RECALLING, and other calls fall through."""
-    notify = _instruction(_RETURN, NOTIFY)
-    first = _instruction(_LOAD, _TARGET_AT)
-    shared_file = (
-        _instruction(_LOAD, _FOURTH_AT),
-        _instruction(_AND, mmap.MAP_SHARED | mmap.MAP_ANONYMOUS),  # MAP_SHARED_VALIDATE has that bit, too
-        _instruction(_IF_EQUAL, mmap.MAP_SHARED, 0, 1),
-    )
-    conditions: dict[int, tuple[bytes, ...]] = {
-        MMAP: shared_file,
-        GETSID: (first, _instruction(_IF_EQUAL, MARKER_PID, 1, 0), _instruction(_IF_EQUAL, SEMAPHORE_PID, 0, 1)),
-        ARCH_PRCTL: (first, _instruction(_IF_EQUAL, _REQUEST_XCOMP_PERM, 0, 1)),
-        **dict.fromkeys(_WITH_A_KEY, (first, _instruction(_IF_EQUAL, 0, 1, 0))),
-        **dict.fromkeys(_WITH_ANY_ARGUMENT, ()),
-    }
-    steps = [_instruction(_LOAD, _NUMBER_AT)]
-    for number, condition in conditions.items():
-        block = [*condition, notify, _instruction(_RETURN, _ALLOW)] if condition else [notify]
-        steps += [_instruction(_IF_EQUAL, number, 0, len(block)), *block]
-    return b"".join((_instruction(_LOAD, _ARCHITECTURE_AT), _instruction(_IF_EQUAL, _X86_64, 0, len(steps)), *steps))
-
-
-def _instruction(code: int, value: int, if_true: int = 0, if_false: int = 0) -> bytes:
-    return struct.pack("=HBBI", code, if_true, if_false, value)
 
 
 def is_jail_filter(program: bytes) -> bool:
     """Whether `program` is a jail's filter, judged by its use of notifications: only one filter can have a listener."""
-    notify_instruction = struct.pack("=HBBI", _RETURN, 0, 0, NOTIFY)
-    return any(
-        program[at : at + len(notify_instruction)] == notify_instruction
-        for at in range(0, len(program), len(notify_instruction))
-    )
+    return syscall_filter.uses_notifications(program)
 
 
 def start_intercepted(start: Callable[[], int], program: bytes, hear: Callable[[int], None]) -> int:
@@ -170,26 +98,13 @@ def start_intercepted(start: Callable[[], int], program: bytes, hear: Callable[[
     creates.  The filter is installed in a temporary thread, so the rest of this process is not filtered.  Raises
     OSError, and whatever the two callbacks raise.
     """
-    results: list[int] = []
-    errors: list[BaseException] = []
-
-    def run() -> None:
+    with ThreadPoolExecutor(1) as filtered:
+        listener = filtered.submit(_listen, program).result()
         try:
-            listener = _listen(program)
-            try:
-                hear(listener)
-            finally:
-                os.close(listener)
-            results.append(start())
-        except BaseException as error:
-            errors.append(error)
-
-    thread = threading.Thread(target=run)
-    thread.start()
-    thread.join()
-    if errors:
-        raise errors[0]
-    return results[0]
+            hear(listener)  # not in the filtered thread, whose calls nobody could answer yet
+        finally:
+            os.close(listener)
+        return filtered.submit(start).result()
 
 
 def _listen(program: bytes) -> int:
@@ -211,8 +126,9 @@ def next_call(listener: int) -> InterceptedCall | None:
         fcntl.ioctl(listener, _RECEIVE, buffer)
     except FileNotFoundError:
         return None
-    number, tid, _, call, _, _, *words = _NOTIFICATION.unpack(buffer)
-    return InterceptedCall(number, tid, call, tuple(words))
+    number, tid, _, call, architecture, _, *words = _NOTIFICATION.unpack(buffer)
+    is_native = architecture == syscall_filter.X86_64
+    return InterceptedCall(number, tid, call if is_native else syscall_table.FOREIGN, tuple(words))
 
 
 def still_waits(listener: int, call: InterceptedCall) -> bool:

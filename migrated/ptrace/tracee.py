@@ -21,6 +21,7 @@ from collections.abc import Iterator
 
 from migrated.core import xsave
 from migrated.core.errors import ProcessGone
+from migrated.core.syscall_rules import PASS_MARK
 from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 from migrated.images.processes import signal_number
 from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS
@@ -421,7 +422,8 @@ class Tracee:
         assert self.saved is not None
         registers = self.saved.copy()
         registers.rip, registers.rax, registers.orig_rax = self._site, int(number), WORD
-        values = [value & WORD for value in (*arguments, *([0] * (6 - len(arguments))))]
+        # No injected call but mmap(2) reads its sixth argument.
+        values = [value & WORD for value in (*arguments, *(0, 0, 0, 0, 0, PASS_MARK)[len(arguments) :])]
         registers.rdi, registers.rsi, registers.rdx, registers.r10, registers.r8, registers.r9 = values
         self.set_registers(registers)
         self._step(delivered)

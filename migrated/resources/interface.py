@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, TypedDict
 
+from migrated.core.recall import Cause
 from migrated.core.refusals import listed
 from migrated.criu.dump import DumpRequest
 from migrated.deputy.channel import ForwardedSignal
@@ -429,6 +430,13 @@ class Guest(Protocol):
     @property
     def body(self) -> int:
         """The root's PID on this machine, from `restored` on."""
+
+    @property
+    def home_revision(self) -> int:
+        """The home shim's `core.compatibility.REVISION`, from `prepare` on."""
+
+    def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
+        """Hold an intercepted call until the process is at home, where it starts over.  Raises ProcessGone."""
 
     def post_output(self, message: Message) -> None:
         """Send a relay's message to home.  Data is preceded by whatever the `before_output` hooks send."""

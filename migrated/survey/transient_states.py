@@ -8,6 +8,7 @@ import signal
 from collections.abc import Collection, Iterable
 
 from migrated.core.refusals import listed
+from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.procfs import status_field
 from migrated.probe.fds import descriptor_limit_reason
 from migrated.probe.fds_in_flight import in_flight_reason
@@ -72,7 +73,7 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
     """A reason to stay that the tree has acquired on its host and that would have kept it at home; empty if none.
 
     `own_session` is the root's session ID.  Pass None if the tree must move even though processes of other sessions
-    would lose their terminals, or a child its exit signal.
+    would lose their terminals, a child its exit signal, or a process with its own seccomp filter that of the jail.
     """
     checks = [resource.check(set(pids)) for resource in RESOURCES]
     for pid in pids:
@@ -86,6 +87,8 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
                 return reason
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
                 return "holds the terminal of a session"
+            if own_session is not None and _has_own_filter(pid):
+                return "seccomp filter"
             if reason := descriptor_limit_reason(pid) or listed(
                 [why for one in checks for why in one.acquired_reasons(pid)]
             ):
@@ -93,6 +96,11 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
             if own_session is not None and facts.ppid in pids and (reason := exit_signal_reason(pid)):
                 return reason
     return reserved_reason(pids)
+
+
+def _has_own_filter(pid: int) -> bool:
+    """CRIU cannot restore such a filter on top of a jail's, so on the next host no call would be intercepted."""
+    return restricted_ids([pid]) is not None
 
 
 def may_compare_files(pids: Iterable[int]) -> bool:

@@ -97,13 +97,14 @@ class Prepare(Sectioned, tag="Prepare"):
     """From home: build a jail for this process while it is being dumped.
 
     `jail`: the fields of a JailSpec that home decides; `members`: the descendants that have deputies; `attributes`: by
-    thread, the scheduling state that CRIU's images lack.
+    thread, the scheduling state that CRIU's images lack; `revision`: see `core.compatibility.REVISION`.
     """
 
     jail: dict[str, Any]
     relays: list[RelaySpec]
     members: list[int] = []
     attributes: dict[int, Attributes] = {}
+    revision: int = 0
 
 
 class Images(Message, tag="Images"):

@@ -100,17 +100,16 @@ def test_kernel_objects_are_those_of_home(
     assert reason in why_it_came(home, away)
 
 
-def test_a_32_bit_program_starts_at_home(home: Node, away: NodeProcess) -> None:
+def test_a_32_bit_program_runs_at_home(home: Node, away: NodeProcess) -> None:
     assert ask(away, "write_32_bit('/tmp/recall-32') or os.execv('/tmp/recall-32', ['x'])") == "32"
     assert "the 32-bit program /tmp/recall-32" in why_it_came(home, away)
     assert ask(away, "") == ""
     assert away.wait() == 7
 
 
-def test_a_32_bit_program_that_has_started_away_survives_the_way_home(home: Node, away: NodeProcess) -> None:
+def test_a_32_bit_program_started_by_vfork_runs_at_home(home: Node, away: NodeProcess) -> None:
     assert ask(away, "write_32_bit('/tmp/recall-vfork') or subprocess.call('/tmp/recall-vfork')") == "32"
-    assert where(home, away) == 2
-    migrate(home, away, "home")
+    assert "the 32-bit program /tmp/recall-vfork" in why_it_came(home, away)
     assert away.stdin is not None
     away.stdin.write(b"x")
     assert ask(away, "'next'") == "7"

@@ -6,6 +6,7 @@ import mmap
 import os
 import select
 import signal
+import socket  # noqa: F401
 import struct
 import subprocess
 import sys
@@ -64,6 +65,24 @@ def shell(script: str) -> str:
         ["sh", "-c", script], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
     )
     return " ".join([*done.stdout.split(), f"({done.returncode})"])
+
+
+def failed_execs(times: int) -> int:
+    """How often execve(2) fails under frequent signals whose handler has no SA_RESTART."""
+    failed = 0
+    for _ in range(times):
+        if not (child := os.fork()):
+            signal.signal(signal.SIGWINCH, lambda *_: None)  # ignored again after the exec
+            timer = ctypes.c_int()
+            event = struct.pack("Qii48x", 0, signal.SIGWINCH, 0)
+            checked(libc.syscall(222, 1, event, ctypes.byref(timer)))  # timer_create
+            checked(libc.syscall(223, timer, 0, struct.pack("4q", 0, 100_000, 0, 100_000), None))  # timer_settime
+            try:
+                os.execv("/bin/true", ["true"])
+            finally:
+                os._exit(1)
+        failed += os.waitpid(child, 0)[1] != 0
+    return failed
 
 
 def leave_orphan() -> None:

@@ -2,13 +2,22 @@
 
 import mmap
 import os
+import re
+import socket
 import struct
+import subprocess
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
+from migrated.core.recall import Cause
+from migrated.core.syscall_rules import PASS_MARK, ByArgument, Recall, decide, is_intercepted
+from migrated.core.syscall_table import TABLE, entry_for
 from migrated.linux.seccomp_notify import (
     ARCH_PRCTL,
     BIND,
+    EXECVE,
     FSTATFS,
     GETSID,
     KILL,
@@ -18,7 +27,6 @@ from migrated.linux.seccomp_notify import (
     OPEN,
     OPENAT,
     QUEUE,
-    RECALLING,
     SEMGET,
     STAT,
     filter_program,
@@ -32,7 +40,7 @@ WRITE = 1
 
 
 def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86_64, more: tuple[int, ...] = ()) -> int:
-    """Interpret the filter for one call, as the kernel would.  It uses only loads, masks, comparisons and returns."""
+    """Interpret the filter for one call, as the kernel would.  It uses only loads, masks, jumps and returns."""
     data = struct.pack("=iIQ6Q", number, architecture, 0, *(first, *more, 0, 0, 0, 0, 0)[:6])
     loaded, at = 0, 0
     while True:
@@ -44,6 +52,8 @@ def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86
             (loaded,) = struct.unpack_from("=I", data, value)
         elif code == 0x54:
             loaded &= value
+        elif code == 0x05:
+            at += value
         else:
             assert code in (0x15, 0x35)
             at += if_true if loaded == value or (code == 0x35 and loaded > value) else if_false
@@ -63,7 +73,6 @@ def test_which_calls_are_intercepted(members: list[int], stats: bool) -> None:
         assert verdicts == {NOTIFY if flags == at_once else ALLOW}
     assert {verdict(program, KILL, member) for member in (*members[:200], 1000, 1999)} == {ALLOW}
     assert {verdict(program, KILL, other) for other in (1, 39, 999, 2000, 2**32 - 1)} == {NOTIFY}
-    assert {verdict(program, number, 1, I386) for number in (KILL, LISTEN, STAT)} == {ALLOW}
 
 
 def test_calls_that_may_recall_are_intercepted_only_with_the_relevant_arguments() -> None:
@@ -75,7 +84,97 @@ def test_calls_that_may_recall_are_intercepted_only_with_the_relevant_arguments(
         assert verdict(program, MMAP, more=(0, 0, flags)) == ALLOW
     assert [verdict(program, SEMGET, key) for key in (0, 7)] == [ALLOW, NOTIFY]
     assert [verdict(program, GETSID, pid) for pid in (0, 40, MARKER_PID)] == [ALLOW, ALLOW, NOTIFY]
-    assert {verdict(program, number, 7) for number in RECALLING - {MMAP, GETSID, ARCH_PRCTL}} == {NOTIFY}
     set_fs, request_permission = 0x1002, 0x1023
     assert [verdict(program, ARCH_PRCTL, code) for code in (set_fs, request_permission)] == [ALLOW, NOTIFY]
-    assert {verdict(program, number, 7, I386) for number in RECALLING} == {ALLOW}
+
+
+def test_the_table_has_every_call_of_the_kernels_header():
+    header = subprocess.run(
+        ["cc", "-E", "-dM", "-include", "asm/unistd_64.h", "-x", "c", os.devnull],
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
+    known = {int(number): name for name, number in re.findall(r"#define __NR_(\w+) (\d+)", header)}
+    assert len(known) > 350
+    assert {number: TABLE.get(number, ("",))[0] for number in known} == known
+
+
+@pytest.mark.parametrize("number", [337, 423, max(TABLE) + 1, 1000, 0x4000_0000 | WRITE, -1])
+def test_an_unlisted_number_causes_a_recall(number):
+    assert verdict(filter_program([40], range(1000, 2000), stats=False), number) == NOTIFY
+    assert isinstance(decide(entry_for(number)[1], [0] * 6, ()), Recall)
+
+
+def test_a_32_bit_program_runs_only_at_home():
+    assert verdict(filter_program([40], range(1000, 2000), stats=False), WRITE, 1, I386) == NOTIFY
+    assert verdict(filter_program([40], range(1000, 2000), stats=False, is_at_home=True), WRITE, 1, I386) == ALLOW
+
+
+def test_a_marked_call_is_not_intercepted():
+    program = filter_program([40], range(1000, 2000), stats=False)
+    marks = (PASS_MARK, PASS_MARK ^ 1, PASS_MARK ^ 1 << 40)
+    assert [verdict(program, BIND, more=(0, 0, 0, 0, mark)) for mark in marks] == [ALLOW, NOTIFY, NOTIFY]
+
+
+@pytest.mark.parametrize(
+    ("name", "words", "cause"),
+    [
+        ("io_setup", (8,), Cause.SYSTEM_CALL),
+        ("pkey_alloc", (), Cause.SYSTEM_CALL),
+        ("mseal", (), Cause.SYSTEM_CALL),
+        ("keyctl", (), Cause.SYSTEM_CALL),
+        ("landlock_restrict_self", (), Cause.SYSTEM_CALL),
+        ("prctl", (1234,), Cause.SYSTEM_CALL),
+        ("ioctl", (3, 0x1234), Cause.SYSTEM_CALL),
+        ("fcntl", (3, 4, os.O_ASYNC), Cause.SYSTEM_CALL),
+        ("fcntl", (3, 4, os.O_NONBLOCK), None),
+        ("socket", (socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP), Cause.NAMESPACE),
+        ("socket", (socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP), Cause.NAMESPACE),
+        ("socket", (socket.AF_INET6, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0), None),
+        ("setsockopt", (3, socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP), Cause.NAMESPACE),
+        ("setsockopt", (3, socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP), Cause.NAMESPACE),
+        ("setsockopt", (3, socket.IPPROTO_TCP, socket.TCP_NODELAY), None),
+        ("setpriority", (os.PRIO_PROCESS, 41), Cause.NAMESPACE),
+        ("setpriority", (os.PRIO_PROCESS, 40), None),
+    ],
+)
+def test_the_verdict(name, words, cause):
+    rule = dict(TABLE.values())[name]
+    assert getattr(decide(rule, (*words, 0, 0, 0, 0, 0, 0), {40}), "cause", None) is cause
+
+
+@pytest.mark.parametrize("number", [0, WRITE, 3, 13, 14, 24, 39, EXECVE, 202, 228, 435])
+def test_the_kernel_can_skip_the_filter_for_common_calls(number):
+    """It does so where the verdict is reached without reading an argument."""
+    program = filter_program([40], range(1000, 2000), stats=False)
+    without_arguments = b"".join(
+        struct.pack("=HBBI", *((0x06, 0, 0, NOTIFY) if one[0] == 0x20 and one[3] > 4 else one))
+        for one in struct.iter_unpack("=HBBI", program)
+    )
+    assert verdict(without_arguments, number) == ALLOW
+
+
+def arguments_for(rule, data):
+    """Argument registers that follow a random path through the rule."""
+    words = data.draw(
+        st.lists(st.sampled_from([0, 1, 39, 40, 999, 1000, 1999, 2000, 2**64 - 1]), min_size=6, max_size=6)
+    )
+    while isinstance(rule, ByArgument):
+        value, case = data.draw(st.sampled_from([(one, case) for values, case in rule.cases.items() for one in values]))
+        if data.draw(st.booleans()):
+            words[rule.argument], rule = value | data.draw(st.sampled_from([0, 1 << 32])), case
+        else:
+            words[rule.argument], rule = value + 1, rule.otherwise
+    return words
+
+
+@given(st.data(), st.booleans())
+def test_the_filter_agrees_with_the_table(data, stats):
+    program = filter_program([40], range(1000, 2000), stats=stats)
+    own, options = {40, *range(1000, 2000)}, ["stats"] if stats else []
+    chosen = data.draw(st.sampled_from([number for number, (_, rule) in TABLE.items() if isinstance(rule, ByArgument)]))
+    words = arguments_for(TABLE[chosen][1], data)
+    for number in range(max(TABLE) + 2):
+        wanted = NOTIFY if is_intercepted(decide(entry_for(number)[1], words, own, options)) else ALLOW
+        assert verdict(program, number, words[0], more=tuple(words[1:])) == wanted, number

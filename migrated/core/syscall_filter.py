@@ -1,0 +1,130 @@
+"""Compiles `syscall_table` into the classic BPF program of a jail's seccomp filter.  Pure.
+
+The program finds the call's number by binary search, and reads arguments only where the rule depends on them.  The
+kernel therefore sees that most calls are always allowed, and does not run the filter for those at all.
+Sources: seccomp(2), linux/bpf_common.h, seccomp_is_const_allow() in kernel/seccomp.c.
+"""
+
+from __future__ import annotations
+
+import functools
+import struct
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from migrated.core.syscall_rules import INT, PASS_MARK, ByArgument, ByOption, ByProcess, Rule, is_intercepted
+from migrated.core.syscall_table import RECALL, TABLE, entry_for
+
+NOTIFY: Final = 0x7FC0_0000
+ALLOW: Final = 0x7FFF_0000
+X86_64: Final = 0xC000_003E
+_LOAD, _AND, _JUMP, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x05, 0x15, 0x35, 0x06
+_NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
+_MARK_AT: Final = _ARGUMENTS_AT + 5 * 8
+_FORMAT: Final = struct.Struct("=HBBI")
+_IDS_MAX: Final = 200
+"""The most ids that the filter lists: a conditional jump skips at most 255 instructions."""
+
+
+class _Instruction(NamedTuple):
+    code: int
+    value: int
+    if_true: int = 0
+    if_false: int = 0
+
+
+_Code = tuple[_Instruction, ...]
+_ALLOWED: Final = (_Instruction(_RETURN, ALLOW),)
+# Jumps to the two blocks at the end of the program, until their distances are known.
+_TO_OWN_IDS: Final = (_Instruction(_JUMP, -1),)
+_INTERCEPTED: Final = (_Instruction(_JUMP, -2),)
+
+
+def compile_filter(own_ids: Sequence[int], unborn: range, options: frozenset[str], *, allows_i386: bool) -> bytes:
+    """Build a filter that intercepts each call whose verdict requires it.
+
+    `own_ids`, `unborn`: the process and thread ids of the tree, and those that it will create.
+    `options`: see ByOption.
+    """
+    rules = (
+        _Instruction(_LOAD, _ARCHITECTURE_AT),
+        _Instruction(_IF_EQUAL, X86_64, 1),
+        *(_ALLOWED if allows_i386 else _INTERCEPTED),
+        *_by_number(options),
+    )
+    own = _own_ids(own_ids[:_IDS_MAX], unborn)
+    starts = {_TO_OWN_IDS[0]: len(rules), _INTERCEPTED[0]: len(rules) + len(own)}
+    return b"".join(
+        _FORMAT.pack(one.code, one.if_true, one.if_false, starts[one] - at - 1 if one in starts else one.value)
+        for at, one in enumerate((*rules, *own, *_notify_unless_marked()))
+    )
+
+
+def uses_notifications(program: bytes) -> bool:
+    """Whether a filter can pass a call to a listener."""
+    return (_RETURN, 0, 0, NOTIFY) in _FORMAT.iter_unpack(program)
+
+
+@functools.cache
+def _by_number(options: frozenset[str]) -> _Code:
+    """The code for all calls of x86-64.  Consecutive numbers with the same code share it."""
+    runs: list[tuple[int, _Code]] = []
+    for number in range(max(TABLE) + 1):
+        code = _compile(entry_for(number)[1], options)
+        if not runs or runs[-1][1] != code:
+            runs.append((number, code))
+    runs.append((max(TABLE) + 1, _compile(RECALL, options)))
+    return (_Instruction(_LOAD, _NUMBER_AT), *_search(runs))
+
+
+def _search(runs: Sequence[tuple[int, _Code]]) -> _Code:
+    """Run the code of the last of `runs` whose first number is not above the loaded one."""
+    if len(runs) == 1:
+        return runs[0][1]
+    middle = len(runs) // 2
+    lower, upper = _search(runs[:middle]), _search(runs[middle:])
+    if len(lower) <= 0xFF:
+        return (_Instruction(_IF_AT_LEAST, runs[middle][0], len(lower)), *lower, *upper)
+    return (_Instruction(_IF_AT_LEAST, runs[middle][0], 0, 1), _Instruction(_JUMP, len(lower)), *lower, *upper)
+
+
+def _compile(rule: Rule, options: frozenset[str]) -> _Code:
+    match rule:
+        case ByArgument():
+            code = [_load_argument(rule.argument), *([_Instruction(_AND, rule.mask)] if rule.mask != INT else [])]
+            for values, case in rule.cases.items():
+                body = _compile(case, options)
+                *others, last = values
+                code += [_Instruction(_IF_EQUAL, value, len(others) - at) for at, value in enumerate(others)]
+                code += [_Instruction(_IF_EQUAL, last, 0, len(body)), *body]
+            return (*code, *_compile(rule.otherwise, options))
+        case ByProcess():
+            return (_load_argument(rule.argument), *_TO_OWN_IDS)
+        case ByOption():
+            return _INTERCEPTED if rule.option in options else _compile(rule.otherwise, options)
+    return _INTERCEPTED if is_intercepted(rule) else _ALLOWED
+
+
+def _load_argument(number: int) -> _Instruction:
+    return _Instruction(_LOAD, _ARGUMENTS_AT + 8 * number)
+
+
+def _own_ids(ids: Sequence[int], unborn: range) -> _Code:
+    """Allow the call if the loaded id is one of these; otherwise fall through."""
+    return (
+        *(_Instruction(_IF_EQUAL, one, len(ids) - at + 1) for at, one in enumerate(ids)),
+        _Instruction(_IF_AT_LEAST, unborn.start, 0, 2),
+        _Instruction(_IF_AT_LEAST, unborn.stop, 1),
+        *_ALLOWED,
+    )
+
+
+def _notify_unless_marked() -> _Code:
+    return (
+        _Instruction(_LOAD, _MARK_AT),
+        _Instruction(_IF_EQUAL, PASS_MARK & INT, 0, 3),
+        _Instruction(_LOAD, _MARK_AT + 4),
+        _Instruction(_IF_EQUAL, PASS_MARK >> 32, 0, 1),
+        *_ALLOWED,
+        _Instruction(_RETURN, NOTIFY),
+    )

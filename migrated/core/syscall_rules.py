@@ -1,0 +1,101 @@
+"""The terms in which `syscall_table` says what happens to a guest's system call, and their evaluation.  Pure."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Container, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from migrated.core.recall import Cause
+
+INT: Final = 0xFFFF_FFFF
+"""Rules test only the lower half of an argument register, as the kernel does for a C int."""
+PASS_MARK: Final = 0x6F4D_6F73_7061_7373
+"""A call with this value in its sixth argument register (r9) is never intercepted.
+
+It marks the calls that openMosix injects.  Code that sets it must clear it again before the program continues.
+"""
+
+
+class Runs(enum.Enum):
+    """The verdicts that let a guest stay on its host."""
+
+    ANYWHERE = enum.auto()
+    """The call has the same result on any node, or only describes the node on which it runs."""
+    AT_HOME = enum.auto()
+    """The host's kernel runs the call, and MFS, a relay or the packet tunnel carries its effect home."""
+    EMULATED = enum.auto()
+    """The call is intercepted, and a resource kind carries it out at home if that is necessary."""
+
+
+@dataclass(frozen=True)
+class Recall:
+    """The verdict that the call is held until the process is at home.
+
+    `action` completes "it was about to ..." for the causes that have no text of their own; {call} is the call's name.
+    """
+
+    cause: Cause
+    action: str = "call {call}"
+
+
+@dataclass(frozen=True)
+class ByArgument:
+    """The rule depends on argument number `argument` (from 0), of which only the bits in `mask` count."""
+
+    argument: int
+    cases: Mapping[tuple[int, ...], Rule]
+    otherwise: Rule
+    mask: int = INT
+
+
+@dataclass(frozen=True)
+class ByProcess:
+    """The call runs anywhere if argument number `argument` is the id of a process or thread of the tree."""
+
+    argument: int
+    otherwise: Verdict
+
+
+@dataclass(frozen=True)
+class ByOption:
+    """The call is emulated only in a jail that was built with `option`."""
+
+    option: str
+    otherwise: Rule
+
+
+Verdict = Runs | Recall
+Rule = Verdict | ByArgument | ByProcess | ByOption
+
+
+def decide(rule: Rule, words: Sequence[int], own_ids: Container[int], options: Collection[str] = ()) -> Verdict:
+    """The verdict of `rule` for a call with the argument registers `words`.  `own_ids`: those of the tree."""
+    match rule:
+        case ByArgument():
+            value = words[rule.argument] & rule.mask
+            chosen = next((case for values, case in rule.cases.items() if value in values), rule.otherwise)
+            return decide(chosen, words, own_ids, options)
+        case ByProcess():
+            return Runs.ANYWHERE if words[rule.argument] & INT in own_ids else rule.otherwise
+        case ByOption():
+            return Runs.EMULATED if rule.option in options else decide(rule.otherwise, words, own_ids, options)
+    return rule
+
+
+def verdicts(rule: Rule) -> set[Verdict]:
+    """Every verdict that `rule` can give."""
+    match rule:
+        case ByArgument():
+            return verdicts(rule.otherwise).union(*map(verdicts, rule.cases.values()))
+        case ByProcess():
+            return {Runs.ANYWHERE, rule.otherwise}
+        case ByOption():
+            return {Runs.EMULATED, *verdicts(rule.otherwise)}
+    return {rule}
+
+
+def is_intercepted(verdict: Verdict) -> bool:
+    """Whether the guest shim must see a call with this verdict."""
+    return verdict not in (Runs.ANYWHERE, Runs.AT_HOME)

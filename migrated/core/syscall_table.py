@@ -1,0 +1,596 @@
+"""What a guest may do: one rule for each system call of x86-64.  Pure.
+
+The list is closed.  A number that it lacks causes a recall, and so does a command of ioctl, fcntl, prctl, arch_prctl or
+madvise, or a kind of socket, that it does not name.  `syscall_filter` compiles the jail's seccomp filter from it.
+Numbers are from the kernel's arch/x86/entry/syscalls/syscall_64.tbl and include/uapi/.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from migrated.core.recall import Cause
+from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Runs
+from omprotocol.home_marker import MARKER_PID
+
+FOREIGN: Final = -1
+"""Stands for the number of any call of another architecture, which on x86-64 is i386."""
+SEMAPHORE_PID: Final = MARKER_PID + 1
+"""With getsid(2) of this PID, a guest asks for a call on a semaphore at home."""
+STATS_OPTION: Final = "stats"
+POLLS_OPTION: Final = "polls"
+
+ANYWHERE: Final = Runs.ANYWHERE
+AT_HOME: Final = Runs.AT_HOME
+EMULATED: Final = Runs.EMULATED
+RECALL: Final = Recall(Cause.SYSTEM_CALL)
+_IN_PLACE: Final = Recall(Cause.NAMESPACE)
+_NOT_IMPLEMENTED: Final = ANYWHERE
+"""The number is reserved, and every kernel answers ENOSYS."""
+_NUMA_HINT: Final = ANYWHERE
+"""Concerns the memory of the node on which the process runs, and changes only its speed."""
+
+
+def _if_any(argument: int, bits: int, then: Rule, otherwise: Rule) -> Rule:
+    return ByArgument(argument, {(0,): otherwise}, then, mask=bits)
+
+
+# Processes.  The jail's PID namespace has the tree, and no other process of home.
+
+
+def _in_tree(argument: int) -> Rule:
+    return ByProcess(argument, Recall(Cause.NAMESPACE, "call {call} on a process outside its tree"))
+
+
+def _self_or_tree(argument: int) -> Rule:
+    return ByArgument(argument, {(0,): ANYWHERE}, _in_tree(argument))
+
+
+_PRIO_PROCESS, _IOPRIO_WHO_PROCESS, _PTRACE_TRACEME = 0, 1, 0
+_PRIORITY: Final = ByArgument(0, {(_PRIO_PROCESS,): _self_or_tree(1)}, _IN_PLACE)
+_IO_PRIORITY: Final = ByArgument(0, {(_IOPRIO_WHO_PROCESS,): _self_or_tree(1)}, _IN_PLACE)
+_PTRACE: Final = ByArgument(0, {(_PTRACE_TRACEME,): ANYWHERE}, _in_tree(1))
+_GETSID: Final = ByArgument(0, {(MARKER_PID,): Recall(Cause.COMMAND), (SEMAPHORE_PID,): EMULATED}, _self_or_tree(0))
+_SCHED_RESET_ON_FORK = 0x4000_0000
+_SCHEDULER: Final = ByArgument(
+    1,
+    {(0, 3, 5): _self_or_tree(0)},  # SCHED_OTHER, SCHED_BATCH, SCHED_IDLE
+    Recall(Cause.SYSTEM_CALL, "choose a real-time scheduling policy"),
+    mask=INT & ~_SCHED_RESET_ON_FORK,
+)
+_CLONE_NEW_ANY = 0x7E02_0080
+_NEW_NAMESPACES: Final = _if_any(0, _CLONE_NEW_ANY, Recall(Cause.SYSTEM_CALL, "create a namespace"), ANYWHERE)
+_CLONE3: Final = ANYWHERE
+"""Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
+_SECCOMP: Final = Recall(Cause.SECCOMP)
+_PRCTL: Final = ByArgument(
+    0,
+    {
+        (1, 2, 3, 4, 15, 16): ANYWHERE,  # set and get: PDEATHSIG, DUMPABLE, NAME
+        (7, 8, 23, 24, 27, 28, 38, 39, 47): ANYWHERE,  # KEEPCAPS, CAPBSET, SECUREBITS, NO_NEW_PRIVS, CAP_AMBIENT
+        (29, 30, 36, 37, 41, 42): ANYWHERE,  # TIMERSLACK, CHILD_SUBREAPER, THP_DISABLE
+        (25, 40, 52, 0x4155_5856): ANYWHERE,  # get only: TSC, TID_ADDRESS, SPECULATION_CTRL, AUXV
+        (0x5356_4D41,): ANYWHERE,  # SET_VMA, which only names a mapping
+        (21, 22): _SECCOMP,
+    },
+    RECALL,
+)
+_ARCH_PRCTL: Final = ByArgument(
+    0,
+    {
+        (0x1001, 0x1002, 0x1003, 0x1004): ANYWHERE,  # set and get FS and GS
+        (0x1011, 0x1021, 0x1022, 0x3001, 0x5005): ANYWHERE,  # get only: CPUID, XCOMP_SUPP, XCOMP_PERM, CET, SHSTK
+        (0x1023,): Recall(Cause.AMX),  # REQ_XCOMP_PERM
+    },
+    RECALL,
+)
+_KEYRING: Final = Recall(Cause.SYSTEM_CALL, "use a kernel keyring")
+_LANDLOCK: Final = Recall(Cause.SYSTEM_CALL, "use Landlock")
+
+# Memory.
+
+_MAP_SHARED, _MAP_ANONYMOUS, _MAP_HUGETLB, _MFD_HUGETLB, _SHM_HUGETLB, _MCL_FUTURE = 0x1, 0x20, 0x40000, 0x4, 0x800, 0x2
+_HUGE_PAGES: Final = Recall(Cause.SYSTEM_CALL, "use reserved huge pages")
+_MMAP: Final = ByArgument(
+    3,
+    {
+        (0, _MAP_ANONYMOUS, _MAP_SHARED | _MAP_ANONYMOUS): ANYWHERE,
+        (_MAP_SHARED,): Recall(Cause.MAPPING),  # MAP_SHARED_VALIDATE has that bit, too
+    },
+    _HUGE_PAGES,
+    mask=_MAP_SHARED | _MAP_ANONYMOUS | _MAP_HUGETLB,
+)
+_MEMFD: Final = _if_any(1, _MFD_HUGETLB, _HUGE_PAGES, ANYWHERE)
+_MADVISE: Final = ByArgument(
+    2,
+    {
+        (4, 8, 0, 1, 2, 3): ANYWHERE,  # DONTNEED, FREE, and the patterns of access
+        tuple(range(9, 26)): ANYWHERE,  # REMOVE to COLLAPSE
+        (102, 103): ANYWHERE,  # GUARD_INSTALL, GUARD_REMOVE
+    },
+    RECALL,
+)
+_MLOCKALL: Final = _if_any(0, _MCL_FUTURE, Recall(Cause.SYSTEM_CALL, "lock its future memory"), ANYWHERE)
+_PROTECTION_KEY: Final = Recall(Cause.SYSTEM_CALL, "use a memory protection key")
+_PKEY_MPROTECT: Final = ByArgument(3, {(INT,): ANYWHERE}, _PROTECTION_KEY)  # with the key -1 it is mprotect(2)
+
+# System V IPC.  The guest shim lets a call run whose id is that of an object in the jail.
+
+_SYSTEM_V: Final = Recall(Cause.SYSTEM_V)
+_IPC_PRIVATE = 0
+_SYSTEM_V_KEY: Final = ByArgument(0, {(_IPC_PRIVATE,): ANYWHERE}, _SYSTEM_V)
+_SHMGET: Final = _if_any(2, _SHM_HUGETLB, _HUGE_PAGES, _SYSTEM_V_KEY)
+
+# Files.
+
+_O_WRONLY, _O_ACCMODE, _O_CREAT, _O_NONBLOCK, _O_ASYNC = 0o1, 0o3, 0o100, 0o4000, 0o20000
+
+
+def _open(flags: int) -> Rule:
+    """A non-blocking open for writing may be of a FIFO whose reader is at home.  touch(1) also has O_CREAT."""
+    return ByArgument(flags, {(_O_WRONLY | _O_NONBLOCK,): EMULATED}, AT_HOME, mask=_O_ACCMODE | _O_NONBLOCK | _O_CREAT)
+
+
+_STAT: Final = ByOption(STATS_OPTION, AT_HOME)
+_POLL: Final = ByOption(POLLS_OPTION, ANYWHERE)
+_AIO: Final = Recall(Cause.SYSTEM_CALL, "use Linux AIO")
+_SIGNAL_DRIVEN: Final = Recall(Cause.SYSTEM_CALL, "ask for signals about a descriptor")
+_FCNTL: Final = ByArgument(
+    1,
+    {
+        (1, 2, 3, 0, 1030): ANYWHERE,  # GETFD, SETFD, GETFL, DUPFD, DUPFD_CLOEXEC
+        (4,): _if_any(2, _O_ASYNC, _SIGNAL_DRIVEN, ANYWHERE),  # SETFL
+        (5, 6, 7, 36, 37, 38): AT_HOME,  # record locks
+        (9, 11, 16, 1027, 1028): ANYWHERE,  # GETOWN, GETSIG, GETOWN_EX, DUPFD_QUERY, CREATED_QUERY
+        (1031, 1032, 1033, 1034): ANYWHERE,  # set and get: PIPE_SZ, SEALS
+        (8, 10, 15, 1024, 1026): _SIGNAL_DRIVEN,  # SETOWN, SETSIG, SETOWN_EX, SETLEASE, NOTIFY
+    },
+    RECALL,
+)
+_IOCTL: Final = ByArgument(
+    1,
+    {
+        (0x541B, 0x5411, 0x5421, 0x5450, 0x5451): ANYWHERE,  # FIONREAD, TIOCOUTQ, FIONBIO, FIONCLEX, FIOCLEX
+        tuple(range(0x5401, 0x540C)): AT_HOME,  # TCGETS to TCFLSH
+        (0x802C_542A, 0x402C_542B, 0x402C_542C, 0x402C_542D): AT_HOME,  # TCGETS2 to TCSETSF2
+        (0x540F, 0x5410, 0x5429, 0x5413, 0x5414): AT_HOME,  # TIOCGPGRP, TIOCSPGRP, TIOCGSID, TIOCGWINSZ, TIOCSWINSZ
+        (0x540E, 0x5422, 0x5424): ANYWHERE,  # TIOCSCTTY, TIOCNOTTY, TIOCGETD
+        (0x8004_5430, 0x4004_5431, 0x5441): ANYWHERE,  # for a pseudo-terminal: TIOCGPTN, TIOCSPTLCK, TIOCGPTPEER
+        (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
+        (0x8905, 0x8906, 0x8907, 0x894B): ANYWHERE,  # SIOCATMARK, SIOCGSTAMP, SIOCGSTAMPNS, SIOCOUTQNSD
+        (0x4004_9409, 0x4020_940D): ANYWHERE,  # FICLONE, FICLONERANGE: cp(1) copies where they are unsupported
+        (0x5452,): _SIGNAL_DRIVEN,  # FIOASYNC
+    },
+    ByArgument(1, {(0x8900,): Recall(Cause.NAMESPACE, "use a network interface")}, RECALL, mask=0xFF00),
+)
+
+# Sockets.  The jail's network namespace reaches others only by TCP and UDP through home.
+
+_AF_UNIX, _AF_INET, _AF_INET6, _AF_NETLINK, _SOCK_STREAM, _SOCK_DGRAM, _SOCK_TYPE = 1, 2, 10, 16, 1, 2, 0xF
+_SOL_IP, _SOL_SOCKET, _IPPROTO_TCP, _IPPROTO_UDP, _SOL_IPV6 = 0, 1, 6, 17, 41
+_OTHER_SOCKET: Final = Recall(Cause.NAMESPACE, "create a socket other than TCP, UDP or unix")
+_SOCKET: Final = ByArgument(
+    0,
+    {
+        (_AF_UNIX,): ANYWHERE,
+        (_AF_INET, _AF_INET6): ByArgument(
+            1,
+            {
+                (_SOCK_STREAM,): ByArgument(2, {(0, _IPPROTO_TCP): ANYWHERE}, _OTHER_SOCKET),
+                (_SOCK_DGRAM,): ByArgument(2, {(0, _IPPROTO_UDP): ANYWHERE}, _OTHER_SOCKET),
+            },
+            _OTHER_SOCKET,
+            mask=_SOCK_TYPE,
+        ),
+        (_AF_NETLINK,): Recall(Cause.NAMESPACE, "ask the kernel by netlink, as for network addresses"),
+    },
+    _OTHER_SOCKET,
+)
+_MULTICAST: Final = Recall(Cause.NAMESPACE, "change its multicast groups")
+_MCAST_OPTIONS = tuple(range(42, 49))  # MCAST_JOIN_GROUP to MCAST_MSFILTER
+_SETSOCKOPT: Final = ByArgument(
+    1,
+    {
+        # IP_MULTICAST_IF; IP_ADD_MEMBERSHIP to IP_MSFILTER
+        (_SOL_IP,): ByArgument(2, {(32, *range(35, 42), *_MCAST_OPTIONS): _MULTICAST}, ANYWHERE),
+        # IPV6_MULTICAST_IF; join and leave a group; the same for anycast
+        (_SOL_IPV6,): ByArgument(2, {(17, 20, 21, 27, 28, *_MCAST_OPTIONS): _MULTICAST}, ANYWHERE),
+        # SO_BINDTODEVICE, SO_BINDTOIFINDEX
+        (_SOL_SOCKET,): ByArgument(2, {(25, 62): Recall(Cause.NAMESPACE, "use a network interface")}, ANYWHERE),
+    },
+    ANYWHERE,
+)
+
+TABLE: Final[dict[int, tuple[str, Rule]]] = {
+    0: ("read", AT_HOME),
+    1: ("write", AT_HOME),
+    2: ("open", _open(1)),
+    3: ("close", AT_HOME),
+    4: ("stat", _STAT),
+    5: ("fstat", _STAT),
+    6: ("lstat", _STAT),
+    7: ("poll", _POLL),
+    8: ("lseek", AT_HOME),
+    9: ("mmap", _MMAP),
+    10: ("mprotect", ANYWHERE),
+    11: ("munmap", ANYWHERE),
+    12: ("brk", ANYWHERE),
+    13: ("rt_sigaction", ANYWHERE),
+    14: ("rt_sigprocmask", ANYWHERE),
+    15: ("rt_sigreturn", ANYWHERE),
+    16: ("ioctl", _IOCTL),
+    17: ("pread64", AT_HOME),
+    18: ("pwrite64", AT_HOME),
+    19: ("readv", AT_HOME),
+    20: ("writev", AT_HOME),
+    21: ("access", AT_HOME),
+    22: ("pipe", ANYWHERE),
+    23: ("select", _POLL),
+    24: ("sched_yield", ANYWHERE),
+    25: ("mremap", ANYWHERE),
+    26: ("msync", AT_HOME),
+    27: ("mincore", ANYWHERE),
+    28: ("madvise", _MADVISE),
+    29: ("shmget", _SHMGET),
+    30: ("shmat", _SYSTEM_V),
+    31: ("shmctl", _SYSTEM_V),
+    32: ("dup", ANYWHERE),
+    33: ("dup2", ANYWHERE),
+    34: ("pause", ANYWHERE),
+    35: ("nanosleep", ANYWHERE),
+    36: ("getitimer", ANYWHERE),
+    37: ("alarm", ANYWHERE),
+    38: ("setitimer", ANYWHERE),
+    39: ("getpid", ANYWHERE),
+    40: ("sendfile", AT_HOME),
+    41: ("socket", _SOCKET),
+    42: ("connect", AT_HOME),
+    43: ("accept", AT_HOME),
+    44: ("sendto", AT_HOME),
+    45: ("recvfrom", AT_HOME),
+    46: ("sendmsg", EMULATED),
+    47: ("recvmsg", AT_HOME),
+    48: ("shutdown", AT_HOME),
+    49: ("bind", EMULATED),
+    50: ("listen", EMULATED),
+    51: ("getsockname", AT_HOME),
+    52: ("getpeername", AT_HOME),
+    53: ("socketpair", _SOCKET),
+    54: ("setsockopt", _SETSOCKOPT),
+    55: ("getsockopt", AT_HOME),
+    56: ("clone", _NEW_NAMESPACES),
+    57: ("fork", ANYWHERE),
+    58: ("vfork", ANYWHERE),
+    59: ("execve", AT_HOME),
+    60: ("exit", AT_HOME),
+    61: ("wait4", ANYWHERE),
+    62: ("kill", ByProcess(0, EMULATED)),
+    63: ("uname", ANYWHERE),
+    64: ("semget", _SYSTEM_V_KEY),
+    65: ("semop", _SYSTEM_V),
+    66: ("semctl", _SYSTEM_V),
+    67: ("shmdt", ANYWHERE),
+    68: ("msgget", _SYSTEM_V_KEY),
+    69: ("msgsnd", _SYSTEM_V),
+    70: ("msgrcv", _SYSTEM_V),
+    71: ("msgctl", _SYSTEM_V),
+    72: ("fcntl", _FCNTL),
+    73: ("flock", AT_HOME),
+    74: ("fsync", AT_HOME),
+    75: ("fdatasync", AT_HOME),
+    76: ("truncate", AT_HOME),
+    77: ("ftruncate", AT_HOME),
+    78: ("getdents", AT_HOME),
+    79: ("getcwd", AT_HOME),
+    80: ("chdir", AT_HOME),
+    81: ("fchdir", AT_HOME),
+    82: ("rename", AT_HOME),
+    83: ("mkdir", AT_HOME),
+    84: ("rmdir", AT_HOME),
+    85: ("creat", AT_HOME),
+    86: ("link", AT_HOME),
+    87: ("unlink", AT_HOME),
+    88: ("symlink", AT_HOME),
+    89: ("readlink", AT_HOME),
+    90: ("chmod", AT_HOME),
+    91: ("fchmod", AT_HOME),
+    92: ("chown", AT_HOME),
+    93: ("fchown", AT_HOME),
+    94: ("lchown", AT_HOME),
+    95: ("umask", ANYWHERE),
+    96: ("gettimeofday", ANYWHERE),
+    97: ("getrlimit", ANYWHERE),
+    98: ("getrusage", ANYWHERE),
+    99: ("sysinfo", ANYWHERE),
+    100: ("times", ANYWHERE),
+    101: ("ptrace", _PTRACE),
+    102: ("getuid", ANYWHERE),
+    103: ("syslog", RECALL),
+    104: ("getgid", ANYWHERE),
+    105: ("setuid", ANYWHERE),
+    106: ("setgid", ANYWHERE),
+    107: ("geteuid", ANYWHERE),
+    108: ("getegid", ANYWHERE),
+    109: ("setpgid", ANYWHERE),
+    110: ("getppid", ANYWHERE),
+    111: ("getpgrp", ANYWHERE),
+    112: ("setsid", ANYWHERE),
+    113: ("setreuid", ANYWHERE),
+    114: ("setregid", ANYWHERE),
+    115: ("getgroups", ANYWHERE),
+    116: ("setgroups", ANYWHERE),
+    117: ("setresuid", ANYWHERE),
+    118: ("getresuid", ANYWHERE),
+    119: ("setresgid", ANYWHERE),
+    120: ("getresgid", ANYWHERE),
+    121: ("getpgid", _self_or_tree(0)),
+    122: ("setfsuid", ANYWHERE),
+    123: ("setfsgid", ANYWHERE),
+    124: ("getsid", _GETSID),
+    125: ("capget", ANYWHERE),
+    126: ("capset", ANYWHERE),
+    127: ("rt_sigpending", ANYWHERE),
+    128: ("rt_sigtimedwait", ANYWHERE),
+    129: ("rt_sigqueueinfo", EMULATED),
+    130: ("rt_sigsuspend", ANYWHERE),
+    131: ("sigaltstack", ANYWHERE),
+    132: ("utime", AT_HOME),
+    133: ("mknod", AT_HOME),
+    134: ("uselib", RECALL),
+    135: ("personality", ANYWHERE),
+    136: ("ustat", RECALL),
+    137: ("statfs", AT_HOME),
+    138: ("fstatfs", EMULATED),
+    139: ("sysfs", RECALL),
+    140: ("getpriority", _PRIORITY),
+    141: ("setpriority", _PRIORITY),
+    142: ("sched_setparam", _self_or_tree(0)),
+    143: ("sched_getparam", _self_or_tree(0)),
+    144: ("sched_setscheduler", _SCHEDULER),
+    145: ("sched_getscheduler", _self_or_tree(0)),
+    146: ("sched_get_priority_max", ANYWHERE),
+    147: ("sched_get_priority_min", ANYWHERE),
+    148: ("sched_rr_get_interval", _self_or_tree(0)),
+    149: ("mlock", ANYWHERE),
+    150: ("munlock", ANYWHERE),
+    151: ("mlockall", _MLOCKALL),
+    152: ("munlockall", ANYWHERE),
+    153: ("vhangup", _IN_PLACE),
+    154: ("modify_ldt", RECALL),
+    155: ("pivot_root", _IN_PLACE),
+    156: ("_sysctl", _NOT_IMPLEMENTED),
+    157: ("prctl", _PRCTL),
+    158: ("arch_prctl", _ARCH_PRCTL),
+    159: ("adjtimex", RECALL),
+    160: ("setrlimit", ANYWHERE),
+    161: ("chroot", AT_HOME),
+    162: ("sync", RECALL),
+    163: ("acct", _IN_PLACE),
+    164: ("settimeofday", RECALL),
+    165: ("mount", _IN_PLACE),
+    166: ("umount2", _IN_PLACE),
+    167: ("swapon", RECALL),
+    168: ("swapoff", RECALL),
+    169: ("reboot", _IN_PLACE),
+    170: ("sethostname", RECALL),
+    171: ("setdomainname", RECALL),
+    172: ("iopl", RECALL),
+    173: ("ioperm", RECALL),
+    174: ("create_module", _NOT_IMPLEMENTED),
+    175: ("init_module", RECALL),
+    176: ("delete_module", RECALL),
+    177: ("get_kernel_syms", _NOT_IMPLEMENTED),
+    178: ("query_module", _NOT_IMPLEMENTED),
+    179: ("quotactl", RECALL),
+    180: ("nfsservctl", _NOT_IMPLEMENTED),
+    181: ("getpmsg", _NOT_IMPLEMENTED),
+    182: ("putpmsg", _NOT_IMPLEMENTED),
+    183: ("afs_syscall", _NOT_IMPLEMENTED),
+    184: ("tuxcall", _NOT_IMPLEMENTED),
+    185: ("security", _NOT_IMPLEMENTED),
+    186: ("gettid", ANYWHERE),
+    187: ("readahead", AT_HOME),
+    188: ("setxattr", AT_HOME),
+    189: ("lsetxattr", AT_HOME),
+    190: ("fsetxattr", AT_HOME),
+    191: ("getxattr", AT_HOME),
+    192: ("lgetxattr", AT_HOME),
+    193: ("fgetxattr", AT_HOME),
+    194: ("listxattr", AT_HOME),
+    195: ("llistxattr", AT_HOME),
+    196: ("flistxattr", AT_HOME),
+    197: ("removexattr", AT_HOME),
+    198: ("lremovexattr", AT_HOME),
+    199: ("fremovexattr", AT_HOME),
+    200: ("tkill", _in_tree(0)),
+    201: ("time", ANYWHERE),
+    202: ("futex", ANYWHERE),
+    203: ("sched_setaffinity", _self_or_tree(0)),
+    204: ("sched_getaffinity", _self_or_tree(0)),
+    205: ("set_thread_area", RECALL),
+    206: ("io_setup", _AIO),
+    207: ("io_destroy", _AIO),
+    208: ("io_getevents", _AIO),
+    209: ("io_submit", _AIO),
+    210: ("io_cancel", _AIO),
+    211: ("get_thread_area", RECALL),
+    212: ("lookup_dcookie", RECALL),
+    213: ("epoll_create", ANYWHERE),
+    214: ("epoll_ctl_old", _NOT_IMPLEMENTED),
+    215: ("epoll_wait_old", _NOT_IMPLEMENTED),
+    216: ("remap_file_pages", RECALL),
+    217: ("getdents64", AT_HOME),
+    218: ("set_tid_address", ANYWHERE),
+    219: ("restart_syscall", ANYWHERE),
+    220: ("semtimedop", _SYSTEM_V),
+    221: ("fadvise64", AT_HOME),
+    222: ("timer_create", ANYWHERE),
+    223: ("timer_settime", ANYWHERE),
+    224: ("timer_gettime", ANYWHERE),
+    225: ("timer_getoverrun", ANYWHERE),
+    226: ("timer_delete", ANYWHERE),
+    227: ("clock_settime", RECALL),
+    228: ("clock_gettime", ANYWHERE),
+    229: ("clock_getres", ANYWHERE),
+    230: ("clock_nanosleep", ANYWHERE),
+    231: ("exit_group", AT_HOME),
+    232: ("epoll_wait", _POLL),
+    233: ("epoll_ctl", ANYWHERE),
+    234: ("tgkill", _in_tree(0)),
+    235: ("utimes", AT_HOME),
+    236: ("vserver", _NOT_IMPLEMENTED),
+    237: ("mbind", _NUMA_HINT),
+    238: ("set_mempolicy", _NUMA_HINT),
+    239: ("get_mempolicy", _NUMA_HINT),
+    240: ("mq_open", Recall(Cause.MESSAGE_QUEUE)),
+    241: ("mq_unlink", Recall(Cause.MESSAGE_QUEUE)),
+    242: ("mq_timedsend", Recall(Cause.MESSAGE_QUEUE)),
+    243: ("mq_timedreceive", Recall(Cause.MESSAGE_QUEUE)),
+    244: ("mq_notify", Recall(Cause.MESSAGE_QUEUE)),
+    245: ("mq_getsetattr", Recall(Cause.MESSAGE_QUEUE)),
+    246: ("kexec_load", RECALL),
+    247: ("waitid", ANYWHERE),
+    248: ("add_key", _KEYRING),
+    249: ("request_key", _KEYRING),
+    250: ("keyctl", _KEYRING),
+    251: ("ioprio_set", _IO_PRIORITY),
+    252: ("ioprio_get", _IO_PRIORITY),
+    253: ("inotify_init", ANYWHERE),
+    254: ("inotify_add_watch", EMULATED),
+    255: ("inotify_rm_watch", ANYWHERE),
+    256: ("migrate_pages", _self_or_tree(0)),
+    257: ("openat", _open(2)),
+    258: ("mkdirat", AT_HOME),
+    259: ("mknodat", AT_HOME),
+    260: ("fchownat", AT_HOME),
+    261: ("futimesat", AT_HOME),
+    262: ("newfstatat", _STAT),
+    263: ("unlinkat", AT_HOME),
+    264: ("renameat", AT_HOME),
+    265: ("linkat", AT_HOME),
+    266: ("symlinkat", AT_HOME),
+    267: ("readlinkat", AT_HOME),
+    268: ("fchmodat", AT_HOME),
+    269: ("faccessat", AT_HOME),
+    270: ("pselect6", _POLL),
+    271: ("ppoll", _POLL),
+    272: ("unshare", _NEW_NAMESPACES),
+    273: ("set_robust_list", ANYWHERE),
+    274: ("get_robust_list", _self_or_tree(0)),
+    275: ("splice", AT_HOME),
+    276: ("tee", AT_HOME),
+    277: ("sync_file_range", AT_HOME),
+    278: ("vmsplice", AT_HOME),
+    279: ("move_pages", _self_or_tree(0)),
+    280: ("utimensat", AT_HOME),
+    281: ("epoll_pwait", _POLL),
+    282: ("signalfd", ANYWHERE),
+    283: ("timerfd_create", ANYWHERE),
+    284: ("eventfd", ANYWHERE),
+    285: ("fallocate", AT_HOME),
+    286: ("timerfd_settime", ANYWHERE),
+    287: ("timerfd_gettime", ANYWHERE),
+    288: ("accept4", AT_HOME),
+    289: ("signalfd4", ANYWHERE),
+    290: ("eventfd2", ANYWHERE),
+    291: ("epoll_create1", ANYWHERE),
+    292: ("dup3", ANYWHERE),
+    293: ("pipe2", ANYWHERE),
+    294: ("inotify_init1", ANYWHERE),
+    295: ("preadv", AT_HOME),
+    296: ("pwritev", AT_HOME),
+    297: ("rt_tgsigqueueinfo", _in_tree(0)),
+    298: ("perf_event_open", RECALL),
+    299: ("recvmmsg", AT_HOME),
+    300: ("fanotify_init", RECALL),
+    301: ("fanotify_mark", RECALL),
+    302: ("prlimit64", _self_or_tree(0)),
+    303: ("name_to_handle_at", RECALL),
+    304: ("open_by_handle_at", RECALL),
+    305: ("clock_adjtime", RECALL),
+    306: ("syncfs", RECALL),
+    307: ("sendmmsg", EMULATED),
+    308: ("setns", _IN_PLACE),
+    309: ("getcpu", ANYWHERE),
+    310: ("process_vm_readv", _in_tree(0)),
+    311: ("process_vm_writev", _in_tree(0)),
+    312: ("kcmp", _IN_PLACE),
+    313: ("finit_module", RECALL),
+    314: ("sched_setattr", RECALL),
+    315: ("sched_getattr", _self_or_tree(0)),
+    316: ("renameat2", AT_HOME),
+    317: ("seccomp", _SECCOMP),
+    318: ("getrandom", ANYWHERE),
+    319: ("memfd_create", _MEMFD),
+    320: ("kexec_file_load", RECALL),
+    321: ("bpf", RECALL),
+    322: ("execveat", AT_HOME),
+    323: ("userfaultfd", RECALL),
+    324: ("membarrier", ANYWHERE),
+    325: ("mlock2", ANYWHERE),
+    326: ("copy_file_range", AT_HOME),
+    327: ("preadv2", AT_HOME),
+    328: ("pwritev2", AT_HOME),
+    329: ("pkey_mprotect", _PKEY_MPROTECT),
+    330: ("pkey_alloc", _PROTECTION_KEY),
+    331: ("pkey_free", _PROTECTION_KEY),
+    332: ("statx", _STAT),
+    333: ("io_pgetevents", _AIO),
+    334: ("rseq", ANYWHERE),
+    335: ("uretprobe", ANYWHERE),
+    336: ("uprobe", ANYWHERE),
+    424: ("pidfd_send_signal", ANYWHERE),
+    425: ("io_uring_setup", Recall(Cause.IO_URING)),
+    426: ("io_uring_enter", Recall(Cause.IO_URING)),
+    427: ("io_uring_register", Recall(Cause.IO_URING)),
+    428: ("open_tree", _IN_PLACE),
+    429: ("move_mount", _IN_PLACE),
+    430: ("fsopen", _IN_PLACE),
+    431: ("fsconfig", _IN_PLACE),
+    432: ("fsmount", _IN_PLACE),
+    433: ("fspick", _IN_PLACE),
+    434: ("pidfd_open", _in_tree(0)),
+    435: ("clone3", _CLONE3),
+    436: ("close_range", ANYWHERE),
+    437: ("openat2", AT_HOME),
+    438: ("pidfd_getfd", ANYWHERE),
+    439: ("faccessat2", AT_HOME),
+    440: ("process_madvise", ANYWHERE),
+    441: ("epoll_pwait2", _POLL),
+    442: ("mount_setattr", _IN_PLACE),
+    443: ("quotactl_fd", RECALL),
+    444: ("landlock_create_ruleset", _LANDLOCK),
+    445: ("landlock_add_rule", _LANDLOCK),
+    446: ("landlock_restrict_self", _LANDLOCK),
+    447: ("memfd_secret", RECALL),
+    448: ("process_mrelease", ANYWHERE),
+    449: ("futex_waitv", ANYWHERE),
+    450: ("set_mempolicy_home_node", _NUMA_HINT),
+    451: ("cachestat", RECALL),
+    452: ("fchmodat2", AT_HOME),
+    453: ("map_shadow_stack", RECALL),
+    454: ("futex_wake", RECALL),
+    455: ("futex_wait", RECALL),
+    456: ("futex_requeue", RECALL),
+    457: ("statmount", _IN_PLACE),
+    458: ("listmount", _IN_PLACE),
+    459: ("lsm_get_self_attr", RECALL),
+    460: ("lsm_set_self_attr", RECALL),
+    461: ("lsm_list_modules", RECALL),
+    462: ("mseal", RECALL),
+    463: ("setxattrat", AT_HOME),
+    464: ("getxattrat", AT_HOME),
+    465: ("listxattrat", AT_HOME),
+    466: ("removexattrat", AT_HOME),
+    467: ("open_tree_attr", _IN_PLACE),
+    468: ("file_getattr", RECALL),
+    469: ("file_setattr", RECALL),
+}
+"""Number -> the call's name and rule."""
+
+
+def entry_for(number: int) -> tuple[str, Rule]:
+    """The name and rule of any system call, listed or not."""
+    if number == FOREIGN:
+        return "a system call of i386", Recall(Cause.PROGRAM_32_BIT)
+    return TABLE.get(number, (f"system call {number}", RECALL))

@@ -1,0 +1,47 @@
+"""Finds the files of home that a guest has mapped shared, or is about to.  Accesses its file system, so may block."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Iterable
+from typing import Final
+
+from migrated.core.errors import ProcessGone
+from migrated.core.recall import Cause
+from migrated.guest.recall_request import recall_request
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.seccomp_notify import InterceptedCall
+from migrated.probe.fds import open_flags
+from migrated.probe.file_users import shared_for_writing
+from migrated.wire.recall_messages import RecallWanted
+
+_INSTALLED: Final = "/usr/"
+"""Read-only mappings below it, such as glibc's gconv cache, are not checked: they are common, and never written."""
+
+
+def new_mapping(call: InterceptedCall) -> RecallWanted | None:
+    """The request for an mmap(2) of a file with MAP_SHARED; None if it may run here.  Raises OSError, ProcessGone."""
+    fd = call.integer(4)
+    is_writable = open_flags(call.tid, fd) & os.O_ACCMODE == os.O_RDWR  # mprotect(2) may follow
+    return _mapping(call.tid, Cause.MAPPING, f"/proc/{call.tid}/fd/{fd}", is_writable=is_writable)
+
+
+def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
+    """Home's files that these processes have mapped shared and writable, each once."""
+    found: dict[int, RecallWanted] = {}
+    for pid in pids:
+        with contextlib.suppress(OSError, ProcessGone):  # it has ended, or unmapped the file
+            for link in shared_for_writing(pid):
+                if (wanted := _mapping(pid, Cause.MAPPED, str(link), is_writable=True)) is not None:
+                    found.setdefault(wanted.inode, wanted)
+    return list(found.values())
+
+
+def _mapping(tid: int, cause: Cause, link: str, *, is_writable: bool) -> RecallWanted | None:
+    status, name = stat_cached(link), os.readlink(link)
+    is_homes = stat.S_ISREG(status.st_mode) and status.st_dev == stat_cached(f"/proc/{tid}/root").st_dev
+    if not is_homes or (not is_writable and name.startswith(_INSTALLED)):
+        return None
+    return recall_request(tid, cause, name, status.st_ino, is_writable=is_writable)
