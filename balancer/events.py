@@ -31,7 +31,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     program: str = ""  # identifies the user and the program of a job that started here; empty for other processes
     arguments: int = 0  # a checksum of the job's arguments
     group: int = 0  # its process group
-    uncounted_s: float = 0.0  # the part of `cpu_s` spent in the kernel on other things than reads, writes and paging
+    uncounted_s: float = 0.0  # the part of `cpu_s` spent on calls, other than reads and writes, that home may serve
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):

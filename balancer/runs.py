@@ -25,9 +25,13 @@ TRIAL_AFTER_S = 20.0
 LEAST_MEASURED_S = 0.1
 
 
+def is_held_for_system_time(sample: ProcessSample) -> bool:
+    """Whether the process stays at home because of its `uncounted_s`."""
+    return sample.cpu_s < TRIAL_AFTER_S and sample.uncounted_s > max(LEAST_UNCOUNTED_S, UNCOUNTED_SHARE * sample.cpu_s)
+
+
 def _uncounted_loss(sample: ProcessSample) -> float:
-    is_suspect = sample.uncounted_s > max(LEAST_UNCOUNTED_S, UNCOUNTED_SHARE * sample.cpu_s)
-    return UNCOUNTED_LOSS if is_suspect and sample.cpu_s < TRIAL_AFTER_S else 0.0
+    return UNCOUNTED_LOSS if is_held_for_system_time(sample) else 0.0
 
 
 class Runs:

@@ -1,4 +1,4 @@
-"""Why processes of this node were recalled, and for how long the balancer leaves them at home."""
+"""Why processes of this node were recalled, and for how long the balancer leaves them and their like at home."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ SEMAPHORE_REST_S = 1.0
 """The same if the process came home to open a semaphore, with which it can then move."""
 LONGEST_REST_S = 3600.0
 REMEMBERED = 4096
+_SEMAPHORE = "/dev/shm/sem."
 
 
 class RecallOrder(msgspec.Struct, frozen=True):
@@ -26,28 +27,55 @@ class _Recall(NamedTuple):
     at: float
     rest_s: float
 
+    @property
+    def until(self) -> float:
+        return self.at + self.rest_s
+
 
 class Recalls:
-    """The last recall of each process, by PID and start time. Times are monotonic seconds."""
+    """The last recall of each process, by PID and start time, and of each program. Times are monotonic seconds.
+
+    A `program` is a key from `omdiscd.balancing.programs`, which includes the user; empty if it is unknown.
+    """
 
     def __init__(self) -> None:
         self._last: dict[tuple[int, int], _Recall] = {}
+        self._programs: dict[str, _Recall] = {}
 
-    def note(self, pid: int, start_ticks: int, why: str, now: float) -> None:
+    def note(self, pid: int, start_ticks: int, why: str, now: float, program: str = "") -> None:
         """Record that the process was brought home, and why."""
+        self.note_program(program, why, now)
         before = self._last.pop((pid, start_ticks), None)
-        least_s = SEMAPHORE_REST_S if "/dev/shm/sem." in why else REST_S
+        least_s = SEMAPHORE_REST_S if _SEMAPHORE in why else REST_S
         rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
         self._last[pid, start_ticks] = _Recall(why, now, rest_s)
         if len(self._last) > REMEMBERED:
             del self._last[next(iter(self._last))]
 
-    def rest(self, pid: int, start_ticks: int, now: float) -> str:
+    def note_program(self, program: str, why: str, now: float) -> None:
+        """Record that a run of the program is recalled. One that only opens a semaphore was no mistake."""
+        if not program or _SEMAPHORE in why:
+            return
+        before, rest_s = self._programs.pop(program, None), REST_S
+        if before is not None and now < before.until:
+            rest_s = before.rest_s  # runs that were away together are one mistake
+        elif before is not None and now < before.until + LONGEST_REST_S:
+            rest_s = min(2 * before.rest_s, LONGEST_REST_S)
+        self._programs[program] = _Recall(why, now, rest_s)
+        if len(self._programs) > REMEMBERED:
+            del self._programs[next(iter(self._programs))]
+
+    def rest(self, pid: int, start_ticks: int, now: float, program: str = "") -> str:
         """Why the balancer may not move the process yet; empty when it may."""
-        last = self._last.get((pid, start_ticks))
-        if last is None or now >= last.at + last.rest_s:
-            return ""
-        return f"it was brought home and stays for {last.at + last.rest_s - now:.0f} s more"
+        own, other = self._last.get((pid, start_ticks)), self._programs.get(program)
+        if own is not None and now < own.until:
+            return f"it was brought home and stays for {own.until - now:.0f} s more"
+        if other is not None and now < other.until:
+            return (
+                f"a run of the same program was brought home {now - other.at:.0f} s ago because {other.why}, so its"
+                f" user's other runs stay for {other.until - now:.0f} s more"
+            )
+        return ""
 
     def history(self, pid: int, start_ticks: int, now: float) -> list[str]:
         """A sentence about its last recall, if there was one."""

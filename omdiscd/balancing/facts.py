@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Hashable
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
-from balancer.runs import TOO_SHORT
+from balancer.runs import TOO_SHORT, is_held_for_system_time
 from migrated.core.hints import Hints
 from migrated.core.refusals import advice, listed, plain
 from migrated.probe.status import ProcessVanished, children, layout_of, read_facts
@@ -20,6 +20,7 @@ from omdiscd.admin.service import AdminService
 from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Selection, exempt_reason, is_part_of_openmosix
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
+from omdiscd.balancing.local_calls import LocalCalls
 from omdiscd.balancing.programs import (
     DesktopClients,
     arguments_key,
@@ -28,6 +29,8 @@ from omdiscd.balancing.programs import (
     is_worker_without_semaphores,
     program_key,
     program_names,
+    program_of,
+    spawner_arguments,
 )
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.core.admin_process import ProcessRules
@@ -61,6 +64,7 @@ class ProcessFactsOfHere:
         self._admin = administration
         self._migration = migration
         self._sampler = Sampler()
+        self._local_calls = LocalCalls()
         self._reasons: dict[tuple[int, int, str], tuple[float, tuple[str, ...], str]] = {}
         self._failed = FailedMoves(REFUSED_FOR_S)
         self._guests: dict[int, GuestHere] = {}
@@ -109,7 +113,7 @@ class ProcessFactsOfHere:
         self._reasons = {key: value for key, value in self._reasons.items() if key in alive}
         surveys = MAX_SURVEYS
         desktop = DesktopClients()
-        samples = []
+        samples, in_the_kernel = [], set()
         for entry in seen:
             guest = guests.get(entry.pid)
             names = program_names(entry.pid, entry.command)
@@ -118,11 +122,16 @@ class ProcessFactsOfHere:
             arguments: list[bytes] = []
             if guest is None and names and not exempt and not sample.yields:
                 arguments = arguments_of(entry.pid)
-                sample.program = program_key(entry.uid, entry.command, names, arguments)
+                spawner = spawner_arguments(entry.pid, arguments)
+                sample.program = program_key(entry.uid, entry.command, names, arguments, spawner)
                 sample.arguments = arguments_key(arguments)
+                if is_held_for_system_time(sample):
+                    in_the_kernel.add((entry.pid, entry.start_ticks))
+                    local_s = entry.system_s * self._local_calls.share(entry.pid, entry.start_ticks, sample.program)
+                    sample.uncounted_s = max(0.0, sample.uncounted_s - local_s)
             if failure := self._failed.veto(entry.pid, now):
                 sample.vetoes = (failure,)
-            elif rest := self._recalls.rest(entry.pid, entry.start_ticks, now):
+            elif rest := self._recalls.rest(entry.pid, entry.start_ticks, now, sample.program):
                 sample.vetoes = (rest,)
             elif sample.program and sample.age_s < YOUNG_S and is_too_short and is_too_short(sample, now):
                 sample.vetoes = (TOO_SHORT,)
@@ -133,6 +142,7 @@ class ProcessFactsOfHere:
                 sample.exempt = self._exempt(entry, names, server) if server else ""
                 surveys -= asked
             samples.append(sample)
+        self._local_calls.keep_only(in_the_kernel)
         return samples
 
     def obstacles(self, pid: int, now: float) -> tuple[list[str], str]:
@@ -153,7 +163,7 @@ class ProcessFactsOfHere:
         names = program_names(pid, entry.command) if entry is not None else set()
         if entry is not None and (exempt := self._exempt(entry, names, DesktopClients().server_of(pid))):
             found.append(f"the balancer leaves it alone because {exempt}")
-        if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now)):
+        if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))):
             found.append(rest)
         return found, cure
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 from migrated.probe.fds import socket_links
 from migrated.probe.inet_diag import inet_sockets, open_diag
+from migrated.probe.status import ProcessVanished, read_facts, stat_fields
 from migrated.probe.unix_diag import unix_sockets
 from omdiscd.balancing.automatic import Selection
 from omdiscd.balancing.cgroups import read_file
@@ -22,9 +23,25 @@ _SERVERS = (
 )
 _X11_PORTS = range(6000, 6064)
 _COMMAND_LINE_BYTES = 4096
-_INTERPRETER = re.compile(r"(python|pypy|perl|ruby|php|lua|node|julia|java|R|[gm]?awk|(ba|da|z)?sh)[\d.]*")
+_INTERPRETER = re.compile(
+    r"(python|pypy|perl|ruby|php|lua|luajit|node|julia|java|dotnet|mono|R|octave(-cli)?|guile|[gm]?awk|(ba|da|z|tcl)?sh)"
+    r"[-\d.]*"
+)
+_OPTIONS_WITH_VALUE = {
+    "python": (b"-W", b"-X"),
+    "pypy": (b"-W", b"-X"),
+    "perl": (b"-I",),
+    "ruby": (b"-I", b"-r"),
+    "php": (b"-c", b"-d"),
+    "node": (b"-r", b"--require", b"--import"),
+    "julia": (b"-t", b"--threads", b"-p", b"--procs", b"-J"),
+    "java": (b"-cp", b"-classpath", b"--class-path", b"-p", b"--module-path", b"--add-opens", b"--add-modules"),
+    "bash": (b"-o", b"-O"),
+}
+_SPAWN_DEPTH = 3  # a worker, its fork server, and perhaps a pool within a pool
 _SPAWNED_WORKER = re.compile(rb"from multiprocessing\.(spawn|forkserver) |\.popen_loky_posix$|\.resource_tracker ")
 _TEMPORARY = re.compile(rb"(/var)?/tmp/[^/]+")
+_CODE = re.compile(rb"[\s;(]")
 _OPERAND_BYTES = 64  # code on the command line often ends in values that differ between runs
 
 
@@ -68,15 +85,50 @@ def arguments_of(pid: int) -> list[bytes]:
     return []
 
 
-def program_key(uid: int, command: str, names: Iterable[str], arguments: Iterable[bytes]) -> str:
-    """Identifies the runs of one program by one user. `names`: the result of `program_names`.
+def spawner_arguments(pid: int, arguments: list[bytes]) -> list[bytes]:
+    """For a worker that `multiprocessing` or loky has spawned, the arguments of the program it works for; else none."""
+    found: list[bytes] = []
+    with contextlib.suppress(ProcessVanished, OSError):
+        for _ in range(_SPAWN_DEPTH):
+            if not any(map(_SPAWNED_WORKER.search, arguments)):
+                break
+            pid = int(stat_fields(pid)[1])
+            found = arguments = arguments_of(pid)
+    return found
 
-    An interpreter is told apart by a checksum of its first operand, which is its script or its code.
+
+def program_key(
+    uid: int, command: str, names: Iterable[str], arguments: Iterable[bytes], spawner: Iterable[bytes] = ()
+) -> str:
+    """Identifies the runs of one program by one user. `names`, `spawner`: see `program_names`, `spawner_arguments`.
+
+    An interpreter is told apart by a checksum of its first operand, which is its script, module or code. The spawned
+    workers of all pools have the same operand, so that of their spawner is added.
     """
-    operand = b""
-    if _INTERPRETER.fullmatch(command):
-        operand = next((word for word in arguments if not word.startswith(b"-") or b"--file=" in word), b"")
-    return " ".join([str(uid), *sorted(names), str(zlib.crc32(operand[:_OPERAND_BYTES]))])
+    names, operands = sorted(names), b""
+    if interpreter := next(filter(None, map(_INTERPRETER.fullmatch, (command, *names))), None):
+        operands = b"".join(_operand(interpreter[1], words) for words in (arguments, spawner))
+    return " ".join([str(uid), *names, str(zlib.crc32(operands))])
+
+
+def program_of(pid: int) -> str:
+    """The `program_key` of a process or a deputy; empty if it has ended."""
+    try:
+        uid, command = os.stat(f"/proc/{pid}").st_uid, read_facts(pid).comm
+    except (ProcessVanished, OSError):
+        return ""
+    names, arguments = program_names(pid, command), arguments_of(pid)
+    return program_key(uid, command, names, arguments, spawner_arguments(pid, arguments)) if names else ""
+
+
+def _operand(interpreter: str, arguments: Iterable[bytes]) -> bytes:
+    words = iter(arguments)
+    for word in words:
+        if word in _OPTIONS_WITH_VALUE.get(interpreter, ()):
+            next(words, None)
+        elif not word.startswith(b"-") or b"--file=" in word:
+            return word[:_OPERAND_BYTES] if _CODE.search(word) else word
+    return b""
 
 
 def arguments_key(arguments: Iterable[bytes]) -> int:

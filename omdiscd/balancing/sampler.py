@@ -48,6 +48,7 @@ class Seen:
     traffic: Traffic = _NO_TRAFFIC
     uncounted_s: float = 0.0
     active_at: float = 0.0
+    system_s: float = 0.0
 
 
 class Sampler:
@@ -115,7 +116,7 @@ class Sampler:
         busy = busy and not (fields[0] == b"Z" and threads <= 1)
         traffic = before.traffic if before is not None else _NO_TRAFFIC
         traffic = traffic_of(pid, traffic) if busy else traffic
-        rss_bytes = int(fields[21]) * _PAGE_BYTES
+        rss_bytes, system_s = int(fields[21]) * _PAGE_BYTES, int(fields[12]) / _TICKS
         self._seen[pid] = Seen(
             pid=pid,
             start_ticks=start_ticks,
@@ -133,8 +134,9 @@ class Sampler:
             looked_at=now,
             idle_looks=0 if busy or before is None else before.idle_looks + 1,
             traffic=traffic,
-            uncounted_s=uncounted_s(int(fields[12]) / _TICKS, traffic, int(fields[7]), rss_bytes),
+            uncounted_s=uncounted_s(system_s, traffic, int(fields[7]), rss_bytes),
             active_at=active_at,
+            system_s=system_s,
         )
 
 

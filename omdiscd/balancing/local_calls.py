@@ -1,0 +1,98 @@
+"""Finds how much of a process's system time goes to calls that any node answers itself, such as reading a CPU clock.
+
+The kernel does not account system time by call. So a process that would stay at home for its system time is sampled,
+and the number of each call is read from the instructions before it. A call that is not recognised counts as a call
+home, and so do all calls on a node that does not allow perf_event_open(2).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import re
+from collections import Counter
+from collections.abc import Container
+from typing import Final
+
+from omdiscd.balancing.call_sites import CallSites
+
+log = logging.getLogger(__name__)
+LOCAL_CALLS: Final = {
+    10: "mprotect", 11: "munmap", 12: "brk", 13: "rt_sigaction", 14: "rt_sigprocmask", 24: "sched_yield", 25: "mremap",
+    28: "madvise", 35: "nanosleep", 39: "getpid", 63: "uname", 96: "gettimeofday", 98: "getrusage", 99: "sysinfo",
+    100: "times", 102: "getuid", 104: "getgid", 107: "geteuid", 108: "getegid", 110: "getppid", 186: "gettid",
+    201: "time", 202: "futex", 204: "sched_getaffinity", 228: "clock_gettime", 229: "clock_getres",
+    230: "clock_nanosleep", 309: "getcpu", 318: "getrandom",
+}  # fmt: skip
+"""Frequent calls that involve no file or socket, whatever their arguments, by their number on x86-64."""
+MAX_SAMPLED: Final = 64
+MAX_PROGRAMS: Final = 1024
+LEAST_SAMPLES: Final = 10
+_MAX_THREADS: Final = 4
+_MAX_THREADS_READ: Final = 64
+_MAX_SITES: Final = 16
+_CODE_BYTES: Final = 24
+_CALL: Final = re.compile(rb".*(?:\xb8|\xc7\xc0)(..)\0\0.*\x0f\x05", re.DOTALL)  # mov $NUMBER, %eax; ...; syscall
+
+
+class _Sampled:
+    def __init__(self, pid: int) -> None:
+        self.local = self.total = 0
+        self.threads: list[CallSites] = []
+        try:
+            for tid in _busiest_threads(pid):
+                self.threads.append(CallSites(tid))
+        except OSError as error:
+            log.debug("balancer.calls_not_sampled", extra={"pid": pid, "why": str(error)})
+
+
+class LocalCalls:
+    """The processes that are being sampled, and the last result for each program."""
+
+    def __init__(self) -> None:
+        self._sampled: dict[tuple[int, int], _Sampled] = {}
+        self._programs: dict[str, float] = {}
+
+    def share(self, pid: int, start_ticks: int, program: str) -> float:
+        """The share of the process's system time that goes to LOCAL_CALLS, 0 to 1. Starts to sample it.
+
+        Until there are enough samples, this is the share of the last run of its program, or else 0.
+        """
+        if (pid, start_ticks) not in self._sampled and len(self._sampled) < MAX_SAMPLED:
+            self._sampled[pid, start_ticks] = _Sampled(pid)
+        if (sampled := self._sampled.get((pid, start_ticks))) is not None:
+            sites = Counter(site for thread in sampled.threads for site in thread.take())
+            sampled.total += sites.total()
+            sampled.local += _count_local(pid, sites) if sites else 0
+            if sampled.total >= LEAST_SAMPLES:
+                self._programs.pop(program, None)
+                self._programs[program] = sampled.local / sampled.total
+                if len(self._programs) > MAX_PROGRAMS:
+                    del self._programs[next(iter(self._programs))]
+        return self._programs.get(program, 0.0)
+
+    def keep_only(self, processes: Container[tuple[int, int]]) -> None:
+        """Stop sampling all processes but these, given by PID and start time."""
+        for process in [one for one in self._sampled if one not in processes]:
+            for thread in self._sampled.pop(process).threads:
+                thread.close()
+
+
+def _busiest_threads(pid: int) -> list[int]:
+    """The threads with the most system time."""
+    ticks: Counter[int] = Counter()
+    for name in os.listdir(f"/proc/{pid}/task")[:_MAX_THREADS_READ]:
+        with contextlib.suppress(OSError, IndexError), open(f"/proc/{pid}/task/{name}/stat", "rb") as file:
+            ticks[int(name)] = int(file.read().rpartition(b")")[2].split()[12])
+    return [tid for tid, _ in ticks.most_common(_MAX_THREADS)]
+
+
+def _count_local(pid: int, sites: Counter[int]) -> int:
+    found = 0
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:  # it has ended
+        for site, count in sites.most_common(_MAX_SITES):
+            call = _CALL.fullmatch(os.pread(memory.fileno(), _CODE_BYTES, site - _CODE_BYTES)) if site else None
+            if call is not None and int.from_bytes(call[1], "little") in LOCAL_CALLS:
+                found += count
+    return found
