@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from functools import cached_property
 
+from migrated.core.deleted_suffix import DELETED
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.other_holders import is_held_elsewhere
@@ -29,10 +30,22 @@ class FilesCheck(Check):
         return kernel_file_reasons(pid, entry, file_system) if file_system or entry.target.startswith("/sys/") else None
 
     def tree_reasons(self, tree: list[Survey]) -> list[str]:
+        everything = [entry for one in tree for entry in one.descriptors]
+        return [*self._memfd_reasons(everything), *_former_name_reasons(everything)]
+
+    def _memfd_reasons(self, everything: list[Descriptor]) -> list[str]:
         """Refuse a tree that shares a memfd with a process outside it, because a memfd moves as a copy."""
-        everything = (entry for one in tree for entry in one.descriptors)
         memfds = {entry.target: (entry.device, entry.inode) for entry in everything if entry.target.startswith(PREFIX)}
         return ["monkey"] if memfds and is_held_elsewhere(self.pids, set(memfds), set(memfds.values())) else []
+
+
+def _former_name_reasons(everything: list[Descriptor]) -> list[str]:
+    """Refuse a deleted file that is open under two of its former names: a guest finds it at home under only one."""
+    names: dict[tuple[int, int], str] = {}
+    for entry in everything:
+        if entry.kind == "deleted" and names.setdefault((entry.device, entry.inode), entry.target) != entry.target:
+            return [f"it has the deleted file {entry.target.removesuffix(DELETED)} open under two names"]
+    return []
 
 
 FILES = Resource("files", FilesCheck, HomeFiles, GuestFiles)

@@ -68,6 +68,12 @@ def test_a_fifo_that_is_only_named_is_a_reason(tmp_path: Path) -> None:
         assert survey(pid).reasons == ["descriptor 20 only names a pipe or FIFO (O_PATH)"]
 
 
+def test_a_deleted_file_that_is_open_under_two_names_is_a_reason(tmp_path):
+    opening = "a = open('one', 'w'); os.link('one', 'two'); b = open('two'); os.remove('one'); os.remove('two')"
+    with program(f"os.chdir('{tmp_path}'); {opening}") as pid:
+        assert survey(pid).reasons == [f"it has the deleted file {tmp_path}/two open under two names"]
+
+
 def test_a_socketpair_of_its_own_travels_and_a_shared_one_stays() -> None:
     with program("a, b = socket.socketpair()") as pid:
         assert survey(pid).reasons == []
