@@ -17,6 +17,7 @@ from migrated.guest.migrate_on import freeze_settled, offsets_of
 from migrated.guest.signal_delivery import until_signals_delivered
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.inplace.dfsa_files import read_dfsa_files
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.linux import kernel_features
@@ -99,6 +100,8 @@ class GuestCapture:
         departure = Departure(list(states), answer, states=states)
         await self._guest.detach(departure)
         find_shared(states)
+        for pid, state in states.items():
+            state.dfsa_files = read_dfsa_files(pid, state, self._guest.jail.spec.dfsa)
         answer.state, *answer.members = map(encode_state, states.values())
         answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
         answer.offsets, answer.attributes = offsets_of(departure.pids[0]), read_attributes(states)

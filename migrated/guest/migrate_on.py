@@ -100,7 +100,9 @@ class OnwardMove:
         refresh_images(self._images, jail.pids(), waits)
         pids = set(jail.pids())
         served_jail = jail.init_pid if self._spec.root == "mfs" else None
-        files = list_files({inner: pid for inner, pid in departure.host_pids.items() if pid in pids}, served_jail)
+        files = list_files(
+            {inner: pid for inner, pid in departure.host_pids.items() if pid in pids}, served_jail, jail.spec.dfsa
+        )
         await send_images(guest.link, read_images(self._images) | files)
         answer.offsets, answer.personality = offsets_of(body), personality_of(body)
         for kind in guest.kinds:

@@ -240,7 +240,8 @@ class GuestShim:
         guest, jail = self._guest, self._guest.jail
         await unless_stalled(self._run_criu(arrival, built))
         await self._at("guest-made")
-        check_files(self._images, arrival.host_pids, jail.init_pid if self._spec.root == "mfs" else None)
+        served_jail = jail.init_pid if self._spec.root == "mfs" else None
+        check_files(self._images, arrival.host_pids, served_jail, jail.spec.dfsa)
         for kind in guest.kinds:
             await kind.at_barrier(arrival)
         self._link.updates = lambda: (

@@ -31,6 +31,7 @@ from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
+from migrated.inplace.dfsa_files import follow_upgrades, replaced_file, upgrade_reasons
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
 from migrated.inplace.replace_exe import become_program, is_other_program, kept_mappings, program_reasons
 from migrated.inplace.restore_event_fds import create_like, join_sets, leave_sets, set_like
@@ -121,6 +122,8 @@ class InPlaceRestore:
         state, deputy = self._state, self._deputy
         home = [entry for entry in read_open_files(self.pid) if entry.fd not in deputy.own_fds]
         follow_renames(home, state.files, self._inode_at)
+        self.is_other_program = is_other_program(deputy, state.program)
+        follow_upgrades(self.pid, state, [] if self.is_other_program else self._present_mappings(), home)
         self._epoll_sets = [entry for entry in home if entry.link == SET]
         self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
         reasons = list(self._descriptors.reasons)
@@ -129,7 +132,7 @@ class InPlaceRestore:
         reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in deputy.own_fds]
         if state.cwd.endswith(DELETED) and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
             reasons.append("it stands in a directory that it has removed while away")
-        self.is_other_program = is_other_program(deputy, state.program)
+        reasons += upgrade_reasons(self.pid, state)
         reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
         reasons += self._plan_vdso()
         reasons += layout_reasons(*self.layouts())
@@ -257,6 +260,8 @@ class InPlaceRestore:
                 restore_thread_state(tracee, threads[tracee.tid], self._deputy.stack)
             restore_process_state(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
             self._inject_descriptors()
+            if path := replaced_file(self.pid, self._state, self._present_mappings()):
+                raise InPlaceRestoreFailed(self.pid, f"{path} has just been replaced")
             set_status_flags(self._tracees[0], self._state.files)
             restore_mlocks(self._tracees[0], self._state.locked)
             restore_credentials(self._tracees, self._state, self._deputy.stack)

@@ -37,6 +37,7 @@ class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
     """The identity of a file that a process has open or mapped.
 
     `is_served`: it comes from home's file server.  `is_hosts`: it is one of the host's own files in a jail, as in /usr.
+    `version`: the size and modification time of a regular file.  `is_dfsa`: it lies below a DFSA directory of a jail.
     """
 
     path: bytes
@@ -46,6 +47,8 @@ class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
     gid: int
     is_served: bool = False
     is_hosts: bool = False
+    version: tuple[int, int] | None = None
+    is_dfsa: bool = False
 
 
 class _Listed(msgspec.Struct, frozen=True, array_like=True):
@@ -55,16 +58,16 @@ class _Listed(msgspec.Struct, frozen=True, array_like=True):
     files: dict[str, OpenedFile]
 
 
-def list_files(pids: Mapping[int, int], served_jail: int | None = None) -> dict[str, bytes]:
+def list_files(pids: Mapping[int, int], served_jail: int | None = None, dfsa: Collection[str] = ()) -> dict[str, bytes]:
     """Build the image that lists the files of a frozen tree.  Raises OSError, MosixError.
 
     `pids`: maps each PID in the tree's own namespace to the PID on this machine.  `served_jail`: the init process of
-    the tree's jail, if that jail's root comes from home's file server.
+    the tree's jail, if that jail's root comes from home's file server.  `dfsa`: its DFSA directories.
     """
     listed = {}
     for inner, pid in pids.items():
         if (facts := read_facts(pid)).state not in "ZX":
-            files = _with_paths(pid, _opened(pid, served_jail))
+            files = _with_paths(pid, _opened(pid, served_jail), dfsa)
             listed[inner] = _Listed(facts.uids[3], {place: one for place, one in files.items() if _has_path(one)})
     return {IMAGE: msgspec.msgpack.encode(listed)}
 
@@ -79,7 +82,7 @@ def without_mappings(images: dict[str, bytes], addresses: Mapping[int, Collectio
     return images | {IMAGE: msgspec.msgpack.encode(listed)}
 
 
-def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None) -> None:
+def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None, dfsa: Collection[str] = ()) -> None:
     """Raise MosixError unless the restored copies have the listed files.  Arguments as for `list_files`.
 
     Images dumped by an earlier release have no list, and pass.  Also raises OSError, KeyError, ValueError.
@@ -96,7 +99,7 @@ def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | No
                 raise _mismatch_error(listed.files[place])
             if not _is_same_inode(listed.files[place], copies[found]):
                 doubtful[place] = found
-        copies = _with_paths(pids[inner], {found: copies[found] for found in doubtful.values()})
+        copies = _with_paths(pids[inner], {found: copies[found] for found in doubtful.values()}, dfsa)
         for place, found in doubtful.items():
             if not is_same_file(listed.files[place], copies[found], listed.uid):
                 raise _mismatch_error(listed.files[place])
@@ -117,7 +120,14 @@ def is_same_file(original: OpenedFile, copy: OpenedFile, uid: int) -> bool:
         return original.path.endswith(_DELETED) and (copy.is_served or copy.uid in (original.uid, uid))
     if (original.path + b"/").startswith(_NODE_LOCAL) and not original.path.startswith(b"/dev/shm/"):
         return original.path == copy.path
+    if (original.is_dfsa or copy.is_dfsa) and original.version not in (None, copy.version):  # replaced by an upgrade
+        return False
     return (original.is_hosts or copy.is_hosts) and original.path == copy.path and is_alike
+
+
+def is_below(path: str, directories: Iterable[str]) -> bool:
+    """Whether `path` lies in one of the `directories`."""
+    return any(path.startswith(f"{directory}/") for directory in directories)
 
 
 def _is_same_inode(original: OpenedFile, copy: OpenedFile) -> bool:
@@ -152,7 +162,10 @@ def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
         status = stat_cached(link)
         is_served = status.st_dev == served_device
         is_hosts = served_device is not None and not is_served
-        return OpenedFile(path, status.st_ino, status.st_mode, status.st_uid, status.st_gid, is_served, is_hosts)
+        version = (status.st_size, status.st_mtime_ns) if stat.S_ISREG(status.st_mode) else None
+        return OpenedFile(
+            path, status.st_ino, status.st_mode, status.st_uid, status.st_gid, is_served, is_hosts, version
+        )
 
     places = ["exe", "cwd", "root"]
     places += [f"{table}/{name}" for table in ("fd", "map_files") for name in os.listdir(f"/proc/{pid}/{table}")]
@@ -163,10 +176,13 @@ def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
     return files
 
 
-def _with_paths(pid: int, files: dict[str, OpenedFile]) -> dict[str, OpenedFile]:
+def _with_paths(pid: int, files: dict[str, OpenedFile], dfsa: Collection[str]) -> dict[str, OpenedFile]:
     places = [place for place, one in files.items() if not one.path]
     paths = zip(places, read_own_links(pid, places) if places else [], strict=True)
-    return files | {place: msgspec.structs.replace(files[place], path=os.fsencode(path)) for place, path in paths}
+    return files | {
+        place: msgspec.structs.replace(files[place], path=os.fsencode(path), is_dfsa=is_below(path, dfsa))
+        for place, path in paths
+    }
 
 
 def _find_places(wanted: Iterable[str], present: Collection[str]) -> dict[str, str | None]:

@@ -196,3 +196,31 @@ def test_only_what_is_identical_comes_from_the_host(alike: Cluster) -> None:
             file.write("other")  # in place, and at the last moment
         migrate(home, process, 2, "om")
         assert ask(process, "read /srv/same/text") == "alike"
+
+
+@pytest.mark.parametrize("is_opened_away", [False, True])
+def test_a_process_keeps_a_file_that_an_upgrade_replaces(alike, is_opened_away):
+    home, host = alike.nodes[1], alike.nodes[2]
+    opening = "(file := open('/srv/same/text')), (memory := mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))"
+    for node in (home, host):
+        says(node, "rm -f /srv/same/new")
+        node.wait_for(partial(knows_digest, node), "the fingerprint")
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+
+        def uses_the_hosts_copy():
+            migrate(home, process, 2, "om")
+            if ask(process, "shell('grep -c /srv/same /proc/self/mountinfo')") == "1 (0)":
+                return True
+            return migrate(home, process, "home", "om")
+
+        if not is_opened_away:
+            ask(process, opening)
+        home.wait_for(uses_the_hosts_copy, "the directory on the host")
+        if is_opened_away:
+            ask(process, opening)
+        says(home, "printf newer > /srv/same/new; mv /srv/same/new /srv/same/text")
+        if is_opened_away:  # home no longer has that file
+            home.wait_for(lambda: "another file for /srv/same/text" in home.log(), "the refusal")
+        else:
+            home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{process.pid}").exists(), "its return")
+        assert ask(process, "memory[:], file.read()") == "(b'alike', 'alike')"
