@@ -173,21 +173,9 @@ def by_hand(cluster: Cluster, process: NodeProcess) -> Callable[[], None]:
 
 
 def migrate(cluster: Cluster, pid: int, target: int) -> None:
-    """Move the process, and wait until it has all its pages."""
+    """Move the process."""
     paths = Paths(run_dir=cluster.nodes[1].path_of("/run/openmosix"))
     request("migrate", {"pid": pid, "to": target}, timeout_s=TIMEOUT_S, paths=paths)
-    node = cluster.nodes[target]
-    for record in node.path_of("/run/openmosix/guests").glob("*/guest.json"):
-        while _has_userfaultfd(node, json.loads(record.read_text())["shim_pid"]):
-            time.sleep(0.01)
-
-
-def _has_userfaultfd(node: Node, pid: int) -> bool:
-    for fd in node.path_of(f"/proc/{pid}/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):
-            if "userfaultfd" in os.readlink(fd):
-                return True
-    return False
 
 
 def compare(cluster: Cluster, meter: Meter, megabytes: int, hot: int, rounds: int) -> dict[str, Move]:

@@ -35,7 +35,6 @@ from migrated.linux.resumable_stream import ResumableStream, Stream
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.linux.syslog import log_to_syslog
-from migrated.memory.lazy_fill import Keeper
 from migrated.memory.receive import Memory, MemoryFromImages, StreamedMemory
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.proxy import run_proxy
@@ -85,15 +84,12 @@ def _host(
     identity, pages = spec.identity, listeners["pages"]
     server_context(identity)  # cached before the forks, so that the children inherit it
     memory: Memory
-    keeper: Keeper | None = None
     if spec.streamed:
         memory = StreamedMemory(pages, spec.token)
-        if spec.may_precopy:
-            if not _receive_rounds(spec, memory, listeners["control"], pages):
-                if init is not None:
-                    init.dismiss()
-                return
-            keeper = memory.keeper = Keeper() if spec.root == "mfs" else None
+        if spec.may_precopy and not _receive_rounds(spec, memory, listeners["control"], pages):
+            if init is not None:
+                init.dismiss()
+            return
     else:
         receive = partial(_receive_pages, spec, identity, hello, pages, directory)
         memory = MemoryFromImages(fork_child("pages", {pages.fileno()}, receive))
@@ -105,7 +101,7 @@ def _host(
         files, fuse = listeners["files"], fuse_fd
         mounted, tell_mounted = os.pipe()
         order = writes = Order()
-        keep = {files.fileno(), fuse, mounted, writes.tell, *([keeper.fd] if keeper is not None else [])}
+        keep = {files.fileno(), fuse, mounted, writes.tell}
         proxy = fork_child("files", keep, lambda: _run_fuse_proxy(spec, identity, hello, files, fuse, mounted, writes))
         os.close(mounted)
         os.close(writes.tell)

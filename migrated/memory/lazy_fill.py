@@ -1,4 +1,6 @@
-"""Moves staged pages into a copy that already runs, by userfaultfd: on demand first, and the rest in the background.
+"""Deprecated: moves staged pages into a copy that already runs, by userfaultfd.  Kept because its names were released.
+
+No move uses it.  The kernel does not wait for a userfaultfd in every access, so a process could see the missing pages.
 
 The pages come from this node's own memory, never over the network.  One thread does all of it, so that it sees faults
 and changes to the mappings in order.  The kernel refuses to fill pages while such a change is in progress.

@@ -8,24 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
+import os
 import socket
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
-from migrated.core.page_runs import Run, size_of, union
+from migrated.core.missing_pages import Extent
+from migrated.core.page_runs import Run, union
 from migrated.images.pagemap import ParentSnapshot
-from migrated.linux import kernel_features
-from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.fork_child import Child
-from migrated.linux.kernel_features import Feature
 from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPlan
-from migrated.memory.lazy_fill import Keeper, LazyFill
 from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S
 from migrated.memory.staging import Staging, contents, release
@@ -34,12 +32,12 @@ from omprotocol.errors import MosixError
 
 _POLL_S = 0.002
 _STEP_BYTES = 4 << 20
-_LAZY_BYTES = 8 << 20
-"""With fewer staged pages than this, a tree gets them during the freeze."""
+_WRITERS = 8
+"""The most threads that write staged pages into a copy."""
 
 
 class Confinement(NamedTuple):
-    """Of the copy's jail: the function that starts to freeze it, and the job's memory limit."""
+    """The argument `jail` of `Memory.before_restore` in release 0.2.0.  It is ignored."""
 
     hold: Callable[[], None]
     limit_bytes: int | None
@@ -48,8 +46,8 @@ class Confinement(NamedTuple):
 class Memory:
     """The receiving side of a guest's memory transfer.  The methods are called in this order."""
 
-    fill: LazyFill | None = None
-    """From `before_restore` on, the fill that the copy depends on, if any."""
+    fill: None = None
+    """A released name.  No copy runs before it has all its pages."""
     streamed_bytes = 0
     """After `received`, what the last pass has carried."""
 
@@ -59,14 +57,14 @@ class Memory:
         This may start threads, so the caller must have done all its forks.
         """
 
-    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement) -> None:
+    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement | None = None) -> None:
         """Wait for the pages that the restore needs.  Raises MosixError, OSError, ValueError, TimeoutError."""
 
     async def received(self, pids: Mapping[int, int]) -> None:
         """Write the last pass into the copy.  `pids`: PID at home -> PID here.  Raises OSError."""
 
     async def at_barrier(self, pids: Mapping[int, int]) -> None:
-        """Give the copy the pages from the rounds, now or by `fill`.  Raises OSError, ProcessGone."""
+        """Give the copy the pages from the rounds.  Raises OSError."""
 
     def end(self) -> None:
         """Stop, and free everything.  The copy must have all its pages, or be dead.  Idempotent."""
@@ -78,7 +76,7 @@ class MemoryFromImages(Memory):
     def __init__(self, receiver: Child) -> None:
         self._receiver = receiver
 
-    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement) -> None:
+    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement | None = None) -> None:
         """Wait until the page server has written all images."""
         if await self._receiver.wait(timeout_s) != 0:
             raise MosixError("pages-lost", "its memory did not arrive")
@@ -92,8 +90,6 @@ class StreamedMemory(Memory):
     """Receives the memory by the page stream: the rounds into the staging area, and the last pass into the copy."""
 
     def __init__(self, listener: socket.socket, secret: str) -> None:
-        self.keeper: Keeper | None = None
-        """If set, the copy may run before it has the staged pages."""
         self._listener = listener
         self._secret = secret
         self._staging = Staging()
@@ -120,16 +116,11 @@ class StreamedMemory(Memory):
 
         self._receiving = _in_thread(receive)[1]
 
-    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement) -> None:
+    async def before_restore(self, images: Path, timeout_s: float, jail: Confinement | None = None) -> None:
         """Read the plan, free the stale pages, and complete the parent snapshot."""
         plan = self._plan = msgspec.msgpack.decode((images / PLAN_IMAGE).read_bytes(), type=MemoryPlan)
         snapshot = ParentSnapshot(images, plan.snapshot) if plan.snapshot else None
         self._sink.snapshot.set_result(snapshot)
-        # A fork during the fill copies the pages for the child too, and keeps them staged until both have them.
-        kept_bytes = sum(map(size_of, plan.kept.values()))
-        is_lazy = _LAZY_BYTES <= kept_bytes <= min(available_bytes(), jail.limit_bytes or math.inf) / 2
-        if self.keeper is not None and is_lazy and kernel_features.has(Feature.USERFAULTFD):
-            self.fill = LazyFill(images, self.keeper, jail.hold)
 
         def sort_staged() -> None:
             pids = plan.kept.keys() | plan.kept_for_snapshot.keys()
@@ -137,7 +128,7 @@ class StreamedMemory(Memory):
                 {pid: union(plan.kept.get(pid, ()), plan.kept_for_snapshot.get(pid, ())) for pid in pids}
             )
             for pid, runs in plan.kept_for_snapshot.items():
-                self._move_staged(pid, runs, lambda runs, data: self._sink.write(SNAPSHOT, runs, data))
+                _move(self._steps(pid, runs), partial(self._sink.write, SNAPSHOT))
 
         sorted_out = self._use_staging(sort_staged)
         if snapshot is not None:
@@ -149,27 +140,22 @@ class StreamedMemory(Memory):
 
     async def received(self, pids: Mapping[int, int]) -> None:
         """Have the threads write into the copy, and wait until they are done."""
-        if self.fill is not None:
-            for name in self._plan.kept:
-                self.fill.unregister(name, pids[name])
         self._sink.targets.set_result(pids)
         await asyncio.wrap_future(self._receiving)
         self.streamed_bytes = self._stream.carried_bytes
 
     async def at_barrier(self, pids: Mapping[int, int]) -> None:
-        """Register the staged pages for a lazy fill where that is possible, and write the others."""
-        kept = {name: runs for name, runs in self._plan.kept.items() if runs}
+        """Write the staged pages into the copy.  The tree is frozen meanwhile, so several processors share the work."""
+        steps = {name: list(self._steps(name, runs)) for name, runs in self._plan.kept.items() if runs}
+        writers = min(_WRITERS, len(os.sched_getaffinity(0)), sum(map(len, steps.values())))
 
-        def hand_over() -> None:
-            for name, runs in kept.items():
-                now = runs if self.fill is None else self.fill.register(name, runs, self._staging)
+        def write(number: int) -> None:
+            for name, all_steps in steps.items():
                 with ProcessMemory(pids[name]) as memory:
-                    self._move_staged(name, now, memory.write)
+                    _move(all_steps[number::writers], memory.write)
 
-        if kept:
-            await asyncio.wrap_future(self._use_staging(hand_over))
-        if self.fill is not None and self.fill.done.done():
-            self.fill.done.result()  # it has failed already, while the move can still be undone
+        writing = [self._use_staging(partial(write, number)) for number in range(writers)]
+        await asyncio.gather(*map(asyncio.wrap_future, writing))
 
     def end(self) -> None:
         """Stop the threads, and free the staging area."""
@@ -177,19 +163,12 @@ class StreamedMemory(Memory):
         self._sink.cancel()
         for thread in self._users:
             thread.join()
-        if self.fill is not None:
-            self.fill.close()
-        if self.keeper is not None:
-            self.keeper.close()
-        self.fill = self.keeper = None
         self._staging.close()
 
-    def _move_staged(self, name: int, runs: list[Run], write: Callable[[Sequence[Run], memoryview], None]) -> None:
+    def _steps(self, name: int, runs: list[Run]) -> Iterator[Extent]:
         for extent in self._staging.extents(name, runs):
-            for start in range(extent.start, extent.end, _STEP_BYTES):
-                part = extent.part(start, start + _STEP_BYTES)
-                write([(part.start, part.length)], contents(part))
-                release(part)
+            for start in range(extent.start & -_STEP_BYTES, extent.end, _STEP_BYTES):
+                yield extent.part(start, start + _STEP_BYTES)
 
     def _use_staging(self, work: Callable[[], None]) -> Future[None]:
         thread, done = _in_thread(work)
@@ -232,6 +211,13 @@ class _LastPassSink:
             if name in pids and name not in self._opened:
                 self._opened[name] = ProcessMemory(pids[name])
             return self._opened.get(name)
+
+
+def _move(steps: Iterable[Extent], write: Callable[[Sequence[Run], memoryview], None]) -> None:
+    """Write staged pages, and free them step by step, so that the host never holds the memory twice."""
+    for step in steps:
+        write([(step.start, step.length)], contents(step))
+        release(step)
 
 
 def _in_thread(work: Callable[[], None]) -> tuple[threading.Thread, Future[None]]:

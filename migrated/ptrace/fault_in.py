@@ -1,7 +1,7 @@
 """Makes pages of another process present, so that /proc/PID/mem can reach them.
 
-Just after a live migration some pages are supplied on demand (`migrated.memory.lazy_fill`).  /proc/PID/mem fails on
-such a page with EIO, while process_vm_readv(2) waits for it.
+Deprecated with `migrated.memory.lazy_fill`.  /proc/PID/mem fails with EIO on a page that a userfaultfd has yet to
+supply, while process_vm_readv(2) waits for it.
 """
 
 from __future__ import annotations

@@ -113,8 +113,6 @@ def _live_cases() -> Iterator[Case]:
     for step in ("home-frozen", "home-dumped", "guest-gate"):
         yield from (case(OUT, step, fault, HOME) for fault in ("home shim", "guest shim"))
     # From here on it is away, where it depends on both shims.
-    yield from (case(OUT, "guest-filling", fault, KILLED) for fault in ("guest shim", "process"))
-    yield from (case(OUT, "guest-filling", fault, AWAY) for fault in ("reset", "outage", "host daemon"))
     for step in (*ROUNDS_BACK, "home-refilling"):
         yield from (case(BACK, step, fault, KILLED) for fault in ("home shim", "guest shim", "process"))
         yield from (case(BACK, step, fault, HOME) for fault in ("home daemon", "host daemon"))
