@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from migrated.probe.pending_connects import has_transient_socket
+from migrated.probe.relatives import is_exiting
 from migrated.probe.status import descendants
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.freezer import Freezer
@@ -16,6 +17,7 @@ from omprotocol.timeouts import scaled
 
 FREEZE_TIMEOUT_S = scaled(5.0)
 _FREEZE_TRIES = 100
+_ENDING = "one of its processes is about to end"
 
 
 async def freeze_settled(pid: int, freezer: Freezer) -> list[Wait]:
@@ -31,7 +33,7 @@ async def freeze_settled(pid: int, freezer: Freezer) -> list[Wait]:
         tree_pids = [pid, *descendants(pid)]
         if finish_transfers(tree_pids, freezer):
             freezer.freeze(FREEZE_TIMEOUT_S)
-        transient = transient_reason(tree_pids)
+        transient = _ENDING if any(map(is_exiting, tree_pids)) else transient_reason(tree_pids)
         compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
         if not (transient or compares) and (time.monotonic() > soon_s or not has_transient_socket(tree_pids)):
             return waits

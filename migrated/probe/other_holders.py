@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
+from migrated.probe.relatives import is_outside
 
 
 def identity(path: str) -> tuple[int, int]:
@@ -55,5 +56,5 @@ def descriptors_elsewhere(
             path = f"/proc/{name}/fd/{number}"
             with contextlib.suppress(OSError):
                 link = os.readlink(path)
-                if link in wanted and (files is None or identity(path) in files):
+                if link in wanted and (files is None or identity(path) in files) and is_outside(int(name), family):
                     yield link, (int(name), int(number))

@@ -5,15 +5,27 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-from collections.abc import Container
+from collections.abc import Collection, Container
 
 from migrated.linux.libc import libc
-from migrated.probe.status import EXIT_SIGNAL, ProcessFacts, ProcessVanished, children, read_syscall, stat_fields
+from migrated.probe.status import (
+    EXIT_SIGNAL,
+    ProcessFacts,
+    ProcessVanished,
+    children,
+    children_or_empty,
+    parent_of,
+    read_syscall,
+    stat_fields,
+    state_of,
+)
 
 IN_VFORK = "clone_vm"
 """openMosix's keyword for a shared address space.  Here it means that a vforked child has not yet called execve."""
 PROXY_CHILD_NAME = "om-children"
 """The name of the proxy child, which represents a deputy's children that were forked on the host."""
+_FLAGS, _PF_EXITING = 6, 4
+"""Field 9 of proc_pid_stat(5), counted from the state, and one of its bits."""
 _SYS_KCMP = 312
 _KCMP_VM = 1
 _KCMP_FILES, _KCMP_FS = 2, 3
@@ -85,6 +97,36 @@ def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
                 if state != "Z" or int(parent) not in tree:
                     found.add(int(group))
     return groups & found
+
+
+def is_outside(pid: int, family: Container[int]) -> bool:
+    """Whether a process exists, and neither is in `family` nor descends from it.
+
+    A running tree may have forked since its PIDs were listed.
+    """
+    try:
+        ancestor = parent_of(pid)
+    except ProcessVanished:
+        return False
+    with contextlib.suppress(ProcessVanished):  # an ancestor has ended, and left it an orphan
+        while ancestor and ancestor not in family:
+            ancestor = parent_of(ancestor)
+    return pid not in family and ancestor not in family
+
+
+def has_forked(family: Collection[int]) -> bool:
+    """Whether a process of `family` has a living child that is not in it."""
+    return any(
+        child not in family and state_of(child) not in "ZX" for pid in family for child in children_or_empty(pid)
+    )
+
+
+def is_exiting(pid: int) -> bool:
+    """Whether the process has begun to exit, but is not a zombie yet.  The freezer does not stop it then."""
+    with contextlib.suppress(ProcessVanished):
+        fields = stat_fields(pid)
+        return fields[0] not in "ZX" and bool(int(fields[_FLAGS]) & _PF_EXITING)
+    return False
 
 
 def only_waits_for(pid: int, family: Container[int]) -> bool:

@@ -22,6 +22,7 @@ import msgspec
 from migrated.linux import syscalls
 from migrated.linux.libc import libc
 from migrated.probe.maps import maps_lines
+from migrated.probe.relatives import has_forked, is_outside
 from migrated.probe.status import ProcessFacts, ProcessVanished, layout_of, read_facts
 
 KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
@@ -79,7 +80,7 @@ def _own(
             continue
         if row["key"]:
             found.reasons.append(f"{what} with a key")
-        elif relatives or not living <= members:
+        elif relatives or any(is_outside(pid, members) for pid in living):
             found.reasons.append(f"{what} shared with others")
         else:
             (found.likely if is_likely else found.certain).append(row[name])
@@ -96,7 +97,7 @@ def _of_the_same_program(tree: set[int]) -> dict[int, ProcessFacts]:
     for name in os.listdir("/proc"):
         if name.isdigit() and int(name) not in tree:
             with contextlib.suppress(ProcessVanished):
-                if layout_of(int(name)) in layouts:
+                if layout_of(int(name)) in layouts and is_outside(int(name), tree):
                     found[int(name)] = read_facts(int(name))
     return found
 
@@ -113,8 +114,10 @@ def attached_segments(pids: Iterable[int]) -> Counter[int]:
 def shared_memory_reasons(family: Collection[int]) -> list[str]:
     """Refusal reasons for a tree's shared memory; empty unless a segment has a key or is attached outside the tree."""
     own = attached_segments(family)
-    shared = (row for row in _table("shm") if row["shmid"] in own) if own else ()
-    return ["monkey"] if any(row["nattch"] > own[row["shmid"]] or row["key"] for row in shared) else []
+    shared = [row for row in _table("shm") if row["shmid"] in own] if own else []
+    # Further attachments may be those of new children.  The survey of the frozen tree then decides.
+    has_others = any(row["nattch"] > own[row["shmid"]] for row in shared) and not has_forked(family)
+    return ["monkey"] if has_others or any(row["key"] for row in shared) else []
 
 
 def has_objects(pid: int | None = None) -> bool:
