@@ -28,6 +28,7 @@ _ADVICE = (
     ("^root may not access", "It can move if root may search the directories on that path and read its programs."),
     ("^it shares the ", "Try the parent of all processes under that limit."),
     ("monkey|shares POSIX semaphores", "Processes that share memory can only move together: try their common parent."),
+    ("since a fork", "Memory stays shared only between a parent and its children that move together."),
     ("io_uring", "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring."),
     ("mmap_dev|direct_io", "It can move once it has closed the device."),
     ("clone_vm|is making a connection|is about to|on its way|not received yet", "Try again in a moment."),
@@ -38,6 +39,7 @@ _ADVICE = (
     ("nearly all of", "Raise its limit with prlimit --pid {pid} --nofile."),
     ("^descriptor ", "It can move once it has closed that descriptor."),
     ("namespace|seccomp|32-bit|personality|changed root|address space", _START_THERE),
+    ("Linux AIO|hugetlb|shadow stack|sealed|secret memory|protection keys|userfaultfd|an unknown", _START_THERE),
 )
 NAME_CHANGED = "was renamed or replaced just then"
 

@@ -37,6 +37,7 @@ from migrated.home.reservation import reserving
 from migrated.home.state import Destination, HomeSpec
 from migrated.jail.guest_records import Away, Guest, GuestSpec, known_guests, read_guests, reported_descendants
 from migrated.linux.spawn import Shims
+from migrated.memory.check import quick_page_table_reasons
 from migrated.probe.status import ProcessFacts, ProcessVanished, boot_id, children, descendants, read_facts
 from migrated.resources.tty.restore_modes import TerminalModeRepair
 from migrated.survey.check import survey
@@ -133,7 +134,10 @@ class MigrationService:
 
     def reasons(self, pid: int) -> list[str]:
         """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
-        return [] if self._root_of(pid) in self._away else survey(pid).reasons
+        if self._root_of(pid) in self._away:
+            return []
+        found = survey(pid)
+        return found.reasons or quick_page_table_reasons(found)
 
     async def move(self, pid: int, to: int, progress: Progress, hints: Any = None) -> dict[str, Any]:
         """Move a process of this node and its descendants to node `to`, and return the shim's report.

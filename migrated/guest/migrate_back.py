@@ -13,6 +13,7 @@ from functools import partial
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.recall import RUNS_32_BIT
+from migrated.core.refusals import listed
 from migrated.guest.migrate_on import freeze_settled, offsets_of
 from migrated.guest.signal_delivery import until_signals_delivered
 from migrated.guest.state import GuestState
@@ -22,6 +23,7 @@ from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
+from migrated.memory.check import flag_reasons
 from migrated.memory.last_pass import LAST_PASS, RETURN_STALL_S
 from migrated.memory.pages import extents, is_plain, own_runs, used_runs
 from migrated.memory.process_vm import ProcessMemory
@@ -80,9 +82,10 @@ class GuestCapture:
             waits = await freeze_settled(jail, body, calls)
         all_pids = [body, *(pid for pid in jail.pids() if pid != body)]
         living = [pid for pid in all_pids if read_stat(pid)[0] not in "ZX"]
-        if any(map(is_32_bit, living)):  # reading its state takes 64-bit system calls, which would kill it
+        # Reading the state of a 32-bit program takes 64-bit system calls, which would kill it.
+        if why := RUNS_32_BIT if any(map(is_32_bit, living)) else listed(flag_reasons(living)):
             thaw_and_resume(jail.pids(), jail, waits)
-            raise Stays(RUNS_32_BIT)
+            raise Stays(why)
         zombies = _zombies(living)
         until_asleep(living)
         kin = read_relations({*living, *(child for pid in living for child in children_or_empty(pid))})

@@ -14,6 +14,7 @@ import socket
 from pathlib import Path
 from typing import Any
 
+from migrated.core.refusals import listed
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
@@ -21,6 +22,7 @@ from migrated.images.image import read_images
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import fork_child
 from migrated.linux.procfs import file_position
+from migrated.memory.check import flag_reasons
 from migrated.memory.last_pass import LastPass
 from migrated.memory.rounds import Precopy
 from migrated.probe.fds import external_name
@@ -80,6 +82,8 @@ class OnwardMove:
         if why := acquired_reason(jail.pids(), None if order.node == self._spec.home else os.getsid(body)):
             raise Stays(why)
         waits = self._waits = await self._freeze(body)
+        if why := listed(flag_reasons(jail.pids())):
+            raise Stays(why)
         for kind in guest.kinds:
             if why := kind.reason_to_stay():
                 raise Stays(why)

@@ -10,6 +10,7 @@ from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.memory.layout import inspect_memory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
+from migrated.memory.sharing import multiplying_reason
 from migrated.memory.stream import PageStream
 from migrated.memory.tracking import needs_freeze
 from migrated.probe.thread_activity import until_asleep
@@ -32,7 +33,10 @@ class GuestPrecopy:
 
     async def inspect(self) -> MemoryLayout:
         """The answer to InspectMemory."""
-        return await asyncio.to_thread(inspect_memory, self._guest.pids_by_name())
+        pids = self._guest.pids_by_name()
+        layout = await asyncio.to_thread(inspect_memory, pids)
+        layout.why_not_on = await asyncio.to_thread(multiplying_reason, list(pids.values()))
+        return layout
 
     async def start(self, order: StartRounds) -> None:
         """Start tracking, and send the rounds in the background.

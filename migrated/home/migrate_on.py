@@ -50,6 +50,8 @@ async def prepare_onward(
     assert shim.session is not None
     await progress({"phase": "offer"})
     layout = await inspect_body(shim, old)
+    if layout.why_not_on and not shim.is_recalled:  # a recalled process cannot go on where it is
+        raise StaysThere(shim.pid, shim.session.node, layout.why_not_on)
     why_not = reason_against(shim, layout)
     reservation = await reserve(
         shim.spec,

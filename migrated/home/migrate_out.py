@@ -37,6 +37,7 @@ from migrated.home.reservation import Reservation, cancelling_on_failure, reserv
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
 from migrated.home.stopped_tasks import after_deputies_made, stop_reasons, stopped_of
 from migrated.linux.clock import now
+from migrated.memory.check import flag_reasons, page_table_reasons
 from migrated.memory.last_pass import LastPass
 from migrated.memory.layout import can_be_streamed, inspect_memory
 from migrated.memory.rounds import Precopy
@@ -96,7 +97,7 @@ async def _attempt_move(
     shim: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: Progress
 ) -> MoveReport:
     began = time.monotonic()
-    await _check(shim)
+    await _check(shim, precopy)
     await progress({"phase": "offer"})
     pids = {one.facts.pid: one.facts.pid for one in shim.tree.all_processes}
     layout = inspect_memory(pids)
@@ -107,7 +108,7 @@ async def _attempt_move(
         if reservation.may_precopy and reservation.streamed:
             async with cancelling_on_failure(shim.spec, reservation):
                 rounds = await precopy_out(shim, reservation, layout, precopy, progress)
-                await _check(shim)
+                await _check(shim, precopy)
         else:  # it has grown since the daemon made the offer
             rounds.why_not = precopy_policy.SMALL
 
@@ -119,10 +120,11 @@ async def _attempt_move(
     return report
 
 
-async def _check(shim: HomeState) -> None:
+async def _check(shim: HomeState, precopy: Precopy) -> None:
     """Survey the running tree.  Raises CannotMove."""
     shim.survey = _movable(shim.pid, await survey_with_retries(shim.pid))
-    if reasons := stop_reasons(stopped_of(shim)):
+    pids = [one.facts.pid for one in shim.tree.all_processes]
+    if reasons := stop_reasons(stopped_of(shim)) or page_table_reasons(pids, precopy.areas):
         raise CannotMove(shim.pid, reasons)
 
 
@@ -191,7 +193,7 @@ async def _move_frozen(
 ) -> MoveReport:
     frozen_at = time.monotonic()
     await progress({"phase": "freeze"})
-    await _take_frozen(shim, freezer, streamed=session.streamed)
+    await _take_frozen(shim, freezer, precopy, streamed=session.streamed)
     move = Move(None, session)
     prepare = preparation(shim, move)
     await progress({"phase": "copy"})
@@ -221,7 +223,7 @@ async def _move_frozen(
     return report
 
 
-async def _take_frozen(shim: HomeState, freezer: Freezer, *, streamed: bool) -> None:
+async def _take_frozen(shim: HomeState, freezer: Freezer, precopy: Precopy, *, streamed: bool) -> None:
     """Freeze the tree, and take over what it shares with other processes."""
     shim.record.waits = await freeze_settled(shim.pid, freezer)
     shim.record.freezer = freezer.to_json()
@@ -232,6 +234,8 @@ async def _take_frozen(shim: HomeState, freezer: Freezer, *, streamed: bool) -> 
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
         raise _NotNow
     shim.survey = _movable(shim.pid, found)
+    if reasons := flag_reasons((one.facts.pid for one in found.all_processes), precopy.areas):
+        raise CannotMove(shim.pid, reasons)
     if has_amx():
         _refuse_amx(shim.pid, [one.facts.pid for one in found.all_processes], freezer)
     shim.descendants = _lock_descendants(shim, shim.survey)

@@ -1,13 +1,29 @@
-"""Finds the mappings that prevent a move: devices, and memory shared with processes outside the tree."""
+"""Finds the memory that prevents a move: unknown kinds of mapping, and memory shared with processes outside the tree.
+
+`mapping_reasons` is cheap.  The other checks make the kernel walk page tables, which takes about 10 ms per GiB.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Final
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.probe.maps import maps_any_of, maps_lines
+from migrated.core.errors import ProcessGone
+from migrated.core.mapping_kinds import WRITE_PROTECTED, flag_reason, may_be_pseudo_file, name_reason
+from migrated.core.page_runs import Run, within
+from migrated.linux.procfs import read_mounts
+from migrated.memory.sharing import multiplying_reason
+from migrated.probe.maps import SPECIAL, MapsLine, maps_any_of, maps_lines, read_vm_flags
+from migrated.probe.relatives import is_outside
 from migrated.probe.status import ProcessVanished
+from migrated.probe.tree import Survey
+
+_QUICK_BYTES: Final = 512 << 20
+Tracked = Callable[[int], Sequence[Run]]
+"""PID -> the ranges whose writes the present move tracks."""
 
 
 def mapping_reasons(pid: int, family: set[int]) -> list[str]:
@@ -19,24 +35,71 @@ def mapping_reasons(pid: int, family: set[int]) -> list[str]:
         lines = maps_lines(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
-    if not lines:
-        return ["clone_vm"]
+    if not lines:  # it is exiting, and has released its memory
+        raise ProcessVanished(pid)
     reasons = []
     own_memory: set[tuple[str, str]] = set()
     for line in (one for one in lines if not one.is_semaphore):  # see resources/semaphores
         name, shared = line.name, line.is_shared
-        if shared and _moves_if_internal(name, is_written=line.is_writable):
+        if reason := _kind_reason(pid, line):
+            reasons.append(reason)
+        elif shared and _moves_if_internal(name, is_written=line.is_writable):
             own_memory.add((line.device, line.inode))
         elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
             if name not in ("/dev/zero", "/dev/null"):
                 reasons.append("mmap_dev")
-        elif name == "anon_inode:[io_uring]":
-            reasons.append("it has an io_uring mapped")
-        elif shared and name.startswith(("/memfd:", "/dev/zero", "anon_inode:")):
+        elif shared and name.startswith(("/memfd:", "/dev/zero")):
             reasons.append("monkey")
     if own_memory and _mapped_elsewhere(family, own_memory):
         reasons.append("monkey")
     return reasons
+
+
+def flag_reasons(pids: Iterable[int], tracked: Tracked | None = None) -> list[str]:
+    """The refusal reasons for the kinds, flags and protection keys of these processes' mappings, at home or on a host.
+
+    Without `tracked`, all tracking of writes counts as that of a move.
+    """
+    reasons = []
+    for pid in pids:
+        with contextlib.suppress(ProcessGone, ProcessVanished):
+            for line, flags, key in read_vm_flags(pid):
+                if WRITE_PROTECTED in flags and (tracked is None or _overlaps(line, tracked(pid))):
+                    flags.remove(WRITE_PROTECTED)
+                if line.name not in SPECIAL:
+                    reasons.append(_kind_reason(pid, line) or flag_reason(flags, key))
+    return list(dict.fromkeys(filter(None, reasons)))
+
+
+def page_table_reasons(pids: Collection[int], tracked: Tracked | None = None) -> list[str]:
+    """The refusal reasons that only the page tables of a tree show.  See `flag_reasons` for `tracked`."""
+    return flag_reasons(pids, tracked) or list(filter(None, [multiplying_reason(pids)]))
+
+
+def quick_page_table_reasons(tree: Survey) -> list[str]:
+    """Like `page_table_reasons`, for surveys that are frequent.  A large tree is only checked when it is to move."""
+    facts = [one.facts for one in tree.all_processes]
+    is_quick = sum(one.rss_bytes for one in facts) <= _QUICK_BYTES
+    return page_table_reasons([one.pid for one in facts]) if is_quick else []
+
+
+def _kind_reason(pid: int, line: MapsLine) -> str:
+    if line.name in SPECIAL:
+        return ""
+    return name_reason(line.name, is_mounted=not may_be_pseudo_file(line.name) or _is_mounted(pid, line.device))
+
+
+def _is_mounted(pid: int, device: str) -> bool:
+    major, minor = (int(number, 16) for number in device.split(":"))
+    try:
+        return bool(major) or any(mount.device == os.makedev(major, minor) for mount in read_mounts(pid))
+    except OSError as gone:
+        raise ProcessVanished(pid) from gone
+
+
+def _overlaps(line: MapsLine, runs: Sequence[Run]) -> bool:
+    start, end = line.bounds
+    return bool(within([(start, end - start)], runs))
 
 
 def _moves_if_internal(name: str, *, is_written: bool) -> bool:
@@ -52,6 +115,6 @@ def _mapped_elsewhere(family: set[int], wanted: set[tuple[str, str]]) -> bool:
     for name in os.listdir("/proc"):
         if name.isdigit() and int(name) not in family:
             with contextlib.suppress(OSError):  # the process has exited
-                if maps_any_of(int(name), wanted):
+                if maps_any_of(int(name), wanted) and is_outside(int(name), family):
                     return True
     return False

@@ -2,7 +2,8 @@
 
 A direct read (O_DIRECT, or FUSE without the page cache) pins its buffer first, which counts as the write, and fills it
 later.  If the buffer is write-protected in between, it looks unchanged.  So after write-protecting, a round waits until
-every thread has left the read that it may have been in.
+every thread has left the read that it may have been in.  Asynchronous reads belong to no thread, so it also
+waits while the process has a ring for them.  Such a ring is new, since the survey refuses it.
 """
 
 from __future__ import annotations
@@ -12,12 +13,16 @@ import os
 import stat
 from typing import Final, NamedTuple
 
+from migrated.core.mapping_kinds import AIO_RING, IO_URING
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fields_of, read_proc, status_fields
-from migrated.probe.status import read_schedstat, read_syscall
+from migrated.probe.maps import maps_lines
+from migrated.probe.status import read_schedstat, read_syscall, syscalls_of_threads
 
 _READS: Final = frozenset({0, 17, 19, 295, 327})
 """read, pread64, readv, preadv, preadv2."""
+_IO_DESTROY: Final = 207
+"""It unmaps the ring of Linux AIO first, and then waits for the reads."""
 _COMPUTING_NS: Final = 10_000_000
 """A thread that has run for this long without sleeping is not waiting for a device or a server."""
 
@@ -41,6 +46,8 @@ class DirectReads:
 
     def are_over(self) -> bool:
         """Whether all of them have ended.  Poll this."""
+        if self._has_ring():
+            return False
         for task, before in list(self._threads.items()):
             now = _sample(task)
             if now is None or now.reads != before.reads or self._is_elsewhere(task):
@@ -50,6 +57,14 @@ class DirectReads:
             elif now.run_ns - before.run_ns > _COMPUTING_NS:
                 del self._threads[task]
         return not self._threads
+
+    def _has_ring(self) -> bool:
+        try:
+            if any(line.name in (AIO_RING, IO_URING) for line in maps_lines(self._pid, "[")):
+                return True
+        except OSError:  # it has ended
+            return False
+        return any(call.number == _IO_DESTROY for _, call in syscalls_of_threads(self._pid))
 
     def _is_elsewhere(self, task: str) -> bool:
         """Whether the thread is blocked, but not in such a read."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Final
@@ -19,12 +19,13 @@ import msgspec
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.page_runs import Run, size_of, union, within, without
 from migrated.images.pagemap import refer_to_parent, take_lazy_pages
-from migrated.memory.pages import common_runs, extents, is_plain, used_runs
+from migrated.memory.pages import extents, is_plain, used_runs
 from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.rounds import Current, Precopy
+from migrated.memory.sharing import find_sharing
 from migrated.memory.stream import PageStream, Part, StreamBroken
 from migrated.probe.maps import read_layout
-from migrated.probe.status import parent_of, read_facts
+from migrated.probe.status import read_facts
 from omprotocol.timeouts import scaled
 
 LAST_PASS: Final = "last pass"
@@ -35,8 +36,6 @@ PLAN_IMAGE: Final = "memory-plan.img"
 SNAPSHOT: Final = 0
 """In the stream, the PID of the pages of the parent snapshot."""
 _EARLY_BYTES: Final = 4 << 20
-_SHARED_BYTES: Final = 256 << 10
-"""A child that shares less with its parent gets its own copy."""
 
 
 class MemoryPlan(msgspec.Struct):
@@ -144,23 +143,11 @@ class LastPass:
     def _share(self, images: Path, pages: Mapping[int, list[Run]]) -> tuple[dict[int, list[Run]], dict[int, list[Run]]]:
         """Make the images refer to the snapshot for pages that a child shares with its parent.
 
-        Returns, for each process, the pages that it gets from the snapshot, and those that it contributes.  The
-        snapshot has one page per address, so a second page that is shared at the same address is not shared any more.
+        Returns, for each process, the pages that it gets from the snapshot, and those that it contributes.
         """
-        names = {pid: name for name, pid in self._pids.items()}
-        parents = {name: names.get(parent_of(pid)) for name, pid in self._pids.items()}
-        shared: dict[int, list[Run]] = {name: [] for name in pages}
-        owned: dict[int, list[Run]] = {name: [] for name in pages}
-        taken: list[Run] = []
-        for name in _parents_first(parents):
-            if (parent := parents[name]) is None:
-                continue
-            common = common_runs(self._pids[name], self._pids[parent], within(pages[name], pages[parent]))
-            if size_of(common) >= _SHARED_BYTES:
-                new = without(common, taken)
-                taken, owned[parent] = union(taken, new), union(owned[parent], new)
-                shared[parent] = union(shared[parent], new)
-                shared[name] = within(common, shared[parent])
+        found = find_sharing({pid: pages[name] for name, pid in self._pids.items()})
+        owned = {name: found.owned[pid] for name, pid in self._pids.items()}
+        shared = {name: union(found.inherited[pid], owned[name]) for name, pid in self._pids.items()}
         for name, runs in shared.items():
             if runs:
                 refer_to_parent(images, name, runs)
@@ -173,10 +160,3 @@ class LastPass:
             yield Part(
                 name, opened.enter_context(ProcessMemory(pid, keeps_sharing=name == SNAPSHOT)), runs, skips_zeros
             )
-
-
-def _parents_first(parents: Mapping[int, int | None]) -> Sequence[int]:
-    def depth(name: int | None) -> int:
-        return 0 if name is None else 1 + depth(parents[name])
-
-    return sorted(parents, key=depth)

@@ -27,6 +27,7 @@ SEMAPHORE_PREFIX = "/dev/shm/sem."
 _AS_RESTORED = "/memfd:/dev/zero (deleted)"
 """The name that shared anonymous memory has after CRIU has restored it."""
 _RANGE = re.compile(r"([0-9a-f]+)-([0-9a-f]+) ")
+_SMAPS_LINES = re.compile(r"\n([0-9a-f]+-.*|VmFlags:.*|ProtectionKey:.*)")
 _PROTECTION_BITS = {"r": 1, "w": 2, "x": 4}
 
 
@@ -148,6 +149,18 @@ def read_flagged(pid: int, flags: Container[str]) -> list[tuple[str, int, int]]:
         elif line.startswith("VmFlags:"):
             found += [(flag, start, end) for flag in line.split() if flag in flags]
     return found
+
+
+def read_vm_flags(pid: int) -> list[tuple[MapsLine, list[str], int]]:
+    """Each mapping with its VmFlags and its protection key.  The kernel walks all page tables."""
+    entries: list[tuple[MapsLine, dict[str, str]]] = []
+    for line in _SMAPS_LINES.findall("\n" + read_text(pid, "smaps")):
+        if line[0].isupper():
+            name, _, value = line.partition(":")
+            entries[-1][1][name] = value
+        else:
+            entries.append((_maps_line(line), {}))
+    return [(line, fields["VmFlags"].split(), int(fields.get("ProtectionKey", 0))) for line, fields in entries]
 
 
 def parse_mappings(text: str) -> list[Mapping]:

@@ -16,7 +16,16 @@ from migrated.core.x86 import Call
 from migrated.probe.maps import read_flagged, read_locked
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
-_ADVICE: Final = {"dc": (10, 11), "hg": (14, None), "nh": (15, None), "dd": (16, 17), "wf": (18, 19)}
+_ADVICE: Final = {
+    "dc": (10, 11),
+    "hg": (14, None),
+    "nh": (15, None),
+    "dd": (16, 17),
+    "wf": (18, 19),
+    "rr": (1, 0),
+    "sr": (2, 0),
+    "mg": (12, 13),
+}
 """Flag in smaps -> (advice that sets it, advice that clears it)."""
 _MAPPED_WITH: Final = {"gd": 0x100, "nr": 0x4000}
 """MAP_GROWSDOWN, MAP_NORESERVE."""

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from omlab.process import PIPE
-from tests.e2e.conftest import PROGRAMS, ask, read_line, start
+from tests.e2e.conftest import PROGRAMS, ask, start
 from tests.support.fault_lab import held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -124,18 +124,40 @@ def test_memory_that_is_rewritten_during_the_rounds_is_sent_again_once(home, hol
         assert report["stop_and_copy"] == "it writes its memory faster than the link carries it"
 
 
-@pytest.mark.parametrize("orders", [("discard", "stat", "check"), ("fork", "check"), ("grow", "check")])
-def test_a_process_runs_before_it_has_all_its_pages(cluster, home, holder, orders):
-    process, host = holder("random 48"), cluster.nodes[2]
-    with held(host, "guest-filling") as reached:
-        move(home, process, 2)
-        reached()
-        assert int(ask(process, "proportional")) < 24
-        process.stdin.write(f"{orders[0]}\n".encode())
-        if orders[0] == "discard":
-            assert [read_line(process), *(ask(process, order) for order in orders[1:])] == ["ok"] * 3
-            return
-    assert read_line(process) == ask(process, "check") == "ok"
+def test_the_kernel_finds_all_pages_as_soon_as_the_process_runs(home):
+    """It does not wait for a missing page in a priority-inheritance futex, a robust list or a core dump."""
+    built = home.path_of("/tmp/resident")
+    subprocess.run(["gcc", "-O1", "-pthread", "-o", built, PROGRAMS / "resident.c"], check=True)
+    with start(home, "/tmp/resident", user="om") as process:
+        assert [move(home, process, to)["stop_and_copy"] for to in (2, 3)] == ["", ""]
+        assert ask(process, "") == "no page was missing, the waiter has the mutex"
+
+
+def refusal(home, process, to):
+    done = home.run(["migrate", str(process.pid), str(to)], user="om", check=False)
+    assert done.returncode == 255
+    return done.stderr
+
+
+def test_pages_that_only_siblings_share_keep_a_tree_where_it_is(home, holder):
+    at_home, away = holder("random 48", "fork", "fork", "fork", "rewrite"), holder()
+    assert "shares memory since a fork" in refusal(home, at_home, 2)
+    move(home, away, 2)
+    assert {ask(away, order) for order in ("random 48", "fork", "fork", "fork", "rewrite")} == {"ok"}
+    for to in (3, "home"):
+        assert "shares memory since a fork" in refusal(home, away, to)
+    assert ask(at_home, "check") == ask(away, "check") == "ok"
+
+
+def test_a_move_checks_the_flags_of_the_frozen_process(home, holder):
+    process = holder("random 40")
+    with ThreadPoolExecutor(1) as thread:
+        with held(home, "home-accepted") as reached:
+            refused = thread.submit(refusal, home, process, 2)
+            reached()
+            assert ask(process, "lock-on-fault") == "ok"
+        assert "locked on fault" in refused.result()
+    assert ask(process, "check") == "ok"
 
 
 def test_without_tracking_the_move_is_stop_and_copy(home, holder):

@@ -58,17 +58,9 @@ def obey(order: str, size: str = "0") -> object:
             for at in range(3 * MB, 4 * MB, mmap.PAGESIZE):
                 blocks[0].madvise(mmap.MADV_DONTNEED, at, mmap.PAGESIZE)
             sums[0, MB] = sums[0, 3 * MB] = zlib.crc32(bytes(MB))
-        case "grow":
-            size_before = len(blocks[0])
-            blocks[0].resize(64 * size_before)
-            blocks[0].resize(size_before)
-        case "stat":  # an intercepted call whose buffer has not been touched since the move
-            address = ctypes.addressof(ctypes.c_char.from_buffer(blocks[0], 40 * MB))
-            status = os.open("/tmp", os.O_RDONLY)
-            ctypes.CDLL(None).fstatfs(status, ctypes.c_void_p(address))
-            os.close(status)
-            sums[0, 40 * MB] = zlib.crc32(blocks[0][40 * MB : 41 * MB])
-            return "ok" if blocks[0][40 * MB : 40 * MB + 8] == file_system else "not home's file system"
+        case "lock-on-fault":
+            address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(blocks[0])))
+            return "failed" if ctypes.CDLL(None).mlock2(address, mmap.PAGESIZE, 1) else "ok"
         case "fork":
             fork()
         case "exec":
@@ -81,8 +73,6 @@ def obey(order: str, size: str = "0") -> object:
     return "ok"
 
 
-ctypes.CDLL(None).statfs(b"/tmp", answer := ctypes.create_string_buffer(256))
-file_system = answer.raw[:8]
 print("ready", flush=True)
 for line in sys.stdin:
     print(obey(*line.split()), flush=True)

@@ -1,0 +1,99 @@
+"""Which pages that processes share since a fork stay shared in a move, and whether the others are too many.
+
+CRIU forks the copies.  So a page stays shared only between a child and its parent, and only if both have a mapping with
+the same bounds (check_cow_vmas in criu/mem.c).  Every other process gets its own copy: siblings whose parent has freed
+or rewritten the page, and a process that moves without those it shares with.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from migrated.core.errors import ProcessGone
+from migrated.core.page_runs import Run, size_of, union, within, without
+from migrated.memory.pages import common_runs, extents, own_runs
+from migrated.probe.maps import read_layout, read_memory_totals, read_status
+from migrated.probe.status import ProcessVanished, parent_of
+
+_TOLERATED_BYTES: Final = 64 << 20
+"""More than a pool worker inherits of an interpreter and its usual libraries."""
+_TOLERATED_SHARE: Final = 0.25
+_REASON: Final = "it shares memory since a fork, and a move would make {} MiB of copies"
+
+
+class Sharing(NamedTuple):
+    """The pages of the parent snapshot, by PID: those that a process has from its parent, and those it adds."""
+
+    inherited: dict[int, list[Run]]
+    owned: dict[int, list[Run]]
+
+
+def parents_within(pids: Collection[int]) -> dict[int, int]:
+    """The parent of each process whose parent is among `pids`, parents first.  Raises ProcessVanished."""
+    parents = {pid: parent for pid in pids if (parent := parent_of(pid)) in pids}
+
+    def depth(pid: int) -> int:
+        return 1 + depth(parents[pid]) if pid in parents else 0
+
+    return {pid: parents[pid] for pid in sorted(parents, key=depth)}
+
+
+def find_sharing(pages: Mapping[int, Sequence[Run]]) -> Sharing:
+    """Find those of `pages`, by PID, that a child shares with its parent.  Raises OSError, ProcessVanished.
+
+    The snapshot has one page per address, so a second page that is shared at the same address is left out.
+    """
+    found = Sharing({pid: [] for pid in pages}, {pid: [] for pid in pages})
+    taken: list[Run] = []
+    for pid, parent in parents_within(pages).items():
+        common = common_runs(pid, parent, within(pages[pid], pages[parent]))
+        new = without(common, taken)
+        taken, found.owned[parent] = union(taken, new), union(found.owned[parent], new)
+        found.inherited[pid] = within(common, union(found.inherited[parent], found.owned[parent]))
+    return found
+
+
+def multiplying_reason(pids: Collection[int]) -> str:
+    """A refusal reason if a copy of this tree would take much more memory than the tree does; otherwise "".
+
+    Walks the page tables of a large tree, which may be running.
+    """
+    while True:
+        try:
+            added_bytes = _excess_bytes(pids)
+        except (ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):
+            if len(living := [pid for pid in pids if _anonymous_bytes(pid)]) == len(pids):
+                return ""  # one has just started another program
+            pids = living
+        else:
+            return _REASON.format(added_bytes >> 20) if added_bytes else ""
+
+
+def _excess_bytes(pids: Collection[int]) -> int:
+    """The memory that a move would add, if that is more than is tolerated; otherwise 0."""
+    if sum(map(_anonymous_bytes, pids)) <= _TOLERATED_BYTES:
+        return 0
+    totals = [read_memory_totals(pid) for pid in pids]
+    used, unshared = (sum(one.get(name, 0) for one in totals) for name in ("Pss_Anon", "Anonymous"))
+    added, tolerated = unshared - used, max(_TOLERATED_BYTES, _TOLERATED_SHARE * used)
+    if added > tolerated and len(pids) > 1:
+        added -= _kept_bytes(pids)
+    return added if added > tolerated else 0
+
+
+def _anonymous_bytes(pid: int) -> int:
+    with contextlib.suppress(ProcessGone):
+        return int(read_status(pid).get("RssAnon", "0 kB").split()[0]) << 10
+    return 0
+
+
+def _kept_bytes(pids: Collection[int]) -> int:
+    """How much memory the children in a copy would share with their parents."""
+    areas = {pid: extents(one for one in read_layout(pid) if not (one.is_shared or one.is_special)) for pid in pids}
+    inherited = find_sharing({pid: own_runs(pid, areas[pid]) for pid in pids}).inherited
+    return sum(
+        size_of(within(inherited[pid], sorted({*areas[pid]} & {*areas[parent]})))
+        for pid, parent in parents_within(pids).items()
+    )
