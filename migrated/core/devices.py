@@ -1,16 +1,74 @@
-"""The device numbers that a migrated process has seen in stat(2) and must keep seeing.  Pure."""
+"""How the identity of a file, its device and inode number, is kept while a process is away.  Pure.
+
+All of home's file systems are one FUSE mount on a host, and FUSE has no attribute for a device number.  The file server
+therefore *tags* a file that is not on the device of home's root: it puts the number into the upper bits of the access
+time.  Of all attributes, that is one that the host's kernel neither changes nor acts on.
+"""
 
 from __future__ import annotations
 
+import stat
 from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
 
 import msgspec
 
 _DEVICE_SHIFT = 44
+_ATIME_BITS, _MINOR_BITS = 35, 20
+_ATIME_LIMIT_S = 1 << _ATIME_BITS - 1
+"""544 years.  That leaves 9 bits for a major number, and no file system has a larger one."""
+Identity = tuple[int, int]
+"""st_dev and st_ino."""
+
+
+class Row(NamedTuple):
+    """A file of a host and its identity at home.  With the inode 0: all files of a device, which keep their inodes."""
+
+    device: int
+    inode: int
+    home_device: int
+    home_inode: int
+
+
+@dataclass(frozen=True)
+class Identities:
+    """The identities at home of the files in one jail.  The default changes nothing.
+
+    `served`: the device number of MFS.  `asks`: files that have no row must be looked up at home.
+    """
+
+    served: int = 0
+    rows: tuple[Row, ...] = ()
+    asks: bool = False
+
+    def at_home(self, device: int, inode: int, atime_s: int, mode: int) -> tuple[int, int, int] | None:
+        """The device, inode and access time at home of a file with this status; None if it must be looked up."""
+        if device == self.served:
+            atime_s, tagged = split_atime(atime_s)
+            if tagged:
+                return tagged, mix_in_device(inode, tagged) if stat.S_ISDIR(mode) else inode, atime_s
+        for row in self.rows:
+            if row.device == device and row.inode in (0, inode):
+                return row.home_device, row.home_inode or inode, atime_s
+        return None if self.asks else (device, inode, atime_s)
+
+
+def tag_atime(atime_s: int, device: int) -> int:
+    """An access time, tagged with `device` unless that is 0, as a signed 64-bit number."""
+    tag = (device >> 8 & 0x1FF) << _MINOR_BITS | device & 0xFF | device >> 12 & 0xFFF00
+    tagged = (tag << _ATIME_BITS) + min(max(atime_s, -_ATIME_LIMIT_S), _ATIME_LIMIT_S - 1)
+    return tagged - (tagged >> 63 << 64) if tagged > 0 else tagged
+
+
+def split_atime(tagged: int) -> tuple[int, int]:
+    """The access time and the device that `tag_atime` was given."""
+    tag, biased_s = divmod((tagged + _ATIME_LIMIT_S) % (1 << 64), 1 << _ATIME_BITS)
+    return biased_s - _ATIME_LIMIT_S, tag >> _MINOR_BITS << 8 | tag & 0xFF | (tag & 0xFFF00) << 12
 
 
 class KnownDevices(msgspec.Struct):
-    """The device numbers that must not change for a process tree that is walking through directories.
+    """The device numbers that must not change for a tree that walks through directories, if a shim knows no tags.
 
     `home`: the number of each of home's file systems, by mount point.  `instead`, if not 0, replaces them all: it is
     the single number that home's files had on the host where the walk began.

@@ -19,6 +19,7 @@ from migrated.criu.locate import find_criu
 from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout
 from migrated.resources.cputime import hooks
+from migrated.resources.identity.call_sites import search_own_library
 from migrated.survey.check import survey
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
@@ -39,6 +40,7 @@ def warm_up() -> None:
         ensure_kdat(place)
         hooks.own_library()
         hooks.clock_offset()
+        search_own_library()
     _resolve_annotations(msgspec.Struct)
     for _ in range(_ROUNDS):
         survey(os.getpid())

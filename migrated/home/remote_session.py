@@ -124,7 +124,9 @@ def _serve_files(shim: HomeState, session: HostSession, hello: Hello) -> int:
     local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))
     paths = [use.path for use in in_use if not (use.path.startswith(local) or use.path.endswith(DELETED))]
     foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
-    options = ServerOptions(heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True)
+    options = ServerOptions(
+        heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True, may_tag_devices=True
+    )
     arguments = FileServerArguments()
     for kind in shim.kinds:
         arguments.update(kind.file_server_arguments(session))

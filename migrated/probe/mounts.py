@@ -11,7 +11,10 @@ from migrated.probe.status import read_comm
 from migrated.probe.tree import Survey
 
 _COMPARING_PROGRAMS = frozenset({"xz", "unxz", "lzma", "unlzma"})
-"""Programs that check, before they remove their input, that its device number has not changed since they opened it."""
+"""Programs that check, before they remove their input, that its device number has not changed since they opened it.
+
+Only for a shim of release 0.2.0, which keeps device numbers just for the trees that it is told about.
+"""
 _KERNEL_TYPES = frozenset({"sysfs", "cgroup", "cgroup2"})
 
 

@@ -18,10 +18,12 @@ _READ_WRITE, _READ_EXECUTE = 3, 5
 _ANONYMOUS_IF_FREE: Final = 0x100022  # MAP_FIXED_NOREPLACE | MAP_ANONYMOUS | MAP_PRIVATE
 
 
-def find_page(mappings: list[Mapping], read: Callable[[int, int], bytes], mark: bytes) -> int | None:
-    """The address of the page of code that begins with `mark`, or None.  Raises what `read` raises."""
+def find_page(
+    mappings: list[Mapping], read: Callable[[int, int], bytes], mark: bytes, size_bytes: int = PAGE_BYTES
+) -> int | None:
+    """The address of the code of this size that begins with `mark`, or None.  Raises what `read` raises."""
     for one in mappings:
-        is_page_of_code = one.flags == "r-xp" and not one.name and one.end - one.start == PAGE_BYTES
+        is_page_of_code = one.flags == "r-xp" and not one.name and one.end - one.start == size_bytes
         if is_page_of_code and read(one.start, len(mark)) == mark:
             return one.start
     return None

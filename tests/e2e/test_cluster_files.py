@@ -158,7 +158,8 @@ def alike(everywhere: Cluster) -> Iterator[Cluster]:
     """/srv/same is identical on nodes 1 and 2, and different on node 3."""
     for node in everywhere.nodes.values():
         said = "another" if node.number == 3 else "alike"
-        says(node, f"mkdir -p /srv/same; printf {said} > /srv/same/text; touch -d @1000000000 /srv/same/text")
+        says(node, f"mkdir -p /srv/same; cd /srv; seq {node.number} | xargs touch")  # each gets other inode numbers
+        says(node, f"printf {said} > /srv/same/text; touch -d @1000000000 /srv/same/text")
         configure(node, '[mfs]\nidentical = ["/srv/same"]\n')
     yield everywhere
     for node in everywhere.nodes.values():
@@ -186,7 +187,7 @@ def test_only_what_is_identical_comes_from_the_host(alike: Cluster) -> None:
             migrate(home, process, number, "om")
             assert ask(process, "read /srv/same/text") == "alike"
             assert ask(process, "run grep -c /srv/same /proc/self/mountinfo") == str(bound)
-        assert ask(process, "run stat -c %i /srv/same/text") == str(host.path_of("/srv/same/text").stat().st_ino)
+        assert ask(process, "run stat -c %d:%i /srv/same/text") == says(home, "stat -c %d:%i /srv/same/text")
         host.path_of("/srv/same/new").touch()
         home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{process.pid}").exists(), "its homecoming")
         assert ask(process, "check") == "ok"

@@ -3,6 +3,8 @@
 A helper process of the daemon maintains the fingerprints. Each covers the names, types, owners, modes, sizes,
 modification times and link targets in a tree, except __pycache__. A fingerprint is withdrawn as soon as its tree
 changes, and all are ignored once the helper has exited.
+
+A second fingerprint covers the inode numbers too. It matches on nodes whose disks were cloned block by block.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ RESCAN_S: Final = 3600.0
 MISSING_S: Final = 60.0
 """Retry interval for a directory that is missing or could not be watched."""
 _EXCLUDED: Final = "__pycache__"
+_INODES_SUFFIX: Final = ".inodes.json"
 _PAUSE_FACTOR: Final = 8.0
 """The scan pauses for this multiple of the wall time it has used, so it takes almost no CPU on a busy machine."""
 _SCAN_NICE, _WATCH_NICE = 19, 0  # the watcher must react to a change at once
@@ -47,7 +50,15 @@ class IdenticalSpec(msgspec.Struct):
 
 def fingerprints(run_dir: Path) -> dict[str, str]:
     """The current fingerprint of each directory on this node, by path. Empty if the helper is not running."""
-    path = _file(run_dir)
+    return _read(_file(run_dir), ".json")
+
+
+def inode_fingerprints(run_dir: Path) -> dict[str, str]:
+    """Like `fingerprints`, including the inode numbers. Only for trees that lie on one device."""
+    return _read(_file(run_dir), _INODES_SUFFIX)
+
+
+def _read(path: Path, suffix: str) -> dict[str, str]:
     try:
         with open(path.with_suffix(".lock"), "rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -57,7 +68,7 @@ def fingerprints(run_dir: Path) -> dict[str, str]:
     except OSError:
         return {}
     try:
-        return msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+        return msgspec.json.decode(path.with_suffix(suffix).read_bytes(), type=dict[str, str])
     except (OSError, msgspec.DecodeError):
         return {}
 
@@ -75,6 +86,7 @@ class Fingerprints:
         self._directories = directories
         self._changes = TreeChanges(_EXCLUDED)
         self._known: dict[str, str] = {}
+        self._inodes: dict[str, str] = {}
 
     def keep(self) -> None:
         """Scan all directories, and rescan each when it changes. Does not return."""
@@ -107,6 +119,8 @@ class Fingerprints:
     def _digest(self, top: str) -> str:
         """Compute a tree's fingerprint; empty if the tree changed meanwhile. Takes seconds; raises OSError."""
         digest, left = hashlib.blake2b(digest_size=16), [top]
+        status = os.stat(top)
+        inodes, devices = hashlib.blake2b(b"%d " % status.st_ino, digest_size=16), {status.st_dev}
         while left:
             began_s = time.monotonic()
             directory = left.pop()
@@ -125,8 +139,11 @@ class Fingerprints:
                 else:
                     fields += [status.st_size, status.st_mtime_ns]
                 digest.update(repr(fields).encode())
+                inodes.update(b"%d " % status.st_ino)
+                devices.add(status.st_dev)
             if top in self._wait_for_changes(_PAUSE_FACTOR * (time.monotonic() - began_s)):
                 return ""
+        self._inodes[top] = digest.hexdigest() + inodes.hexdigest() if len(devices) == 1 else ""
         return digest.hexdigest()
 
     def _wait_for_changes(self, for_s: float) -> set[str]:
@@ -139,8 +156,10 @@ class Fingerprints:
 
     def _publish(self) -> None:
         draft = self._path.with_suffix(f".{os.getpid()}")  # an exiting predecessor may still be writing too
-        draft.write_bytes(msgspec.json.encode(self._known))
-        draft.rename(self._path)
+        inodes = {top: self._inodes[top] for top in self._known if self._inodes[top]}
+        for path, content in ((self._path.with_suffix(_INODES_SUFFIX), inodes), (self._path, self._known)):
+            draft.write_bytes(msgspec.json.encode(content))
+            draft.rename(path)
 
 
 def main() -> int:

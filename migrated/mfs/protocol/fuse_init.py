@@ -11,6 +11,8 @@ from migrated.mfs.protocol.fuse_structs import Buffer, Layout, WireError
 PAGE_BYTES: Final = 4096
 _LOW_FLAGS: Final = 0xFFFFFFFF
 _OLD_BYTES: Final = 16
+_TAGS_AT: Final = 63
+"""The last of the request's reserved bytes.  A proxy sets it if its guest shim understands the tags of core/devices."""
 
 
 class InitIn(NamedTuple):
@@ -83,6 +85,17 @@ def parse_init(body: Buffer) -> InitIn:
     offer = INIT_IN.unpack(bytes(body).ljust(INIT_IN.size, b"\0") if len(body) >= _OLD_BYTES else body)
     high = offer.flags2 << 32 if offer.flags & InitFlag.INIT_EXT else 0
     return offer._replace(flags=offer.flags | high)
+
+
+def ask_for_tags(body: memoryview) -> None:
+    """In the proxy: change the kernel's offer so that it asks for tagged attributes."""
+    if len(body) > _TAGS_AT:
+        body[_TAGS_AT] = 1
+
+
+def asks_for_tags(body: Buffer) -> bool:
+    """Whether `ask_for_tags` has changed this offer."""
+    return len(body) > _TAGS_AT and body[_TAGS_AT] == 1
 
 
 def agree(offer: InitIn, choice: InitChoice) -> Agreement:

@@ -14,7 +14,7 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.kernel_features import FuseFeature, is_switched_off
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
-from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
+from migrated.mfs.protocol.fuse_init import InitChoice, agree, asks_for_tags, parse_init
 from migrated.mfs.protocol.fuse_structs import (
     COPY_FILE_RANGE_IN,
     FORGET_IN,
@@ -265,6 +265,7 @@ class Connection:
         if options.posix_acl:
             flags |= InitFlag.POSIX_ACL
         offer = parse_init(body)
+        self.session.tags_devices = options.may_tag_devices and asks_for_tags(body)
         for feature, flag in _OPTIONAL.items():
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)

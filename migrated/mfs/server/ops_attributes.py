@@ -7,6 +7,7 @@ import os
 import stat
 from typing import Final
 
+from migrated.core.devices import split_atime
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.empty_xattrs import ACL_PREFIX, SELINUX, lacks
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, Opcode, SetattrValid
@@ -62,7 +63,11 @@ def setattr_(session: Session, header: Header, body: memoryview) -> bytes:
         if valid & _V.KILL_SUIDGID:
             kill_suidgid(session, path)
     if valid & _TIMES:
-        fs_syscalls.utimens(path, *_times(args))
+        atime, mtime = _times(args)
+        plain_s, device = split_atime(atime[0])
+        if session.tags_devices and device == node.key[0]:  # CRIU restores the time that it saw on another host
+            atime = plain_s, atime[1]
+        fs_syscalls.utimens(path, atime, mtime)
     return session.attr_out(os.stat(node.fd))
 
 

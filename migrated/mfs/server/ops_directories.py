@@ -208,7 +208,7 @@ def _next_entries(session: Session, directory: OpenDirectory) -> list[Entry]:
     filled = fs_syscalls.getdents(directory.fd, buffer)
     data = ctypes.string_at(buffer, filled)
     device = directory.node.key[0]
-    changed = session.options.node or device != session.nodes.root_dev
+    changed = not session.tags_devices and (session.options.node or device != session.nodes.root_dev)
     entries = []
     at = 0
     while at < filled:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from migrated.core.devices import mix_in_device
+from migrated.core.devices import mix_in_device, tag_atime
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
@@ -66,6 +66,7 @@ class ServerOptions:
     * watch: invalidate the kernel's cache when files change at home.
     * foretold: paths to prefetch (see lookup_prefetch).
     * ahead: allow write-behind, and closes without a round trip (see local_close).
+    * may_tag_devices: report each file's device if the proxy asks for that (see core/devices.py).
     """
 
     entry_timeout_s: float = 1.0
@@ -84,6 +85,7 @@ class ServerOptions:
     watch: bool = False
     foretold: tuple[str, ...] = ()
     ahead: bool = False
+    may_tag_devices: bool = False
 
 
 class OpenDirectory:
@@ -120,6 +122,7 @@ class Session:
         self.flush = flush or options.ahead or locks is not None
         self.maps_uncached = False
         """Whether the kernel can mmap a file that was opened for direct I/O (Linux 6.6)."""
+        self.tags_devices = False
         self.locks = locks
         self.uid = os.geteuid()
         self.gid = os.getegid()
@@ -241,26 +244,28 @@ class Session:
             return os.open(path, flags | os.O_CLOEXEC, mode, dir_fd=dir_fd)
 
     def shown_ino(self, device: int, ino: int, kind: int) -> int:
-        """The inode number that the guest sees.
+        """The inode number that the host's kernel sees.
 
         Files keep their own on every device, since programs such as SQLite compare them across a migration. Directories
         on other devices get distinct numbers, or tree walkers would mistake /home for a loop back to /.
         """
         if kind == DIRECTORY and device != self.nodes.root_dev:
             ino = mix_in_device(ino, device)
-        return (ino ^ self.options.node << _NODE_SHIFT) & 0x7FFFFFFFFFFFFFFF
+        return ino if self.tags_devices else (ino ^ self.options.node << _NODE_SHIFT) & 0x7FFFFFFFFFFFFFFF
 
     def attributes(self, st: os.stat_result) -> tuple[int, ...]:
         """Convert a stat result to the fields of a FUSE `Attr`, as the guest is to see them."""
         mode, ino, device, links, uid, gid, size, atime_s, _, ctime_s = st
         mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)
-        rdev = st.st_rdev
+        rdev, atime_s = st.st_rdev, int(atime_s)
+        if self.tags_devices:
+            atime_s = tag_atime(atime_s, 0 if device == self.nodes.root_dev else device)
         return (
             self.shown_ino(device, ino, mode & 0o170000),
             size,
             st.st_blocks,
-            int(atime_s),
+            atime_s,
             mtime_s,
             int(ctime_s),
             st.st_atime_ns % _NS,

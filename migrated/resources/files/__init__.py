@@ -1,1 +1,1 @@
-"""Regular files: shared offsets, deleted files, memfd and device numbers."""
+"""Regular files: shared offsets, deleted files and memfd."""

@@ -1,4 +1,4 @@
-"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, and what stat and fstatfs report."""
+"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, and what fstatfs reports."""
 
 from __future__ import annotations
 
@@ -7,16 +7,15 @@ import contextlib
 import os
 from collections.abc import Iterable
 
-from migrated.linux.seccomp_notify import FSTATFS, STATS, InterceptedCall
+from migrated.linux.seccomp_notify import FSTATFS, InterceptedCall
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.relay.guest_end import GuestRelay
 from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
 from migrated.resources.files.memfd import read_memfds
-from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved, SeenDevices
+from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved
 from migrated.resources.files.msync import write_back
 from migrated.resources.files.shared_offsets import GuestOffsets
-from migrated.resources.files.stat_emulation import StatEmulator
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import Message
 
@@ -24,20 +23,17 @@ from migrated.wire.messages import Message
 class GuestFiles(GuestSide):
     handles = (OffsetMoved,)
     relayed = ("file",)
-    syscalls = (FSTATFS, *STATS)
+    syscalls = (FSTATFS,)
 
     def __init__(self, guest: Guest) -> None:
         super().__init__(guest)
         self._offsets = GuestOffsets()
         self._file_systems = FstatfsEmulator()
-        self._devices = StatEmulator()
 
     def prepare(self, arrival: Arrival) -> None:
-        plan, devices = arrival.prepare.section(FilePlan), arrival.prepare.section(SeenDevices).devices
+        plan = arrival.prepare.section(FilePlan)
         self._file_systems.kinds = plan.file_systems
-        arrival.options |= {"track": plan.tracked, "stats": devices is not None}
-        if devices is not None:  # the host's own copies of directories (DFSA) would show other device numbers
-            arrival.prepare.jail["identical"] = {}
+        arrival.options |= {"track": plan.tracked}
 
     async def before_restore(self, arrival: Arrival) -> None:
         is_at_home = self.guest.spec.root == "local"
@@ -51,21 +47,17 @@ class GuestFiles(GuestSide):
         if plan.has_tmpfiles and self.guest.spec.root == "mfs":
             await asyncio.to_thread(_open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root")
 
-    def before_start(self, arrival: Arrival) -> None:
-        if (devices := arrival.prepare.section(SeenDevices).devices) is not None:
-            self._devices.begin(devices, self.guest.jail)
-
     async def obey(self, message: Message) -> None:
         assert isinstance(message, OffsetMoved)
         await self._offsets.apply(message, self.guest.link.post)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        (self._file_systems if call.number == FSTATFS else self._devices).take(listener, call)
+        self._file_systems.take(listener, call)
         return True
 
     @property
     def is_busy(self) -> bool:
-        return self._file_systems.is_busy or self._devices.is_busy
+        return self._file_systems.is_busy
 
     def updates(self) -> Iterable[Message]:
         return self._offsets.changes()
@@ -74,13 +66,11 @@ class GuestFiles(GuestSide):
         await asyncio.to_thread(write_back, departure.pids)
 
     async def save(self, departure: Departure) -> None:
-        departure.answer.add(SeenDevices(self._devices.known(self.guest.jail)))
         if departure.states is not None:
             departure.answer.add(MemoryFiles(read_memfds(departure.states, departure.room_bytes)))
 
     def close(self) -> None:
         self._offsets.close()
-        self._devices.close()
 
 
 def _open_tmpfiles(root: str) -> None:

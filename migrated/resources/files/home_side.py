@@ -7,16 +7,15 @@ import os
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
 
-from migrated.core.devices import KnownDevices
 from migrated.criu.dump import DumpRequest
 from migrated.images.ghost_files import ghost_directories
 from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
-from migrated.probe.mounts import devices_of_mounts, kinds_of_mounts, known_devices
+from migrated.probe.mounts import kinds_of_mounts
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.kernel_files import KernelFiles
-from migrated.resources.files.messages import FilePlan, OffsetMoved, SeenDevices
+from migrated.resources.files.messages import FilePlan, OffsetMoved
 from migrated.resources.files.renamed import Names, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
@@ -79,10 +78,6 @@ class HomeFiles(HomeSide):
         tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
         file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
         prepare.add(FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems))
-        devices = known_devices(self.home.tree) if dumped is None else dumped.section(SeenDevices).devices
-        if dumped is not None and devices is not None and not devices.home:
-            devices = KnownDevices(devices_of_mounts(self.home.pid), devices.instead)
-        prepare.add(SeenDevices(devices))
         prepare.relays.extend(self._handed)
 
     def verify(self, move: Move) -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from migrated.core.devices import KnownDevices
-from migrated.wire.messages import Captured, Dumped, Message, Prepare, Section
+from migrated.wire.messages import Captured, Message, Prepare, Section
 
 
 class OffsetMoved(Message, tag="OffsetMoved"):
@@ -45,13 +44,6 @@ class FilePlan(Section):
     followed: dict[int, tuple[int, int]] = {}
     has_tmpfiles: bool = False
     file_systems: dict[str, str] = {}
-
-
-class SeenDevices(Section):
-    """The device numbers that the tree must go on seeing; None if it does not walk directories."""
-
-    carriers = (Prepare, Dumped, Captured)
-    devices: KnownDevices | None = None
 
 
 class MemoryFiles(Section):

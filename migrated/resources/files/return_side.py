@@ -6,7 +6,7 @@ from migrated.ptrace.process_state import OpenFile
 from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.final_offsets import merged_offset
 from migrated.resources.files.kernel_files import KernelFiles, is_alias
-from migrated.resources.files.messages import MemoryFiles, SeenDevices
+from migrated.resources.files.messages import MemoryFiles
 from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
 from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide, Tables
@@ -22,12 +22,6 @@ class ReturningFiles(ReturnSide):
         self._inodes: dict[int, int] = {}
         if self._server is not None:
             update_paths(home.pid, self._server, back.states)
-
-    def reasons(self) -> list[str]:
-        devices = self.back.captured.section(SeenDevices).devices
-        if devices is not None and devices.instead:
-            return ["it remembers the device numbers that its files had on its host"]
-        return []
 
     def prepare(self, present: Tables) -> None:
         memfds = self.back.captured.section(MemoryFiles).own_memory

@@ -226,8 +226,8 @@ def executed_at_limit() -> None:
 )
 def executed_privileged() -> None:
     if len(sys.argv) == 2:
-        at_home = os.stat(".").st_dev
-        if step() and os.stat(".").st_dev != at_home:  # there it would get them
+        at_home = os.readlink("/proc/self/ns/uts")
+        if step() and os.readlink("/proc/self/ns/uts") != at_home:  # there it would get them
             os.execv("privileged", [sys.executable, *sys.argv, "begun"])
         return
     for _ in turns():

@@ -21,6 +21,7 @@ from migrated.inplace.restore_state import armed
 from migrated.probe.maps import SHARED_ANONYMOUS, Mapping, parse_mappings, without
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.cputime import amend
+from migrated.resources.identity import translate
 from migrated.resources.semaphores import forward
 
 P = 4096
@@ -219,6 +220,7 @@ def test_the_deputy_code_has_a_syscall_instruction_for_injected_calls() -> None:
     [
         (blob, ("run", "park"), 4000),
         (amend, ("after_call", "get_clock"), 2900),
+        (translate, ("stat_call", "interrupted"), 1500),
         (forward, ("post", "trywait", "getvalue", "wait", "timedwait", "clockwait", "rewound"), 3700),
     ],
 )

@@ -1,0 +1,99 @@
+"""Redirects system calls in a process's C library, so that the process does not notice its jail.
+
+The stat(2) calls go through translate.c, which reports each file's identity at home without asking the guest shim.
+Other calls are repeated if they fail with EINTR, which they do if a signal arrives before the guest shim has received
+their seccomp notification.
+
+The process gets two pages of code.  In its private copy of the library, one instruction next to each call becomes a
+jump to them.  It is exactly one whole instruction, so a thread may be stopped anywhere.  No file changes.  The patch is
+ordinary memory: it moves with the process and disappears at the next execve(2).  A stat call that is not redirected is
+emulated by the guest shim, which is slower but has the same result.
+"""
+
+from __future__ import annotations
+
+import functools
+import mmap
+import struct
+from typing import Final
+
+from migrated.core.devices import Identities
+from migrated.core.x86 import PAGE_BYTES, WORD, Call
+from migrated.probe.maps import Mapping, read_layout
+from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, relative
+from migrated.ptrace.tracee import Tracee
+from migrated.resources.identity.call_sites import Excerpt, find_sites, library_code
+from migrated.resources.identity.trampolines import trampoline
+from migrated.resources.identity.translate import CODE
+
+_MARK: Final = b"\x0f\x0bomSTA1"  # the digit is the version of the table's layout
+_CODE_OFFSET: Final = 1024
+_SIZE_BYTES: Final = 2 * PAGE_BYTES
+_WORD: Final = struct.Struct("=Q")
+_HEADER: Final = struct.Struct("=3Q")
+_ROW: Final = struct.Struct("=4Q")
+_ROWS_MAX: Final = (_CODE_OFFSET - len(_MARK) - _WORD.size - _HEADER.size) // _ROW.size
+_REACH_BYTES: Final = (1 << 31) - _SIZE_BYTES
+_ANONYMOUS_IF_FREE: Final = 0x100022  # MAP_FIXED_NOREPLACE | MAP_ANONYMOUS | MAP_PRIVATE
+
+
+def update_table(tracee: Tracee, identities: Identities, mappings: list[Mapping] | None = None) -> bool:
+    """Give a stopped process the table for the node on which it is.  Returns False if it has no hooks.
+
+    Raises OSError or ProcessGone.
+    """
+    page = find_page(mappings or read_layout(tracee.tid), tracee.read, _MARK, _SIZE_BYTES)
+    if page is not None:
+        (generation,) = _WORD.unpack(tracee.read(page + len(_MARK), _WORD.size))
+        tracee.write(page + len(_MARK), _table(identities, (generation + 1) & WORD))
+    return page is not None
+
+
+def install_hooks(tracee: Tracee, identities: Identities, mappings: list[Mapping], site: int = 0) -> None:
+    """Hook a process that has no hooks, as far as its code is understood.  For `site`, see `Tracee.prepare`.
+
+    All threads must be ptrace-stopped, and `tracee.prepare` not yet called.  Raises OSError or ProcessGone; the process
+    can keep running after a partial installation.
+    """
+    if not (code := library_code(mappings)):
+        return
+    pages = address_near(mappings, code[0], _SIZE_BYTES)
+    reached = [part for part in code if max(pages - part.start, part.end - pages) < _REACH_BYTES]
+    trampolines, patches = _plan(tuple((part.start - pages, find_sites(part, tracee.read)) for part in reached))
+    if not trampolines:
+        return
+    try:
+        tracee.prepare(site)
+        tracee.call(Call.MMAP, pages, _SIZE_BYTES, mmap.PROT_READ | mmap.PROT_EXEC, _ANONYMOUS_IF_FREE, WORD, 0)
+    finally:
+        tracee.put_back()
+    tracee.write(pages, (_MARK + _table(identities, 0)).ljust(_CODE_OFFSET, b"\0") + CODE + trampolines)
+    for distance, text in patches:
+        tracee.write(pages + distance, text)
+
+
+@functools.lru_cache(maxsize=16)
+def _plan(parts: tuple[tuple[int, tuple[Excerpt, ...]], ...]) -> tuple[bytes, list[tuple[int, bytes]]]:
+    """The trampolines for the excerpts of these mappings, and the excerpts with jumps to them.
+
+    Addresses count from the start of the new pages, so that the result serves every run of a program.
+    """
+    trampolines, patches = b"", []
+    for start, excerpts in parts:
+        for offset, original, sites in excerpts:
+            begin, text = start + offset, bytearray(original)
+            for one in sites:
+                at = _CODE_OFFSET + len(CODE) + len(trampolines)
+                replaced, code = trampoline(one._replace(address=begin + one.address), at)
+                if at + len(code) <= _SIZE_BYTES:
+                    text[replaced - begin : replaced - begin + JUMP_BYTES] = relative(JUMP, replaced, at)
+                    trampolines += code
+            patches.append((begin, bytes(text)))
+    return trampolines, patches
+
+
+def _table(identities: Identities, generation: int) -> bytes:
+    """The table in the layout of translate.c.  For the rows that do not fit, the process asks the guest shim."""
+    rows = identities.rows[:_ROWS_MAX]
+    header = _HEADER.pack(identities.served, identities.asks or len(rows) < len(identities.rows), len(rows))
+    return _WORD.pack(generation) + header + b"".join(_ROW.pack(*row) for row in rows)

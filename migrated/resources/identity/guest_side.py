@@ -1,0 +1,122 @@
+"""The identity of files in the guest shim: hooks each process, and emulates the stat calls that bypass the hooks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from migrated.core.devices import Identities, KnownDevices
+from migrated.core.errors import ProcessGone
+from migrated.images.seccomp import NAME as GUESTS_FILTERS
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
+from migrated.probe.fds import has_directory_open
+from migrated.probe.maps import read_layout
+from migrated.probe.mounts import compares_devices
+from migrated.ptrace.tracee import Tracee
+from migrated.resources.identity.call_hooks import install_hooks, update_table
+from migrated.resources.identity.identities import HomeCopies, pair_with_home
+from migrated.resources.identity.messages import HomeNumbers, SeenDevices
+from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
+from migrated.resources.identity.stat_emulation import StatEmulator
+from migrated.resources.identity.untagged import translate_by_path
+from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+
+_log = logging.getLogger(__name__)
+
+
+class GuestIdentity(GuestSide):
+    syscalls = (*STATS, SET_TID_ADDRESS)
+
+    def __init__(self, guest: Guest) -> None:
+        super().__init__(guest)
+        self._translates = False
+        self._identities = Identities()
+        self._copies: HomeCopies | None = None
+        self._untagged: KnownDevices | None = None
+        """What the tree must go on seeing in place of `_identities`, after a shim that knows no tags."""
+        self._knows_tags = False
+        self._emulator: StatEmulator | None = None
+        """None while the callers are CRIU's."""
+        self._programs = NewPrograms()
+
+    def prepare(self, arrival: Arrival) -> None:
+        seen = arrival.prepare.section(SeenDevices).devices
+        self._knows_tags = bool(arrival.prepare.section(HomeNumbers).places)
+        if seen is not None and (seen.instead or not self._knows_tags):
+            self._untagged = seen
+            arrival.prepare.jail["identical"] = {}  # the host's copies (DFSA) would show other device numbers
+        elif self._knows_tags:
+            self._translates = self.guest.spec.root == "mfs"
+        if self._knows_tags:
+            arrival.needs_adjusting()
+        arrival.options["stats"] = self._translates or self._untagged is not None
+
+    async def configure(self, arrival: Arrival) -> None:
+        if self._translates:
+            await asyncio.to_thread(self._pair, arrival.prepare.section(HomeNumbers))
+        elif self._untagged is not None:
+            self._identities = Identities(asks=True)  # hooks that it has brought along leave every call to us
+
+    def _pair(self, home: HomeNumbers) -> None:
+        self._identities = pair_with_home(home, self.guest.jail, Path(self.guest.spec.run_dir))
+        if self._identities.asks:
+            self._copies = HomeCopies(self.guest.jail)
+
+    async def before_restore(self, arrival: Arrival) -> None:
+        if self._translates and os.path.exists(os.path.join(arrival.images_dir, GUESTS_FILTERS)):
+            raise ValueError("it has a seccomp filter of its own, so its system calls cannot be intercepted")
+
+    def before_start(self, arrival: Arrival) -> None:
+        if self._untagged is not None:
+            served = stat_cached(self._root).st_dev if self.guest.spec.root == "mfs" else 0
+            self._emulator = StatEmulator(self._root, partial(translate_by_path, self._untagged, served))
+
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+        if self._translates:
+            local = {row.device for row in self._identities.rows if not row.inode} - {self._identities.served}
+            self._emulator = StatEmulator(self._root, self._translate, frozenset(local))
+        for pid, (main, *_) in held.items() if self._knows_tags else ():
+            try:
+                mappings = read_layout(pid)
+                if not update_table(main, self._identities, mappings) and self._translates and main.is_64_bit:
+                    install_hooks(main, self._identities, mappings)
+            except (OSError, ProcessGone) as error:
+                _log.info("identity.not_hooked", extra={"host_pid": pid, "why": str(error)})
+
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if self._emulator is not None and call.number in STATS:
+            self._emulator.take(listener, call)
+        elif self._emulator is not None and self._translates:
+            self._programs.take(listener, call, self._identities)
+        else:
+            answer(listener, call, None)
+        return True
+
+    @property
+    def is_busy(self) -> bool:
+        return self._programs.is_busy or (self._emulator is not None and self._emulator.is_busy)
+
+    async def save(self, departure: Departure) -> None:
+        if has_directory_open(departure.pids) or compares_devices(departure.pids):  # the next shim may know no tags
+            instead = 0 if self._knows_tags else stat_cached(self._root).st_dev
+            departure.answer.add(SeenDevices(self._untagged or KnownDevices({}, instead)))
+
+    def close(self) -> None:
+        if self._copies is not None:
+            self._copies.close()
+            self._copies = None
+
+    @property
+    def _root(self) -> str:
+        return f"/proc/{self.guest.jail.init_pid}/root"
+
+    def _translate(self, fd: int, device: int, inode: int, atime_s: int, mode: int) -> tuple[int, int, int]:
+        if (known := self._identities.at_home(device, inode, atime_s, mode)) is not None:
+            return known
+        assert self._copies is not None
+        return *self._copies.identity(fd, (device, inode), self._identities), atime_s

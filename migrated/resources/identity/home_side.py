@@ -1,0 +1,40 @@
+"""The identity of files in the home shim: reports home's numbers, and switches the translation off on return."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from migrated.core.devices import Identities, KnownDevices
+from migrated.inplace.restore_tree import TreeRestore
+from migrated.probe.mounts import devices_of_mounts, known_devices
+from migrated.resources.identity.call_hooks import update_table
+from migrated.resources.identity.identities import describe_home
+from migrated.resources.identity.messages import SeenDevices
+from migrated.resources.interface import HomeSide, Move, Return, ReturnSide
+from migrated.wire.messages import Prepare
+
+_REMEMBERS_DEVICES: Final = "it remembers the device numbers that its files had on its host"
+"""Possible only after a stay with a guest shim that knows no tags."""
+
+
+class HomeIdentity(HomeSide):
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        prepare.add(describe_home(self.home.run_dir))
+        devices = known_devices(self.home.tree) if move.dumped is None else move.dumped.section(SeenDevices).devices
+        if move.dumped is not None and devices is not None and not devices.home:
+            devices = KnownDevices(devices_of_mounts(self.home.pid), devices.instead)
+        prepare.add(SeenDevices(devices))
+
+    def returning(self, back: Return) -> ReturnSide:
+        return _Returning(self.home, back)
+
+
+class _Returning(ReturnSide):
+    def reasons(self) -> list[str]:
+        devices = self.back.captured.section(SeenDevices).devices
+        return [_REMEMBERS_DEVICES] if devices is not None and devices.instead else []
+
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
+        for tracee in restore.held.values():
+            update_table(tracee, Identities())

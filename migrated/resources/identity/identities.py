@@ -1,0 +1,111 @@
+"""The identity (st_dev, st_ino) that each file in a jail has at home.
+
+Home reports its numbers for the places that a jail does not get from MFS, and the guest shim pairs them with its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+from migrated.core.devices import Identities, Identity, Row
+from migrated.jail.jail import Jail
+from migrated.linux import syscalls
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.libc import libc
+from migrated.mfs.dfsa.identical import identical, inode_fingerprints
+from migrated.resources.identity.messages import HomeNumbers
+
+_FILE_SYSTEMS: Final = ("/", "/proc", "/sys", "/dev/pts")
+_DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty", "ptmx", "fd", "stdin", "stdout", "stderr")
+_FILES: Final = ("/dev", *(f"/dev/{name}" for name in _DEVICES))
+_CLONE_FS, _CLONE_NEWNS = 0x200, 0x20000
+_SYS_OPEN_TREE, _OPEN_TREE_CLONE, _AT_FDCWD = 428, 1, -100
+_REMEMBERED_MAX: Final = 100_000
+_ONLY_HERE: Final = 1 << 62
+"""Sets apart the inode number of a file that only the host has, as one in __pycache__ may be."""
+
+
+def describe_home(run_dir: Path) -> HomeNumbers:
+    """At home: the numbers that a guest shim needs."""
+    numbered = inode_fingerprints(run_dir)
+    return HomeNumbers(_identities("", (*_FILE_SYSTEMS, *_FILES, *numbered)), numbered)
+
+
+def pair_with_home(home: HomeNumbers, jail: Jail, run_dir: Path) -> Identities:
+    """The translation for a jail whose root is MFS.  May block on home."""
+    cloned = set(identical(home.inode_fingerprints, inode_fingerprints(run_dir)))
+    copies = set(jail.spec.dfsa)
+    here = _identities(f"/proc/{jail.init_pid}/root", (*_FILE_SYSTEMS, *_FILES, *copies))
+    pairs = {path: (found, home.places[path]) for path, found in here.items() if path in home.places}
+    # A tree with home's inode numbers needs only another device number, if it is the same for all trees on its device.
+    wanted = {(here[path][0], pairs[path][1][0] if path in cloned and path in pairs else 0) for path in copies}
+    trees = [Row(ours, 0, homes, 0) for ours, homes in wanted if homes and sum(one == ours for one, _ in wanted) == 1]
+    systems = [Row(ours[0], 0, homes[0], 0) for path, (ours, homes) in pairs.items() if path in _FILE_SYSTEMS]
+    files = [Row(*ours, *homes) for path, (ours, homes) in pairs.items() if path in _FILES]
+    asks = len(trees) < len(wanted)
+    nameless = [Row(device, 0, device, 0) for device in _nameless_devices()] if asks else []
+    return Identities(here["/"][0], (*systems[:1], *trees, *nameless, *systems[1:], *files), asks)
+
+
+class HomeCopies:
+    """Looks up at home the files that a jail has from its host (DFSA), if their inode numbers differ there."""
+
+    def __init__(self, jail: Jail) -> None:
+        """Raises OSError."""
+        self._trees = tuple(f"{path}/" for path in jail.spec.dfsa)
+        self._found: dict[Identity, Identity] = {}
+        with ThreadPoolExecutor(1) as own_thread:
+            self._root = own_thread.submit(_uncovered_root, jail.init_pid).result()
+
+    def identity(self, fd: int, here: Identity, identities: Identities) -> Identity:
+        """The identity at home of the host's file `fd`, which is `here` on the host.  May block on home."""
+        if here in self._found:
+            return self._found[here]
+        path = os.readlink(f"/proc/self/fd/{fd}")
+        if not f"{path}/".startswith(self._trees):
+            return here
+        try:
+            status = os.stat(f".{path}", dir_fd=self._root, follow_symlinks=False)
+        except OSError:
+            return here[0], here[1] ^ _ONLY_HERE
+        found = identities.at_home(status.st_dev, status.st_ino, status.st_atime_ns // 10**9, status.st_mode)
+        assert found is not None
+        if len(self._found) < _REMEMBERED_MAX:
+            self._found[here] = found[:2]
+        return found[:2]
+
+    def close(self) -> None:
+        os.close(self._root)
+
+
+def _uncovered_root(pid: int) -> int:
+    """A copy of the jail's root mount, without the mounts on it.  The calling thread stays in the jail's namespace."""
+    with open(f"/proc/{pid}/ns/mnt", "rb") as namespace:
+        syscalls.unshare(_CLONE_FS)
+        syscalls.set_namespace(namespace.fileno(), _CLONE_NEWNS)
+    fd: int = libc.syscall(_SYS_OPEN_TREE, _AT_FDCWD, b"/", _OPEN_TREE_CLONE | os.O_CLOEXEC)
+    if fd < 0:
+        raise OSError("the root mount of the jail cannot be copied")
+    return fd
+
+
+def _identities(root: str, paths: Iterable[str]) -> dict[str, Identity]:
+    found = {}
+    for path in paths:
+        with contextlib.suppress(FileNotFoundError):
+            status = os.lstat(root + path) if path in _FILES else stat_cached(root + path)
+            found[path] = status.st_dev, status.st_ino
+    return found
+
+
+def _nameless_devices() -> list[int]:
+    """The device numbers of this kernel's pipes and sockets."""
+    reader, writer = os.pipe()
+    with open(reader, "rb"), open(writer, "wb"), socket.socket(socket.AF_UNIX) as sock:
+        return [os.fstat(reader).st_dev, os.fstat(sock.fileno()).st_dev]

@@ -1,0 +1,21 @@
+"""The sections that carry device and inode numbers.  Pure."""
+
+from __future__ import annotations
+
+from migrated.core.devices import Identity, KnownDevices
+from migrated.wire.messages import Captured, Dumped, Prepare, Section
+
+
+class HomeNumbers(Section):
+    """Home's numbers for "/" and for the `places` that a jail does not get from MFS.  Empty if home knows no tags."""
+
+    carriers = (Prepare,)
+    places: dict[str, Identity] = {}
+    inode_fingerprints: dict[str, str] = {}
+
+
+class SeenDevices(Section):
+    """For a shim that knows no tags: the device numbers that the tree must go on seeing, if it walks directories."""
+
+    carriers = (Prepare, Dumped, Captured)
+    devices: KnownDevices | None = None

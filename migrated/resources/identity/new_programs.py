@@ -1,0 +1,75 @@
+"""Installs the hooks of call_hooks.py in a program that a guest has just started.
+
+Every C library calls set_tid_address(2) at the start of a program: after it has been loaded, and before the program has
+a second thread or a signal handler.  That call is intercepted, and the process is traced until it has the hooks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from typing import Final
+
+from migrated.core.devices import Identities
+from migrated.core.errors import ProcessGone
+from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, answer, still_waits
+from migrated.probe.maps import read_layout, read_status
+from migrated.ptrace.seize import release_all
+from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, WAIT_ALL, Tracee
+from migrated.relay.pending_syscalls import PendingSyscalls
+from migrated.resources.identity.call_hooks import install_hooks, update_table
+
+_log = logging.getLogger(__name__)
+SET_TID_ADDRESS: Final = 218
+
+
+class _RunningTracee(Tracee):
+    """A thread of a jail that may be frozen at any time, for as long as home is unreachable.
+
+    Its waits have no deadline, because it must not be left in the middle of an injected call.  They end with the jail.
+    """
+
+    def _wait(self, deadline: float) -> int:
+        try:
+            _, status = os.waitpid(self.tid, WAIT_ALL)
+        except ChildProcessError as error:
+            raise ProcessGone(self.tid) from error
+        if not os.WIFSTOPPED(status):
+            raise ProcessGone(self.tid)
+        return status
+
+
+class NewPrograms(PendingSyscalls):
+    """Answers set_tid_address(2) for one guest."""
+
+    def take(self, listener: int, call: InterceptedCall, identities: Identities) -> None:
+        """Start a task that lets the call run and hooks its caller."""
+        self._begin(listener, lambda copy: asyncio.to_thread(_hook, copy, call, identities), "new program")
+
+
+def _hook(listener: int, call: InterceptedCall, identities: Identities) -> None:
+    traced: list[Tracee] = []
+    try:
+        try:
+            if _may_be_hooked(call.tid) and still_waits(listener, call):
+                traced.append(_RunningTracee(call.tid))
+                traced[0].interrupt()  # it stops when the call returns
+        finally:
+            answer(listener, call, None)
+        for tracee in traced:
+            tracee.wait_stopped()
+            mappings = read_layout(call.tid)
+            if not update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
+                install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
+    except (OSError, ProcessGone) as error:
+        _log.debug("identity.not_hooked", extra={"host_pid": call.tid, "why": str(error)})
+    finally:
+        release_all(traced)
+
+
+def _may_be_hooked(tid: int) -> bool:
+    """Whether the process has one thread, no tracer, and no seccomp filter that could kill it for an injected call."""
+    status = read_status(tid)
+    is_confined = int(status["Seccomp_filters"]) > FILTERS_OF_A_JAIL
+    return (status["Threads"], status["TracerPid"]) == ("1", "0") and not is_confined
