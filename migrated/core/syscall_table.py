@@ -420,7 +420,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     215: ("epoll_wait_old", _NOT_IMPLEMENTED),
     216: ("remap_file_pages", RECALL),
     217: ("getdents64", AT_HOME),
-    218: ("set_tid_address", ANYWHERE),
+    218: ("set_tid_address", ByOption(STATS_OPTION, ANYWHERE)),  # tells the guest shim of a new program
     219: ("restart_syscall", ANYWHERE),
     220: ("semtimedop", _SYSTEM_V),
     221: ("fadvise64", AT_HOME),

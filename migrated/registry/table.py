@@ -18,6 +18,7 @@ from typing import Final
 from migrated.resources.anonfd.kind import ANONYMOUS
 from migrated.resources.cputime.kind import CPU_TIME
 from migrated.resources.files.kind import FILES
+from migrated.resources.identity.kind import IDENTITY
 from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
 from migrated.resources.locks.kind import LOCKS
@@ -38,6 +39,7 @@ RESOURCES: Final = (
     UNIX,
     SEMAPHORES,
     FILES,
+    IDENTITY,
     LOCKS,
     INOTIFY,
     ANONYMOUS,

@@ -23,7 +23,8 @@ from migrated.linux.resumable_stream import Stream as Stream
 from migrated.mfs.protocol.dir_leases import AMENDMENT, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.protocol.fuse_wire import NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
+from migrated.mfs.protocol.fuse_init import ask_for_tags
+from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
 from migrated.mfs.protocol.invalidation_order import ECHO
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
@@ -153,6 +154,8 @@ class ProxyConnection:
             self._out_end = write_behind.append(self._out, self._out_end, self._out_end + count)
             self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
             return False
+        if opcode == Opcode.INIT:
+            ask_for_tags(request[HEADER_BYTES:])
         self._out_end += count
         if write_behind:
             write_behind.sent()
