@@ -23,9 +23,12 @@ class Cause(enum.StrEnum):
     NAMESPACE = "namespace"
     SECCOMP = "seccomp"
     DESCRIPTOR = "descriptor"
+    RELAYED_DESCRIPTOR = "relayed-descriptor"
 
 
-NEWER_CAUSES: Final = frozenset({Cause.SYSTEM_CALL, Cause.NAMESPACE, Cause.SECCOMP, Cause.DESCRIPTOR})
+NEWER_CAUSES: Final = frozenset(
+    {Cause.SYSTEM_CALL, Cause.NAMESPACE, Cause.SECCOMP, Cause.DESCRIPTOR, Cause.RELAYED_DESCRIPTOR}
+)
 """The causes that a home shim of release 0.2.0 does not know.  It is sent SYSTEM_V, which it always acts on."""
 
 
@@ -59,6 +62,7 @@ RULES: Final = {
     Cause.NAMESPACE: Rule("it was about to {name}", errno.EPERM, True, is_optional=True, needs_place=True),
     Cause.SECCOMP: Rule("it was about to use a seccomp filter", 0, True, is_optional=True),
     Cause.DESCRIPTOR: Rule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
+    Cause.RELAYED_DESCRIPTOR: Rule("it was about to pass on a relayed descriptor", 0, False, needs_place=True),
 }
 RUNS_32_BIT: Final = "it runs a 32-bit program"
 """A reason why a host cannot capture a process for a restore in place."""

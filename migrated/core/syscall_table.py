@@ -188,6 +188,8 @@ _SOCKET: Final = ByArgument(
 )
 _MULTICAST: Final = Recall(Cause.NAMESPACE, "change its multicast groups")
 _MCAST_OPTIONS = tuple(range(42, 49))  # MCAST_JOIN_GROUP to MCAST_MSFILTER
+_SO_PEERCRED = 17
+_GETSOCKOPT: Final = ByArgument(1, {(_SOL_SOCKET,): ByArgument(2, {(_SO_PEERCRED,): EMULATED}, AT_HOME)}, AT_HOME)
 _SETSOCKOPT: Final = ByArgument(
     1,
     {
@@ -257,7 +259,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     52: ("getpeername", AT_HOME),
     53: ("socketpair", _SOCKET),
     54: ("setsockopt", _SETSOCKOPT),
-    55: ("getsockopt", AT_HOME),
+    55: ("getsockopt", _GETSOCKOPT),
     56: ("clone", _NEW_NAMESPACES),
     57: ("fork", ANYWHERE),
     58: ("vfork", ANYWHERE),
