@@ -41,7 +41,7 @@ class TakenLock(NamedTuple):
 
     @property
     def fits_process(self) -> bool:
-        """Whether the process itself can take over the lock at home; see `take_over`."""
+        """Whether the process can take over the lock while other users of the file run; see `take_over`."""
         return self.lock.kind == FLOCK or self.lock.type == READ or self.lock.end == TO_THE_END
 
 
@@ -100,15 +100,17 @@ def _descriptor_of(
 def take_over(tracee: Tracee, scratch: int, taken: TakenLock) -> None:
     """Transfer a record lock from the description `taken.fd` to the stopped process.
 
-    No other process can take it in between.  A read lock is briefly held by both.  A write lock, which must extend to
-    the end of the file, is transferred in two parts, and a competitor for the same range needs both.  Raises OSError;
-    call `take_back` then.
+    A read lock is briefly held by both.  A write lock that extends to the end of the file is transferred in two parts,
+    and a competitor for the same range needs both.  Any other is free for a moment, so it needs `competitors_stopped`.
+    Raises OSError; call `take_back` then.
     """
     lock = taken.lock
     if lock.type == READ:
         set_lock(tracee, scratch, lock)
+        fcntl.fcntl(taken.fd, OFD_SETLK, to_kernel(NONE, lock.start, lock.end))  # or the process could not upgrade it
         return
-    for start, end in ((_MIDDLE, lock.end), (lock.start, _MIDDLE - 1)):
+    is_split = lock.start < _MIDDLE <= lock.end
+    for start, end in ((_MIDDLE, lock.end), (lock.start, _MIDDLE - 1)) if is_split else ((lock.start, lock.end),):
         fcntl.fcntl(taken.fd, OFD_SETLK, to_kernel(NONE, start, end))
         set_lock(tracee, scratch, replace(lock, start=start, end=end))
 
@@ -116,6 +118,8 @@ def take_over(tracee: Tracee, scratch: int, taken: TakenLock) -> None:
 def take_back(tracee: Tracee, scratch: int, taken: TakenLock) -> None:
     """Undo a complete or partial `take_over`.  Blocks for a few seconds at most; raises OSError if the lock is lost."""
     lock = taken.lock
+    if lock.type == READ:
+        fcntl.fcntl(taken.fd, OFD_SETLK, to_kernel(READ, lock.start, lock.end))
     with contextlib.suppress(OSError):
         set_lock(tracee, scratch, replace(lock, type=NONE))
     deadline = time.monotonic() + _TIMEOUT_S

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import InPlaceRestoreFailed
-from migrated.core.file_locks import FLOCK
+from migrated.core.file_locks import FLOCK, POSIX
 from migrated.core.page_runs import Run
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.deputy.blob import CODE
@@ -29,6 +29,7 @@ from migrated.deputy.cmdline import show_own_arguments
 from migrated.deputy.create import Deputy, become_deputy
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
+from migrated.deputy.lock_competitors import competitors_stopped
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.dfsa_files import follow_upgrades, replaced_file, upgrade_reasons
@@ -103,6 +104,8 @@ class InPlaceRestore:
         self._inherited = inherited or {}
         self._epoll_sets: list[OpenFile] = []
         self._record_locks = [one for one in locks if one.lock.kind != FLOCK]
+        self._locked_at_home: dict[str, int] = {}
+        """The files on which the deputy holds record locks: path -> a descriptor of it."""
         self._to_close: list[int] = []
         self._file_server = file_server
         self._mapped = mapped or {}
@@ -127,8 +130,7 @@ class InPlaceRestore:
         self._epoll_sets = [entry for entry in home if entry.link == SET]
         self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
         reasons = list(self._descriptors.reasons)
-        if loses_lock(home, state.files, read_file_locks(self.pid)):
-            reasons.append("it has closed a file at home that it has locked")
+        reasons += self._plan_locks(home, self._descriptors)
         reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in deputy.own_fds]
         if state.cwd.endswith(DELETED) and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
             reasons.append("it stands in a directory that it has removed while away")
@@ -154,6 +156,19 @@ class InPlaceRestore:
         if state.threads[0].tid != self.pid:
             reasons.append("its process id differs")
         return reasons
+
+    def _plan_locks(self, home: list[OpenFile], plan: DescriptorPlan) -> list[str]:
+        """Keep the deputy's locks.  A record lock ends when any descriptor of its file is closed, even a temporary."""
+        locks = list(read_file_locks(self.pid))
+        if loses_lock(home, self._state.files, locks):
+            return ["it has closed a file at home that it has locked"]
+        numbers = {lock.fd for lock in locks if lock.kind == POSIX}
+        paths = {entry.link for entry in home if entry.fd in numbers}
+        by_access = sorted(home, key=lambda entry: entry.flags & os.O_ACCMODE == os.O_RDWR)
+        self._locked_at_home = {
+            one.link: one.fd for one in by_access if one.link in paths and one.fd not in plan.replaced
+        }
+        return ["it has opened a file again that it had locked"] if any(one.link in paths for one in plan.opens) else []
 
     def _plan_vdso(self) -> list[str]:
         state, present = self._state, self._present_mappings()
@@ -298,7 +313,8 @@ class InPlaceRestore:
         """Step 3 of `finish`: take over the record locks that the body took while away."""
         main, scratch = self._tracees[0], self._deputy.stack
         begun: list[TakenLock] = []
-        with self._as_restore_failure():
+        exposed = [one for one in self._record_locks if not one.fits_process]
+        with self._as_restore_failure(), competitors_stopped(exposed):
             try:
                 for record in self._record_locks:
                     begun.append(record)
@@ -381,6 +397,8 @@ class InPlaceRestore:
                 main.write(step.start, b"\0")
             case Map(path=""):
                 main.call(Call.MMAP, step.start, size, step.protection, self._map_flags(step) | _MAP_ANONYMOUS, WORD, 0)
+            case Map() if (locked := self._locked_at_home.get(step.path)) is not None:
+                main.call(Call.MMAP, step.start, size, step.protection, self._map_flags(step), locked, step.offset)
             case Map():
                 writes = step.is_shared and (step.protection & _PROT_WRITE or self._state.wishes.may_write(step.start))
                 if step.path in self._mapped:

@@ -39,6 +39,7 @@ PAGEMAP_SCAN: Final = 0xC060_6610
 PAGE_IS_GUARD: Final = 1 << 8
 SO_PASSRIGHTS: Final = 83
 
+_FAN_CLOEXEC, _FAN_CLASS_CONTENT, _FAN_MARK_REMOVE, _FAN_OPEN_PERM = 0x1, 0x4, 0x2, 0x10000
 _RESTORE_IDS_GET: Final = 2
 _SYS_USERFAULTFD: Final = 323
 _PAGE_IS_SOFT_DIRTY: Final = 1 << 55
@@ -76,6 +77,8 @@ class Feature(enum.Enum):
     """6.15: timer_create(2) can be told which id to use."""
     SOCKET_PASSRIGHTS = "socket-passrights"
     """6.16: a unix socket can refuse passed descriptors."""
+    OPEN_PERMISSION = "open-permission"
+    """CONFIG_FANOTIFY_ACCESS_PERMISSIONS: the open of a file can be delayed."""
 
 
 class FuseFeature(enum.Enum):
@@ -165,6 +168,17 @@ def _userfaultfd(features: int) -> bool:
     return True
 
 
+def _open_permission() -> bool:
+    fd = libc.fanotify_init(_FAN_CLOEXEC | _FAN_CLASS_CONTENT, os.O_RDONLY)
+    if fd < 0:  # the kernel lacks fanotify, or a container forbids it
+        return False
+    try:
+        libc.fanotify_mark(fd, _FAN_MARK_REMOVE, _FAN_OPEN_PERM, -1, b"/")
+        return ctypes.get_errno() == errno.ENOENT  # there is no such mark; an unknown event gives EINVAL
+    finally:
+        os.close(fd)
+
+
 def _soft_dirty() -> bool:
     with (
         mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE) as page,
@@ -191,6 +205,7 @@ _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
     Feature.PAGEMAP_SCAN: _pagemap_scan,
     Feature.WRITE_TRACKING: lambda: _pagemap_scan() and _userfaultfd(userfaultfd.WRITE_PROTECT_ASYNC),
     Feature.USERFAULTFD: functools.partial(_userfaultfd, userfaultfd.EVENTS),
+    Feature.OPEN_PERMISSION: _open_permission,
     Feature.SOFT_DIRTY: _soft_dirty,
     Feature.GUARD_REGION_SCAN: functools.partial(_pagemap_scan, PAGE_IS_GUARD),
     Feature.TIMER_RESTORE_IDS: _timer_restore_ids,

@@ -7,37 +7,101 @@ import os
 import stat
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
+from typing import Final, NamedTuple
 
-from migrated.linux.cached_stat import stat_cached
-from migrated.probe.fds import open_flags
-from migrated.probe.maps import maps_lines
+from migrated.linux.cached_stat import FileStatus, stat_cached
+from migrated.probe.maps import MapsLine, maps_lines
+from migrated.probe.status import ProcessVanished, parent_of
 
 FileKey = tuple[int, int]
 """Device and inode."""
+_ANY_ACCESS: Final = stat.S_IRUSR | stat.S_IWUSR
+"""The mode of a link in /proc shows how the file was opened; with O_PATH it has neither bit."""
+_NO_FILES: Final = ("/dev/zero", "/SYSV", "/memfd:")
+"""Shared memory that only looks like a file."""
 
 
-def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
-    """The regular files with this inode number that the process has open, each with a link to it in /proc."""
+class MappedFile(NamedTuple):
+    """A file that is mapped shared.  `link` leads to it in /proc.  `is_writable`: now, or after an mprotect(2)."""
+
+    link: str
+    name: str
+    is_writable: bool
+    is_semaphore: bool
+
+
+def is_installed(name: str, status: FileStatus) -> bool:
+    """Whether the file is a part of the system, such as glibc's gconv cache: those are replaced, but never written."""
+    return name.startswith("/usr/") and status.st_uid == 0 and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+
+
+def mapped_files(pids: Iterable[int]) -> dict[FileKey, MappedFile]:
+    """The regular files that these processes have mapped shared, except for installed ones that they can only read."""
+    found: dict[FileKey, MappedFile] = {}
+    for pid in pids:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            for line in maps_lines(pid, "s "):
+                if line.is_shared and line.name.startswith("/") and not line.name.startswith(_NO_FILES):
+                    _add_mapped(found, f"/proc/{pid}/map_files/{line.map_file}", line)
+    return found
+
+
+def _add_mapped(found: dict[FileKey, MappedFile], link: str, line: MapsLine) -> None:
+    with contextlib.suppress(FileNotFoundError):  # unmapped meanwhile
+        status, is_writable = stat_cached(link), bool(os.lstat(link).st_mode & stat.S_IWUSR)
+        file = status.st_dev, status.st_ino
+        is_new = is_writable or not (file in found or is_installed(line.name, status))
+        if is_new and stat.S_ISREG(status.st_mode):
+            name = os.fsencode(line.name).decode(errors="replace")
+            found[file] = MappedFile(link, name, is_writable, line.is_semaphore)
+
+
+def open_files(pid: int) -> dict[FileKey, str]:
+    """The regular files that the process has open, other than by O_PATH, each with a link to it in /proc."""
     found = {}
     with contextlib.suppress(OSError):  # it has ended
         for fd in os.listdir(f"/proc/{pid}/fd"):
             with contextlib.suppress(OSError):  # closed meanwhile
-                status = stat_cached(link := f"/proc/{pid}/fd/{fd}")
-                if status.st_ino == inode and stat.S_ISREG(status.st_mode) and not open_flags(pid, fd) & os.O_PATH:
-                    found[status.st_dev, inode] = link
+                link = f"/proc/{pid}/fd/{fd}"
+                if os.lstat(link).st_mode & _ANY_ACCESS and stat.S_ISREG((status := stat_cached(link)).st_mode):
+                    found[status.st_dev, status.st_ino] = link
     return found
 
 
+def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
+    """Those of `open_files` that have this inode number."""
+    return {file: link for file, link in open_files(pid).items() if file[1] == inode}
+
+
 def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -> bool:
-    """Whether a process outside `own` has the file open, or mapped shared."""
-    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) not in own):
-        for link in _links(pid, file[1]):
-            with contextlib.suppress(OSError):  # closed or unmapped meanwhile
-                status = stat_cached(link)
-                # The mode of the link shows how the file was opened; with O_PATH it has neither bit.
-                access = stat.S_IWUSR if only_writers else stat.S_IRUSR | stat.S_IWUSR
-                if (status.st_dev, status.st_ino) == file and os.lstat(link).st_mode & access:
-                    return True
+    """Whether a process has the file open, or mapped shared, that is neither in `own` nor a descendant of one."""
+    access = stat.S_IWUSR if only_writers else _ANY_ACCESS
+    return any(_uses(pid, file, access) and not descends_from(pid, own) for pid in _all_pids())
+
+
+def holders_of(files: Collection[FileKey]) -> set[int]:
+    """The processes that have a descriptor of one of the files."""
+    return {pid for pid in _all_pids() if not open_files(pid).keys().isdisjoint(files)}
+
+
+def descends_from(pid: int, ancestors: Collection[int]) -> bool:
+    """Whether the process is one of `ancestors`, or a descendant of one."""
+    with contextlib.suppress(ProcessVanished):
+        while pid and pid not in ancestors:
+            pid = parent_of(pid)
+    return pid in ancestors
+
+
+def _all_pids() -> list[int]:
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+
+
+def _uses(pid: int, file: FileKey, access: int) -> bool:
+    for link in _links(pid, file[1]):
+        with contextlib.suppress(OSError):  # closed or unmapped meanwhile
+            status = stat_cached(link)
+            if (status.st_dev, status.st_ino) == file and os.lstat(link).st_mode & access:
+                return True
     return False
 
 

@@ -7,16 +7,22 @@ released.
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterator, Sequence
+from threading import get_native_id
 from typing import Protocol
 
 from migrated.core.errors import ProcessGone
-from migrated.probe.maps import read_stat, read_threads
+from migrated.linux.process_title import PREFIX
+from migrated.probe.maps import read_stat, read_status, read_threads
 from migrated.ptrace.tracee import Tracee
 from omprotocol.timeouts import scaled
 
 # A thread that was asked to stop can be detached only once it has stopped.
 _LATE_STOP_S = scaled(2.0)
+_OTHER_SHIM_S = scaled(3.0)
+"""How long to wait for a thread that another home shim traces, as it does while it hands over a lock."""
+_PAUSE_S = 0.002
 
 
 class Freezable(Protocol):
@@ -51,7 +57,7 @@ def seize_tree(pids: Sequence[int], freezer: Freezable | None = None) -> dict[in
             for pid, tid in new:
                 with _unless_gone(held, pid, tid, pids[0]):
                     # A frozen process must not resume if the tracer dies: its body may be running.
-                    held[pid][tid] = _seize(tid, die_with_us=freezer is not None)
+                    held[pid][tid] = seize_thread(tid, die_with_us=freezer is not None)
                     held[pid][tid].interrupt()
             if freezer is not None:
                 freezer.thaw()
@@ -87,13 +93,30 @@ def _unless_gone(held: dict[int, dict[int, Tracee]], pid: int, tid: int, root: i
             _abort_seize(list(held.pop(pid, {}).values()), None)
 
 
-def _seize(tid: int, *, die_with_us: bool) -> Tracee:
-    try:
-        return Tracee(tid, die_with_us=die_with_us)
-    except PermissionError:
-        if read_stat(tid)[0] in "ZX":
-            raise ProcessGone(tid) from None
-        raise
+def seize_thread(tid: int, *, die_with_us: bool = False) -> Tracee:
+    """Attach to one thread without stopping it.  Raises ProcessGone, PermissionError (it has another tracer)."""
+    deadline = time.monotonic() + _OTHER_SHIM_S
+    was_traced = True
+    while True:
+        try:
+            return Tracee(tid, die_with_us=die_with_us)
+        except PermissionError:
+            if read_stat(tid)[0] in "ZX":
+                raise ProcessGone(tid) from None
+            tracer = int(read_status(tid)["TracerPid"])
+            is_brief = is_other_home_shim(tracer) if tracer else was_traced  # a tracer may have let go just now
+            if not is_brief or time.monotonic() > deadline:
+                raise
+            was_traced = bool(tracer)
+        time.sleep(_PAUSE_S)
+
+
+def is_other_home_shim(tid: int) -> bool:
+    """Whether this is a thread of a home shim, and not the calling thread."""
+    with contextlib.suppress(ProcessGone):
+        status = read_status(tid)
+        return status["Name"] == f"{PREFIX}home" and status["Uid"].split()[0] == "0" and tid != get_native_id()
+    return False
 
 
 def _abort_seize(tracees: list[Tracee], freezer: Freezable | None) -> None:

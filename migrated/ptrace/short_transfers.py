@@ -71,13 +71,14 @@ def stopped_transparently(pid: int) -> Iterator[Tracee]:
     """
     tracees = seize_all(pid)
     try:
-        _repair_threads(pid, tracees)
+        repair_threads(pid, tracees)
         yield tracees[0]
     finally:
         release_all(tracees)
 
 
-def _repair_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = ()) -> None:
+def repair_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = ()) -> None:
+    """Set up the calls that a ptrace stop has interrupted in these threads of `pid` to continue."""
     for tracee in tracees:
         with contextlib.suppress(ProcessGone):
             if not tracee.is_64_bit:
@@ -99,7 +100,7 @@ def _repair_calls(
     all_threads = [tracee for tracees in tree.values() for tracee in tracees]
     try:
         for pid, tracees in tree.items():
-            _repair_threads(pid, tracees, waits)
+            repair_threads(pid, tracees, waits)
             if pid in in_vdso:
                 with contextlib.suppress(ProcessGone):
                     _finish_vdso_calls(tracees)

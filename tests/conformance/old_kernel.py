@@ -18,7 +18,7 @@ def oldest_kernel(nodes: Iterable[Node]) -> Iterator[None]:
     try:
         for directory in directories:
             directory.mkdir()
-            for feature in (*Feature, *FuseFeature):
+            for feature in {*Feature, *FuseFeature} - {Feature.OPEN_PERMISSION}:  # distributions build 6.1 with it
                 (directory / feature.value).touch()
         yield
     finally:

@@ -96,7 +96,7 @@ def test_a_lock_taken_away_survives_migrating_on_and_back(home: Node, how: str) 
         assert is_free(home, kept, how)
 
 
-def test_a_lock_that_could_be_lost_in_between_forces_a_local_guest(home: Node) -> None:
+def test_a_write_lock_on_one_byte_survives_migrating_back_and_out(home: Node) -> None:
     home.path_of("/tmp/new").touch()
     with start(home, PYTHON, "/tmp/locker.py") as process:
         migrate(home, process, 2)

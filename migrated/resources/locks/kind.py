@@ -10,6 +10,7 @@ import socket
 import time
 
 from migrated.deputy.file_locks import read_file_locks
+from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.images.file_locks import has_file_locks, with_file_locks
 from migrated.images.open_files import DumpedFile, opened_files
@@ -147,7 +148,7 @@ class _Returning(ReturnSide):
             for state in back.states
         }
         taken = side.sessions[back.source].take_from(back.source.file_server.pid, opened)
-        if taken is None or not all(lock.fits_process for lock in taken):
+        if taken is None or not (all(lock.fits_process for lock in taken) or can_stop_competitors()):
             close_taken_locks(taken or [])
             raise HoldsLock(side, back.source.node)
         self._taken = taken

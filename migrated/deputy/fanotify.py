@@ -1,0 +1,75 @@
+"""Notices and delays the opens of single files.  Source: fanotify(7).
+
+With OPEN_PERM the opener sleeps until `allow` is called or the group is closed, as it is when its process ends.  Only a
+fatal signal ends that sleep.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import struct
+from typing import Final, NamedTuple
+
+from migrated.linux import kernel_features
+from migrated.linux.kernel_features import Feature
+from migrated.linux.libc import libc
+
+OPEN, OPEN_PERM = 0x20, 0x10000
+_CLOEXEC, _NONBLOCK, _CLASS_CONTENT, _UNLIMITED_QUEUE, _REPORT_TID = 0x1, 0x2, 0x4, 0x10, 0x100
+_ADD, _REMOVE, _ALLOW = 0x1, 0x2, 0x1
+_AT_FDCWD: Final = -100
+_EVENT: Final = struct.Struct("=IBBHQii")  # struct fanotify_event_metadata
+_RESPONSE: Final = struct.Struct("=iI")
+
+
+class OpenEvent(NamedTuple):
+    """One open.  The receiver closes `fd`, a descriptor of the file.  `tid` is 0 outside our PID namespace."""
+
+    is_waiting: bool
+    fd: int
+    tid: int
+
+
+class Group:
+    """A fanotify group.  The constructor raises OSError if the kernel has no permission events."""
+
+    def __init__(self) -> None:
+        if not kernel_features.has(Feature.OPEN_PERMISSION):
+            raise OSError(errno.ENOSYS, "the kernel has no fanotify permission events")
+        flags = _CLOEXEC | _NONBLOCK | _CLASS_CONTENT | _UNLIMITED_QUEUE | _REPORT_TID
+        self.fd = _checked(libc.fanotify_init(flags, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
+
+    def mark(self, fd: int, events: int) -> None:
+        """Report these events too for the file that `fd`, which may be an O_PATH one, refers to.  Raises OSError."""
+        _checked(libc.fanotify_mark(self.fd, _ADD, events, _AT_FDCWD, b"/proc/self/fd/%d" % fd))
+
+    def unmark(self, fd: int) -> None:
+        """Report no more events for the file.  Does nothing if it has no mark."""
+        libc.fanotify_mark(self.fd, _REMOVE, OPEN | OPEN_PERM, _AT_FDCWD, b"/proc/self/fd/%d" % fd)
+
+    def next_event(self) -> OpenEvent | None:
+        """The oldest unread event; None if there is none.
+
+        Raises OSError if the kernel cannot open the file for us, and the opener then gets EPERM.
+        """
+        try:
+            *_, events, fd, tid = _EVENT.unpack(os.read(self.fd, _EVENT.size))
+        except BlockingIOError:
+            return None
+        return OpenEvent(bool(events & OPEN_PERM), fd, tid)
+
+    def allow(self, event: OpenEvent) -> None:
+        """Let a waiting opener go on.  Raises FileNotFoundError if it has been killed."""
+        os.write(self.fd, _RESPONSE.pack(event.fd, _ALLOW))
+
+    def close(self) -> None:
+        """Remove all marks and let all openers go on.  Blocks for some milliseconds."""
+        os.close(self.fd)
+
+
+def _checked(result: int) -> int:
+    if result < 0:
+        raise OSError(ctypes.get_errno(), f"fanotify: {os.strerror(ctypes.get_errno())}")
+    return result
