@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
@@ -25,13 +24,13 @@ from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.recall_causes import RecallCauses, possible_recall
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import mapped_files
+from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.wire.messages import Message
-from migrated.wire.recall_messages import RecallDeclined, RecallWanted
+from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
-_READING_ALLOWED_S: Final = 1.0
-"""How long home's permission to map a file read-only is cached.  Changes at home may take as long to be seen."""
+_LONG_FREEZE_S: Final = 0.25
 
 
 class GuestRecalls:
@@ -47,6 +46,7 @@ class GuestRecalls:
         self._causes = RecallCauses(list)
         self._has_remote_files = False
         self._home_revision = 0
+        self._freezing_since = self._freezing_at = 0.0
         self._held: dict[RecallWanted, Callable[[int], None]] = {}
         """For each held call, a function that ends it with an errno, or lets it run if given 0."""
         self._asked: set[RecallWanted] = set()
@@ -54,7 +54,6 @@ class GuestRecalls:
         """Answers that came while their calls were being restarted."""
         self._staying_32_bit: set[tuple[int, str]] = set()
         """The 32-bit programs that could not come home, by PID and path.  All their calls are intercepted."""
-        self._readable: dict[int, float] = {}
 
     @property
     def is_busy(self) -> bool:
@@ -67,7 +66,7 @@ class GuestRecalls:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
         self._causes, self._home_revision = RecallCauses(tree_pids), home_revision
         self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
-        for wanted in mapped_files(tree_pids()) if has_remote_files else ():
+        for wanted in mapped_files(tree_pids()) if has_remote_files and not home_revision else ():
             self._post(wanted)
 
     def end(self) -> None:
@@ -111,10 +110,6 @@ class GuestRecalls:
         self._asked.discard(wanted)
         if wanted.cause is Cause.PROGRAM_32_BIT:
             self._staying_32_bit.add((wanted.pid, wanted.name))
-        if wanted.cause is Cause.MAPPING and not wanted.is_writable and not message.error:
-            now = time.monotonic()
-            self._readable = {inode: until for inode, until in self._readable.items() if until > now}
-            self._readable[wanted.inode] = now + _READING_ALLOWED_S
         if (end := self._held.pop(wanted, None)) is not None:
             end(message.error)
         else:
@@ -126,11 +121,22 @@ class GuestRecalls:
         `for_a_move`: the freeze is certain to complete, and the code that thaws will restart the calls in
         INTERRUPTED_BY_STOPS.
         """
+        if for_a_move and self._home_revision:
+            self._report_long_freeze()
         for wanted in list(self._held):
             if wanted.cause is not Cause.HPC_TREE:
                 self._held.pop(wanted)(ERESTARTNOINTR)
             elif for_a_move:
                 self._held.pop(wanted)(errno.EINTR)
+
+    def _report_long_freeze(self) -> None:
+        """Called every few milliseconds while a freeze is pending.  Home may be what the freeze waits for."""
+        previous, self._freezing_at = self._freezing_at, now()
+        if self._freezing_at > previous + _LONG_FREEZE_S / 2:
+            self._freezing_since = self._freezing_at
+        elif self._freezing_at > self._freezing_since + _LONG_FREEZE_S:
+            self._freezing_since = self._freezing_at
+            self._post(FreezePending())
 
     def _examine(self, listener: int, call: InterceptedCall, loop: asyncio.AbstractEventLoop) -> None:
         """In a thread, since it may wait for home.  Nearly every call may run, and then the loop is not woken."""
@@ -145,16 +151,13 @@ class GuestRecalls:
 
     def _decide(self, listener: int, call: InterceptedCall, wanted: RecallWanted | None) -> None:
         try:
-            if wanted is None or self._listener < 0 or self._may_read(wanted):
+            if wanted is None or self._listener < 0:
                 answer(listener, call, None)
             else:
                 self._hold(wanted, partial(self._end_call, call))
         finally:
             os.close(listener)
             self._examined.discard(call.id)
-
-    def _may_read(self, wanted: RecallWanted) -> bool:
-        return not wanted.is_writable and self._readable.get(wanted.inode, 0.0) > time.monotonic()
 
     def _end_call(self, call: InterceptedCall, error: int) -> None:
         answer(self._listener, call, error or None)

@@ -6,7 +6,6 @@ import contextlib
 import os
 import stat
 from collections.abc import Iterable
-from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
@@ -14,11 +13,8 @@ from migrated.guest.recall_request import recall_request
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.fds import open_flags
-from migrated.probe.file_users import shared_for_writing
+from migrated.probe.file_users import is_installed, shared_for_writing
 from migrated.wire.recall_messages import RecallWanted
-
-_INSTALLED: Final = "/usr/"
-"""Read-only mappings below it, such as glibc's gconv cache, are not checked: they are common, and never written."""
 
 
 def new_mapping(call: InterceptedCall) -> RecallWanted | None:
@@ -29,7 +25,10 @@ def new_mapping(call: InterceptedCall) -> RecallWanted | None:
 
 
 def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
-    """Home's files that these processes have mapped shared and writable, each once."""
+    """Home's files that these processes have mapped shared and writable, each once.
+
+    A home shim of release 0.2.0 needs to be told; a newer one has found them itself.
+    """
     found: dict[int, RecallWanted] = {}
     for pid in pids:
         with contextlib.suppress(OSError, ProcessGone):  # it has ended, or unmapped the file
@@ -42,6 +41,6 @@ def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
 def _mapping(tid: int, cause: Cause, link: str, *, is_writable: bool) -> RecallWanted | None:
     status, name = stat_cached(link), os.readlink(link)
     is_homes = stat.S_ISREG(status.st_mode) and status.st_dev == stat_cached(f"/proc/{tid}/root").st_dev
-    if not is_homes or (not is_writable and name.startswith(_INSTALLED)):
+    if not is_homes or (not is_writable and is_installed(name, status)):
         return None
     return recall_request(tid, cause, name, status.st_ino, is_writable=is_writable)

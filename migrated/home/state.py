@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,7 +30,7 @@ from migrated.home.cancellation import Cancellation
 from migrated.home.descendants import Descendants
 from migrated.home.journal import Journal, Record
 from migrated.home.remote_children import RemoteChildren
-from migrated.jail.guest_records import read_guests
+from migrated.jail.guest_records import known_guests, read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_with_pid import unused_pid_range
@@ -243,6 +244,11 @@ class HomeState:
         guests = read_guests(self.run_dir)
         bodies = [guest.host_pid for guest in guests if guest.migration_id == self.session.migration_id]
         return [pid for body in bodies for pid in (body, *descendants(body))]
+
+    def own_pids(self) -> set[int]:
+        local = {session.migration_id for session in self.sessions if session.is_local and session.is_open}
+        guests = known_guests(self.run_dir) if local else []
+        return {os.getpid(), *self.pids, *(guest.shim_pid for guest in guests if guest.migration_id in local)}
 
     def mark_effect(self) -> None:
         self.lock.effect()

@@ -1,0 +1,1 @@
+"""Shared mappings of files."""

@@ -1,0 +1,196 @@
+"""Shared mappings of files in the home shim: allows them on a host, and recalls the tree when another wants the file.
+
+A file is always watched before its users are searched for, or an open between the two would be missed.  The file server
+has open whatever the body has open or mapped, so no name from the host is resolved here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection
+from typing import Final
+
+from migrated.core.recall import Cause
+from migrated.linux.clock import now
+from migrated.probe.file_users import FileKey, has_other_user, mapped_files, open_files, opened_by
+from migrated.resources.interface import CannotMove, Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.mappings.open_watch import OpenWatch, WatchedFile
+from migrated.wire.messages import BodyEnded, Message
+from migrated.wire.recall_messages import FreezePending, RecallWanted
+
+_log = logging.getLogger(__name__)
+_CLOSING_S: Final = 0.03
+"""How long after the body's last close of a file the file server usually knows of it."""
+_FREEZING_S: Final = 1.0
+"""How long FreezePending is believed."""
+_SWEEP_S: Final = 2.0
+
+
+class HomeMappings(HomeSide):
+    handles = (FreezePending,)
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self.watch: OpenWatch | None = None
+        self._unwatched: dict[FileKey, str] = {}
+        """The mapped files of a departing tree that cannot be watched, each with the reason."""
+        self._departing: Session | None = None
+        self._session: Session | None = None
+        """Where the body runs."""
+        self._asked: Session | None = None
+        """The session from which a recall has been requested."""
+        self._swept_at = 0.0
+
+    def edit_images(self, images: Images, move: Move) -> Images:
+        """The tree is frozen.  If it has had home's own pages until now, note from here on who opens its files."""
+        if move.target.has_file_server and (move.source is None or not move.source.has_file_server):
+            self._departing = move.target
+            for file, one in mapped_files(self.home.pids if move.source is None else self.home.local_pids()).items():
+                try:
+                    self._watching().add(file, one.link, one.name, is_writable=one.is_writable)
+                except OSError as error:
+                    self._unwatched[file] = f"it has {one.name} mapped shared, which cannot be watched ({error})"
+        self._update_own()
+        return images
+
+    def verify(self, move: Move) -> None:
+        """Only what the copy has opened matters: not the semaphores that stay at home, nor files that are copied."""
+        if move.target is not self._departing or not (self._files or self._unwatched):
+            return
+        opened = _opened_in(move.target)
+        if reasons := [reason for file, reason in self._unwatched.items() if file in opened]:
+            raise CannotMove(self.home.pid, reasons)
+        self._keep_only(opened)
+        for file, watched in self._files.items():
+            self._watching().begin_waits(file)
+            watched.is_checked = not _is_shared(file, watched, self.home.own_pids())
+            if not watched.is_checked:
+                raise CannotMove(self.home.pid, ["monkey"])
+
+    def taken_over(self, move: Move) -> None:
+        self._departing, self._session = None, move.target
+        if not move.target.has_file_server:
+            self.close()
+
+    def close_session(self, session: Session) -> None:
+        if session is self._departing:
+            self.close()
+
+    def resume(self) -> None:
+        self._ask_for_recall()
+
+    def handle(self, message: Message, session: Session) -> None:
+        if self.watch is not None and session is self._session:
+            self.watch.freezing_until = now() + _FREEZING_S
+
+    def release_closed(self) -> None:
+        if self.watch is not None and self._departing is None:
+            self._update_own()
+            self._ask_for_recall()
+            if now() >= self._swept_at + _SWEEP_S:
+                self._sweep()
+
+    async def allows(self, wanted: RecallWanted) -> bool:
+        if wanted.cause is Cause.MAPPING:
+            server = None if self._session is None else self._session.file_server
+            files = {} if server is None else await asyncio.to_thread(opened_by, server.pid, wanted.inode)
+            return bool(files) and all([await self._may_map(file, link, wanted) for file, link in files.items()])
+        if wanted.cause is not Cause.MAPPED:
+            return False
+        if wanted.tid:  # a host of release 0.2.0 reports the mappings that arrived, which `verify` has checked
+            return True
+        await asyncio.sleep(_CLOSING_S)
+        self._sweep()
+        if any(one.is_wanted for one in self._files.values()):
+            return False
+        self._asked = None
+        return True
+
+    def recall_failed(self, wanted: RecallWanted) -> None:
+        if wanted.cause is Cause.MAPPED:
+            self._asked = None
+            for file in self._files:
+                self._watching().end_waits(file)
+
+    def returning(self, back: Return) -> ReturnSide:
+        return _Returning(self, back)
+
+    def before_deputy_exit(self, ended: BodyEnded) -> None:
+        if not ended.orphans:
+            self.close()
+
+    async def flush(self) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._departing, self._unwatched = None, {}
+        if self.watch is not None:
+            self.watch.close()
+            self.watch = None
+
+    @property
+    def _files(self) -> dict[FileKey, WatchedFile]:
+        return {} if self.watch is None else self.watch.files
+
+    def _watching(self) -> OpenWatch:
+        if self.watch is None:
+            self.watch = OpenWatch(self.home.work_dir, self._ask_for_recall)
+            self._update_own()
+        return self.watch
+
+    def _update_own(self) -> None:
+        if self.watch is not None:
+            self.watch.own = self.home.own_pids()
+
+    async def _may_map(self, file: FileKey, link: str, wanted: RecallWanted) -> bool:
+        if (known := self._files.get(file)) and known.is_checked and known.is_writable >= wanted.is_writable:
+            return True
+        try:
+            watched = self._watching().add(file, link, wanted.name, is_writable=wanted.is_writable)
+        except OSError as error:
+            _log.warning("home.mapping_not_watched", extra={"pid": self.home.pid, "why": str(error)})
+            return False
+        self._watching().begin_waits(file)
+        watched.is_checked = not await asyncio.to_thread(_is_shared, file, watched, self.home.own_pids())
+        return watched.is_checked
+
+    def _sweep(self) -> None:
+        """Stop watching the files that the body has neither open nor mapped any more."""
+        self._swept_at = now()
+        if self._files and self._departing is None and self._session is not None:
+            self._keep_only(_opened_in(self._session))
+
+    def _keep_only(self, opened: Collection[FileKey]) -> None:
+        for file in [file for file in self._files if file not in opened]:
+            self._watching().remove(file)
+
+    def _ask_for_recall(self) -> None:
+        session, wanted = self._session, [one.name for one in self._files.values() if one.is_wanted]
+        if wanted and session is not None and session is not self._asked and self._departing is None:
+            self._asked = session
+            request = RecallWanted(Cause.MAPPED, self.home.pid, name=wanted[0])
+            self.home.recalls.put_nowait((session.link, request, now()))
+
+
+def _is_shared(file: FileKey, watched: WatchedFile, own: Collection[int]) -> bool:
+    return has_other_user(file, own, only_writers=not watched.is_writable) or watched.is_wanted
+
+
+def _opened_in(session: Session) -> Collection[FileKey]:
+    return () if session.file_server is None else open_files(session.file_server.pid)
+
+
+class _Returning(ReturnSide):
+    def __init__(self, side: HomeMappings, back: Return) -> None:
+        super().__init__(side.home, back)
+        self._side = side
+        if side.watch is not None:
+            side.watch.is_flushed = True
+
+    def finish(self) -> None:
+        self._side.close()
+
+    def close(self) -> None:
+        if self._side.watch is not None:
+            self._side.watch.is_flushed = False

@@ -1,0 +1,27 @@
+"""The resource kind for shared mappings of files.  Two nodes cannot share their pages.
+
+So a tree has such a mapping on a host only while no other process uses the file, or while all only read it.
+"""
+
+from __future__ import annotations
+
+from migrated.linux import kernel_features
+from migrated.linux.kernel_features import Feature
+from migrated.probe.file_users import has_other_user, mapped_files
+from migrated.probe.tree import Survey
+from migrated.resources.interface import Check, Resource
+from migrated.resources.mappings.home_side import HomeMappings
+
+
+class MappingsCheck(Check):
+    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+        """Semaphores are left to their own kind, which can keep them at home."""
+        mapped = {file: one for file, one in mapped_files(self.pids).items() if not one.is_semaphore}
+        if any(has_other_user(file, self.pids, only_writers=not one.is_writable) for file, one in mapped.items()):
+            return ["monkey"]
+        if mapped and not kernel_features.has(Feature.OPEN_PERMISSION):
+            return ["it has a file mapped shared, and this kernel has no fanotify permission events"]
+        return []
+
+
+MAPPINGS = Resource("mappings", MappingsCheck, HomeMappings)

@@ -1,0 +1,56 @@
+"""Finds out about a thread that is in the middle of opening a file.  Only reads /proc."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from migrated.core.errors import ProcessGone
+from migrated.linux.process_title import PREFIX
+from migrated.probe.file_users import descends_from
+from migrated.probe.maps import read_status
+from migrated.probe.status import read_syscall
+
+_FLAGS_AT: Final = {2: 1, 257: 2, 304: 2}
+"""open, openat, open_by_handle_at -> the argument that has the flags."""
+_EXECS: Final = (59, 322)
+_TRIES, _PAUSE_S = 200, 0.0005
+
+
+class Opener(NamedTuple):
+    """`shims`: itself, its parent and its tracer; if it works for another tree, that tree's home shim is among them."""
+
+    shims: frozenset[int] = frozenset()
+    is_file_server: bool = False
+
+
+def identify(tid: int, own: Collection[int]) -> Opener | None:
+    """Describe the thread; None if it has ended, or is of a process in `own` or of a descendant.
+
+    `tid` is 0 for a thread outside our PID namespace.
+    """
+    if not tid:
+        return Opener()
+    try:
+        status = read_status(tid)
+    except ProcessGone:
+        return None
+    if descends_from(int(status["Tgid"]), own):
+        return None
+    shims = frozenset(int(status[name]) for name in ("Tgid", "PPid", "TracerPid"))
+    return Opener(shims, status["Name"] == f"{PREFIX}files")
+
+
+def opens_for_reading(tid: int) -> bool:
+    """Whether the waiting thread certainly opens its file read-only.  Blocks until it has fallen asleep."""
+    with contextlib.suppress(OSError):
+        for _ in range(_TRIES):
+            if not (call := read_syscall(tid)).is_running:
+                if (at := _FLAGS_AT.get(call.number)) is None:
+                    return call.number in _EXECS
+                return not call.arguments[at] & (os.O_ACCMODE | os.O_TRUNC)
+            time.sleep(_PAUSE_S)
+    return False

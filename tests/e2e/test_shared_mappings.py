@@ -1,0 +1,136 @@
+"""While anybody may write to a file that is mapped shared, all that use it are on one node."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from omlab.node import Node
+from omlab.process import NodeProcess
+from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.support.fault_lab import held
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+Start = Callable[..., NodeProcess]
+
+
+@pytest.fixture
+def new(home: Node) -> Iterator[Start]:
+    """Start a process that evaluates the expressions sent to it, at home or on the given node."""
+    with contextlib.ExitStack() as stack:
+
+        def started(node: int = 0) -> NodeProcess:
+            process = stack.enter_context(start(home, PYTHON, "/tmp/mapper.py", user="om"))
+            if node:
+                migrate(home, process, node)
+            return process
+
+        yield started
+
+
+def where(home: Node, process: NodeProcess) -> int:
+    return int(home.run(["cat", f"/run/openmosix/hpc/pid/{process.pid}/where"]).stdout)
+
+
+def tell(process: NodeProcess, line: str) -> None:
+    assert process.stdin is not None
+    process.stdin.write(line.encode() + b"\n")
+
+
+def refusal(home: Node, process: NodeProcess) -> str:
+    return home.run(["migrate", str(process.pid), "2"], check=False).stderr
+
+
+@pytest.mark.parametrize("is_local_guest", [False, True])
+def test_an_opener_waits_until_the_mapper_is_home(home: Node, new: Start, is_local_guest: bool) -> None:
+    mapper, other, path = new(2), new(), f"/tmp/mapped-away-{is_local_guest}"
+    if is_local_guest:
+        ask(mapper, "(kept := become_local_guest())")
+    assert ask(mapper, f"(memory := mapped('{path}')).write(b'a')") == "1"
+    assert where(home, mapper) == 2
+    assert ask(other, f"(memory := mapped('{path}')).read(1), memory.write(b'b')") == "(b'a', 1)"
+    assert ask(mapper, "memory[:2]") == "b'ab'"
+    assert "together" in refusal(home, mapper)
+
+
+def test_a_reader_moves_only_while_nobody_may_write(home: Node, new: Start) -> None:
+    reader, other, path = new(), new(), "/tmp/mapped-to-read"
+    ask(other, f"(fd := opened('{path}'))")
+    ask(reader, f"(memory := mapped('{path}', writable=False))")
+    assert "together" in refusal(home, reader)
+    ask(other, "os.close(fd)")
+    migrate(home, reader, 2)
+    assert ask(other, f"mapped('{path}', writable=False)[0]") == ask(reader, "memory[0]") == "0"
+    assert where(home, reader) == 2
+    ask(other, f"(memory := mapped('{path}')).write(b'w')")
+    assert ask(reader, "memory[:1]") == "b'w'"
+
+
+def test_a_file_that_it_has_finished_brings_nobody_home(home: Node, new: Start) -> None:
+    linker = new(2)
+    ask(linker, "(memory := mapped('/tmp/mapped-output')).write(b'linked'), memory.close()")
+    assert home.run(["head", "-c6", "/tmp/mapped-output"]).stdout == "linked"
+    assert where(home, linker) == 2
+
+
+def test_guests_that_open_the_files_of_each_other_both_come_home(home: Node, new: Start) -> None:
+    first, second = new(2), new(3)
+    ask(first, "(memory := mapped('/tmp/mapped-first')).write(b'1')")
+    ask(second, "(memory := mapped('/tmp/mapped-second')).write(b'2')")
+    with held(home, "home-returning") as reached:
+        assert ask(second, "wait_for('/tmp/mapped-go') or os.read(opened('/tmp/mapped-first'), 1)") == "waiting"
+        tell(first, "os.read(opened('/tmp/mapped-second'), 1)")
+        reached()
+        home.path_of("/tmp/mapped-go").touch()
+        lists = [home.path_of(f"/run/openmosix/away/{one.pid}/waiting-openers") for one in (first, second)]
+        home.wait_for(lambda: all(path.exists() for path in lists), "two waiting file servers")
+    assert (read_line(first), read_line(second)) == ("b'2'", "b'1'")
+
+
+def test_an_opener_goes_on_when_the_shim_dies(home: Node, new: Start) -> None:
+    mapper, other = new(2), new()
+    ask(mapper, "(memory := mapped('/tmp/mapped-lost'))")
+    with held(home, "home-returning") as reached:
+        tell(other, "opened('/tmp/mapped-lost') > 0")
+        home.run(["kill", "-KILL", str(reached())])
+        assert read_line(other) == "True"
+
+
+def test_a_lock_on_one_byte_is_never_free_in_a_recall(home: Node, new: Start) -> None:
+    job, other = new(2), new()
+    ask(other, "(memory := mmap.mmap(fd := opened('/tmp/mapped-locked'), 0))")
+    assert ask(job, "lock_byte(fd := opened('/tmp/mapped-locked'))") == "None"
+    assert ask(other, "compete(fd)") == "competing"
+    assert ask(job, "(memory := mmap.mmap(fd, 0)).write(b'hello')") == "5"
+    assert ask(other, "") == "0"
+    assert ask(other, "memory[:5]") == "b'hello'"
+    assert ask(job, "fcntl.lockf(fd, fcntl.LOCK_UN)") == ask(other, "lock_byte(fd)") == "None"
+
+
+def test_a_lock_taken_at_home_outlasts_a_mapping_made_away(home: Node, new: Start) -> None:
+    job, other = new(), new()
+    ask(job, "lock_byte(fd := opened('/tmp/mapped-locked-before'))")
+    migrate(home, job, 2)
+    ask(job, "(memory := mmap.mmap(fd, 0)).write(b'a')")
+    assert ask(other, "os.read(fd := opened('/tmp/mapped-locked-before'), 1)") == "b'a'"
+    assert ask(other, "lock_byte(fd)") == "EAGAIN"
+
+
+def test_the_first_post_reaches_a_semaphore_that_has_moved(home: Node, new: Start) -> None:
+    waiter, poster = new(), new()
+    ask(waiter, "(unit := semaphore('/mapped'))")
+    migrate(home, waiter, 2)
+    assert ask(waiter, "take(unit)") == "waiting"
+    assert ask(poster, "libc.sem_post(semaphore('/mapped')), libc.sem_unlink(b'/mapped')") == "(0, 0)"
+    assert read_line(waiter) == "0"
+
+
+def test_workers_on_three_nodes_lose_no_row_of_a_write_ahead_log(new: Start) -> None:
+    workers, path = [new(), new(2), new(3)], "/tmp/mapped.db"
+    ask(workers[0], f"execute('{path}', 'PRAGMA journal_mode=WAL'), execute('{path}', 'CREATE TABLE log (value)')")
+    for worker in workers:
+        tell(worker, f"execute('{path}', 'INSERT INTO log VALUES (1)', 30)")
+    assert [read_line(worker) for worker in workers] == ["None"] * 3
+    assert ask(workers[0], f"execute('{path}', 'SELECT count(*) FROM log')") == "(90,)"
