@@ -50,7 +50,7 @@ class Rule(NamedTuple):
 
 RULES: Final = {
     Cause.MAPPING: Rule("it was about to map {name}, which another process uses", errno.ENODEV, True),
-    Cause.MAPPED: Rule("another process opened {name}, which it has mapped shared and writable", 0, True),
+    Cause.MAPPED: Rule("another process opened {name}, which it has mapped shared", 0, True),
     Cause.SYSTEM_V: Rule("it was about to look up a System V object of its home node", errno.ENOSYS, True),
     Cause.MESSAGE_QUEUE: Rule("it was about to use the name of a POSIX message queue", errno.ENOSYS, True),
     Cause.IO_URING: Rule("it was about to create an io_uring", errno.ENOSYS, True, is_optional=True),

@@ -22,6 +22,7 @@ from migrated.resources.identity.kind import IDENTITY
 from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
 from migrated.resources.locks.kind import LOCKS
+from migrated.resources.mappings.kind import MAPPINGS
 from migrated.resources.mpi.kind import MPI
 from migrated.resources.names.kind import NAMES
 from migrated.resources.pipes.kind import PIPES
@@ -41,6 +42,7 @@ RESOURCES: Final = (
     FILES,
     IDENTITY,
     LOCKS,
+    MAPPINGS,
     INOTIFY,
     ANONYMOUS,
     INET,

@@ -42,6 +42,7 @@ from migrated.relay.guest_table import GuestRelays
 from migrated.relay.home_table import HomeRelays
 from migrated.wire.link import Link
 from migrated.wire.messages import BodyEnded, Captured, Dumped, Message, Prepare
+from migrated.wire.recall_messages import RecallWanted
 from omprotocol.errors import MosixError
 
 Images = dict[str, bytes]
@@ -200,11 +201,18 @@ class Home(Protocol):
     def recall_needed(self) -> asyncio.Event:
         """Set it to have the process brought home, for input that cannot reach its host."""
 
+    @property
+    def recalls(self) -> asyncio.Queue[tuple[Link, RecallWanted, float]]:
+        """Requests for a recall that is retried, each with the link of the session that it concerns, and the time."""
+
     def local_pids(self) -> list[int]:
         """The processes of a local guest, by their PIDs on this machine."""
 
     def is_in_foreground(self) -> bool:
         """Whether the tree's process group is in the foreground of its controlling terminal."""
+
+    def own_pids(self) -> set[int]:
+        """The processes that, with their descendants, act for the tree at home: its deputies and shims."""
 
     def mark_effect(self) -> None:
         """Record that the body has had an effect at home.  Call it before a change not requested over the link."""
@@ -290,6 +298,13 @@ class HomeSide:
     def intercept(self, signal: ForwardedSignal) -> bool:
         """A signal has reached the root's deputy.  True if it is dealt with, and not to be forwarded."""
         return False
+
+    async def allows(self, wanted: RecallWanted) -> bool:
+        """Whether this kind makes sure that the process can stay on its host in spite of this request for a recall."""
+        return False
+
+    def recall_failed(self, wanted: RecallWanted) -> None:
+        """The process could not be brought home, and stays on its host."""
 
     def before_continue(self) -> None:
         """A signal that may continue a stopped body is about to be forwarded."""
