@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import TypeVar
 
+from migrated.core.affinity import granted
 from migrated.core.errors import ProcessGone
 from migrated.linux.fork_child import fork_child
 from migrated.probe.maps import read_status, read_threads
@@ -71,10 +72,10 @@ def _changed(before: Settings, now: Settings) -> Settings:
 def _apply(body: int, settings: Settings) -> None:
     if settings.nice is not None:
         os.setpriority(os.PRIO_PROCESS, body, settings.nice)
-    here = set(range(os.cpu_count() or 1))
+    here = os.sched_getaffinity(0)
     for tid in read_threads(body) if settings.processors else ():
         if (wanted := settings.processors.get(innermost_tid(f"/proc/{tid}"))) is not None:
-            os.sched_setaffinity(tid, here.intersection(wanted) or here)
+            os.sched_setaffinity(tid, granted(wanted, here))
     if settings.limits:
         status = read_status(body)
         uid, gid = (int(status[ids].split()[0]) for ids in ("Uid", "Gid"))

@@ -1,8 +1,7 @@
 """Thread attributes that a move carries itself: CPU affinity, policy, I/O priority, timer slack, personality.
 
 The main thread's entry also has the process's OOM score adjustment, core dump filter and stop state.  Entries are kept
-by thread id, and only for threads that differ from the defaults.  Nothing here fails: a node skips a setting that it
-cannot apply.
+by thread id; a thread without one has the defaults.  Nothing here fails: a node skips a setting that it cannot apply.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from migrated.core.affinity import asked_for, granted
 from migrated.linux import syscalls
 from migrated.linux.procfs import innermost_id
 from migrated.probe.status import ProcessVanished, is_stop_told, personality_of, stat_fields
@@ -27,7 +27,7 @@ READ_IMPLIES_EXEC = 0x0400000
 class Attributes(msgspec.Struct, omit_defaults=True):
     """The attributes of one thread; 0 or empty means the default.  `oom_score_adj`, `coredump_filter`: see proc(5)."""
 
-    processors: list[int] = []
+    processors: list[int] = []  # as it was asked for: see migrated.core.affinity
     policy: int = 0
     io_priority: int = 0
     timer_slack_ns: int = 0
@@ -49,18 +49,22 @@ class Settings(msgspec.Struct, omit_defaults=True):
     limits: dict[int, tuple[int, int]] = {}
 
 
-def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
-    """The attributes of these processes' threads that differ from the defaults, by id in their own PID namespace."""
-    everywhere = set(range(os.cpu_count() or 1))
+def read_attributes(pids: Iterable[int], affinities: Mapping[int, list[int]] | None = None) -> dict[int, Attributes]:
+    """The attributes of these processes' threads, by id in their own PID namespace.
+
+    `affinities`: on a host, the `processors` with which the threads arrived or that home has set since, by that id.
+    """
+    available, everywhere = os.sched_getaffinity(0), set(range(os.cpu_count() or 1))
     found = {}
     for pid in pids:
         with contextlib.suppress(ProcessVanished, OSError, ValueError, StopIteration):
             stat = stat_fields(pid)
             for tid in map(int, os.listdir(f"/proc/{pid}/task")):
                 allowed = os.sched_getaffinity(tid)
+                before = _arrived_with(tid, pid, affinities) if affinities else []
                 slack_ns = int(Path(f"/proc/{tid}/timerslack_ns").read_text())
                 one = Attributes(
-                    processors=[] if allowed >= everywhere else sorted(allowed),
+                    processors=asked_for(allowed, allowed if allowed >= everywhere else available, before),
                     policy=os.sched_getscheduler(tid),
                     io_priority=syscalls.io_priority(tid),
                     timer_slack_ns=0 if slack_ns == _DEFAULT_SLACK_NS else slack_ns,
@@ -71,9 +75,19 @@ def read_attributes(pids: Iterable[int]) -> dict[int, Attributes]:
                 if tid == pid:
                     one.oom_score_adj = int(Path(f"/proc/{pid}/oom_score_adj").read_text())
                     one.coredump_filter = int(Path(f"/proc/{pid}/coredump_filter").read_text(), 16)
-                if one != Attributes():
-                    found[innermost_id(tid)] = one
+                found[innermost_id(tid)] = one
     return found
+
+
+def _arrived_with(tid: int, pid: int, affinities: Mapping[int, list[int]]) -> list[int]:
+    """The entry of a thread.  For one that was created here, that of its main thread or its nearest ancestor."""
+    with contextlib.suppress(ProcessVanished, OSError):  # an ancestor has ended just now
+        while (own := innermost_id(tid)) not in affinities:
+            if own == 1:
+                return []
+            tid = pid = pid if tid != pid else int(stat_fields(pid)[1])
+        return affinities[own]
+    return []
 
 
 def needs_other_personality(personality: int, threads: Mapping[int, Attributes]) -> bool:
@@ -90,14 +104,14 @@ def write_attributes(wanted: Mapping[int, Attributes]) -> None:
 def sync_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
     """Give the threads of these processes the current attributes of their bodies.  The caller is root.
 
-    `processors`: the host's number of processors.  A thread keeps its affinity at home if its body's affinity is merely
-    that one restricted to the host's processors.
+    `processors`: the host's number of processors, or 0 if it reports affinities as they were asked for.  A host of
+    release 0.2.0 does not, so a thread keeps its affinity at home if its body's is merely that one restricted to those.
     """
     present = read_attributes(pids)
     for tid in present.keys() | bodies.keys():
         own, body = present.get(tid, Attributes()), bodies.get(tid, Attributes())
         there = set(range(processors))
-        if (set(own.processors) & there or there) == (set(body.processors) or there):
+        if there and granted(own.processors, there) == granted(body.processors, there):
             body = msgspec.structs.replace(body, processors=own.processors)
         _change(tid, own, body)
 
