@@ -6,6 +6,7 @@ Only home's daemon can confirm that.  While it does not answer, the guest waits 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 import ssl
@@ -15,15 +16,15 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.linux.poll import readable
 from migrated.linux.resumable_stream import StreamLost
 from migrated.wire.messages import Hello
+from migrated.wire.screened_listener import RECHECK_S, screened
 from migrated.wire.tls_streams import answer, notice_outages, pauses
-from omprotocol.errors import MosixError
+from omprotocol.errors import MosixError, PeerUnreachable
 from omprotocol.peer import call
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _ASK_TIMEOUT_S = scaled(1.5)
 """The timeout of a request to home's daemon.  Shorter than the shim's wait for its FUSE proxy to stop."""
-_ACCEPT_S = 0.01
 _PROXY_PAUSE_S = 0.5
 """The delay before the FUSE proxy first asks home.  When a guest ends normally, the proxy is stopped sooner."""
 GIVEN_UP = "home has given the guest up"
@@ -41,17 +42,17 @@ async def until_given_up(spec: GuestSpec) -> str:
 def accept_reconnection(spec: GuestSpec, hello: Hello, listener: socket.socket, stop_fd: int) -> ssl.SSLSocket:
     """In the FUSE proxy: block until the file server reconnects.  Raises StreamLost, also if `stop_fd` is readable."""
     end_s = time.monotonic() + spec.silence_s
-    for pause_s in pauses(_PROXY_PAUSE_S):
-        ready = readable([listener.fileno(), stop_fd], pause_s)
-        if stop_fd in ready or time.monotonic() > end_s:
-            break
-        if ready:
-            try:
-                return notice_outages(answer(listener, spec.identity, spec.home, hello, _ACCEPT_S))
-            except MosixError as error:
-                _log.debug("files.not_restored", extra={"pid": spec.pid, "why": error.message})
-        elif asyncio.run(_is_given_up(spec)):
-            break
+    waits = pauses(_PROXY_PAUSE_S)
+    ask_at_s = time.monotonic() + next(waits)
+    with screened(listener) as port:
+        while not readable([stop_fd], 0) and time.monotonic() <= end_s:
+            with contextlib.suppress(PeerUnreachable):  # not yet
+                return notice_outages(answer(port, spec.identity, spec.home, hello, 0.0))
+            if time.monotonic() >= ask_at_s:
+                if asyncio.run(_is_given_up(spec)):
+                    break
+                ask_at_s = time.monotonic() + next(waits)
+            readable([stop_fd, *(one.fileno() for one in port.watched)], RECHECK_S)
     raise StreamLost("home did not connect again")
 
 

@@ -16,6 +16,7 @@ from typing import Any, cast
 from migrated.linux.buffers import buffer
 from migrated.wire.framing import LENGTH_BYTES, frame_length
 from migrated.wire.messages import BadMessage
+from migrated.wire.screened_listener import BACKLOG, MAX_PENDING, ScreenedListener
 from omprotocol.certificates import Identity, client_context, node_name, peer_node, server_context
 
 _READ_BYTES = 256 << 10
@@ -241,16 +242,27 @@ async def dial(address: str, port: int, identity: Identity, node: int) -> Connec
 async def serve(
     listener: socket.socket, identity: Identity, accepted: Callable[[Connection], Coroutine[Any, Any, None]]
 ) -> asyncio.Server:
-    """Run `accepted` for each new connection.  Its first `read` includes the handshake, and needs a deadline."""
-    tasks: set[asyncio.Task[None]] = set()
+    """Run `accepted` for each new connection.  Its first `read` includes the handshake, and needs a deadline.
+
+    Of the connections that have not completed their handshake, only the newest MAX_PENDING are kept.
+    """
+    loop = asyncio.get_running_loop()
+    tasks: dict[asyncio.Task[None], Connection] = {}
 
     class Accepted(Connection):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             super().connection_made(transport)
-            tasks.add(task := asyncio.create_task(accepted(self), name="new connection"))
-            task.add_done_callback(tasks.discard)
+            strangers = [one for one in tasks.values() if not one._is_established and one.error is None]
+            if len(strangers) >= MAX_PENDING:
+                strangers[0]._fail(ConnectionError("too many connections are waiting"))
+            tasks[task := asyncio.create_task(accepted(self), name="new connection")] = self
+            task.add_done_callback(tasks.pop)
 
-    return await asyncio.get_running_loop().create_server(lambda: Accepted(identity), sock=listener)
+    for early in listener.take_all() if isinstance(listener, ScreenedListener) else ():
+        await loop.connect_accepted_socket(lambda: Accepted(identity), early)
+    server = await loop.create_server(lambda: Accepted(identity), sock=listener)
+    listener.listen(BACKLOG)  # not asyncio's argument, which is also how many it accepts at once
+    return server
 
 
 async def connected_pair(identity: Identity, node: int) -> tuple[Connection, Connection]:

@@ -10,12 +10,14 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Iterator
+from functools import partial
 from typing import TypeVar
 
 from migrated.linux.buffers import buffer
 from migrated.linux.poll import readable
 from migrated.wire.framing import frame_length, pack, unpack
 from migrated.wire.messages import BadMessage, Hello
+from migrated.wire.screened_listener import screened
 from omprotocol.certificates import Identity, client_context, node_name, peer_node, server_context
 from omprotocol.errors import PeerRefused, PeerUnreachable
 from omprotocol.timeouts import scaled
@@ -33,6 +35,7 @@ _OUTAGE_PROBE_S = 2
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 2.0
 _Socket = TypeVar("_Socket", bound=socket.socket)
 _CHUNK_BYTES = 256 << 10
+_TLS_HANDSHAKE = b"\x16\x03"
 STALL_S = scaled(20.0)
 """How long a page stream may stall.  Its process is frozen meanwhile."""
 
@@ -56,25 +59,27 @@ def dial(address: str, port: int, identity: Identity, node: int, hello: Hello) -
 
 
 def answer(listener: socket.socket, identity: Identity, home: int, expected: Hello, timeout_s: float) -> ssl.SSLSocket:
-    """Accept the expected peer, and drop all other connections.  Raises PeerUnreachable after `timeout_s`."""
+    """Accept the expected peer, and no other connection.  Raises PeerUnreachable after `timeout_s`."""
     context = server_context(identity)
-    listener.settimeout(timeout_s)
-    while True:
-        try:
-            plain, _ = listener.accept()
-        except (OSError, TimeoutError):
-            raise PeerUnreachable("peer-unreachable", f"Node {home} did not connect in time.", 5) from None
-        plain.settimeout(CONNECT_TIMEOUT_S)
-        secure: ssl.SSLSocket | None = None
-        try:
-            tune(plain)
-            secure = context.wrap_socket(plain, server_side=True)
-            if peer_node(secure) == home and _first_message(secure) == expected:
-                secure.settimeout(None)
-                return secure
-        except (ssl.SSLError, OSError, ValueError, BadMessage):
-            pass  # not the expected peer, which may still connect
-        (secure or plain).close()
+    with screened(listener) as port:
+        while (plain := port.take(partial(is_handshake_with, identity.node), timeout_s)) is not None:
+            plain.settimeout(CONNECT_TIMEOUT_S)
+            secure: ssl.SSLSocket | None = None
+            try:
+                tune(plain)
+                secure = context.wrap_socket(plain, server_side=True)
+                if peer_node(secure) == home and _first_message(secure) == expected:
+                    secure.settimeout(None)
+                    return secure
+            except (ssl.SSLError, OSError, ValueError, BadMessage):
+                pass  # not the expected peer, which may still connect
+            (secure or plain).close()
+    raise PeerUnreachable("peer-unreachable", f"Node {home} did not connect in time.", 5)
+
+
+def is_handshake_with(node: int, first_bytes: bytes) -> bool:
+    """Whether a connection begins with a TLS handshake that asks for `node` by name.  That proves nothing yet."""
+    return first_bytes.startswith(_TLS_HANDSHAKE) and node_name(node).encode() in first_bytes
 
 
 def tune(connection: socket.socket) -> None:

@@ -83,6 +83,8 @@ class PeerServer:
         self._context = context
         self._registry = registry
         self._open: Counter[str] = Counter()
+        self._handshakes: dict[Any, str] = {}
+        """The tasks whose peer has not proved itself yet, oldest first, with its address."""
 
     async def run(self, ready: asyncio.Event | None = None) -> None:
         """Serve until cancelled; `port` is the real one once `ready` is set. Raises OSError when it cannot bind."""
@@ -108,13 +110,24 @@ class PeerServer:
                 log.warning("peer.accept_failed", extra={"error": error.strerror})
                 await asyncio.sleep(NO_DESCRIPTOR_PAUSE_S)
                 continue
-            full = self._open.total() >= CONNECTIONS_IN_ALL
-            if full or self._open[address] >= CONNECTIONS_PER_ADDRESS:
+            is_over_share = self._open[address] >= CONNECTIONS_PER_ADDRESS
+            if is_over_share or self._open.total() >= CONNECTIONS_IN_ALL:
                 self.refused_connections += 1
-                connection.close()
-                continue
+                if not await self._drop_oldest_handshake(address if is_over_share else None):
+                    connection.close()
+                    continue
             self._open[address] += 1
-            connections.create_task(self._serve(connection, address), name=f"peer {address}")
+            task = connections.create_task(self._serve(connection, address), name=f"peer {address}")
+            self._handshakes[task] = address
+            await asyncio.sleep(0)  # the task must have begun before it is cancelled, or it would not clean up
+
+    async def _drop_oldest_handshake(self, address: str | None) -> bool:
+        """Make room for a newcomer, so that silent connections cannot lock out a node. False if none can be dropped."""
+        oldest = next((task for task, origin in self._handshakes.items() if address in (None, origin)), None)
+        if oldest is not None:
+            oldest.cancel()
+            await asyncio.wait([oldest])
+        return oldest is not None
 
     async def _serve(self, connection: socket.socket, address: str) -> None:
         loop = asyncio.get_running_loop()
@@ -122,9 +135,12 @@ class PeerServer:
         try:
             reader = asyncio.StreamReader(limit=FRAME_LIMIT_BYTES)
             protocol = asyncio.StreamReaderProtocol(reader)
-            transport, _ = await loop.connect_accepted_socket(
-                lambda: protocol, connection, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S
-            )
+            try:
+                transport, _ = await loop.connect_accepted_socket(
+                    lambda: protocol, connection, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S
+                )
+            finally:
+                del self._handshakes[asyncio.current_task()]
             peer = PeerCaller(peer_node(transport.get_extra_info("ssl_object")), address)
             writer = asyncio.StreamWriter(transport, protocol, reader, loop)
             await self._answer(peer, reader, writer)
@@ -182,7 +198,7 @@ def _listen(address: str, port: int) -> socket.socket:
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((address, port))
-        listener.listen(128)
+        listener.listen(CONNECTIONS_IN_ALL)
     except OSError as error:
         listener.close()
         message = f"Unable to initialize network: TCP port {port} of {address}: {error.strerror}."

@@ -117,18 +117,19 @@ async def test_garbage_and_silence_cost_a_bounded_number_of_connections(
     server: PeerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_server, "HANDSHAKE_S", DEADLINE_S)
-    writers = []
+    readers, writers = [], []
     try:
         async with asyncio.timeout(DEADLINE_S):
             for _ in range(CONNECTIONS_PER_ADDRESS):
-                _reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+                reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+                readers.append(reader)
                 writers.append(writer)
             while server._open.total() < CONNECTIONS_PER_ADDRESS:
                 await asyncio.sleep(0.01)
-            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-            writers.append(writer)
+            assert (await _call(server, "echo"))["from"] == 2, "the oldest silent connection makes room for a node"
             with contextlib.suppress(ConnectionResetError):
-                assert await reader.read() == b""
+                assert await readers[0].read() == b""
+            assert server._open.total() <= CONNECTIONS_PER_ADDRESS
             assert server.refused_connections == 1
             for writer in writers:
                 with contextlib.suppress(OSError):
