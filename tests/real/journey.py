@@ -155,13 +155,13 @@ def family_at(node: Node, pid: int) -> list[tuple[int, int]]:
     """The PIDs of the process and its descendants, if they exist, and their CPU time in hundredths of a second."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}
-    for path in node.path_of("/proc").glob("[0-9]*/stat"):
+    for process in node.processes():  # not Path.glob, which can raise for a process that ends meanwhile
         try:
-            fields = path.read_text(errors="replace").rpartition(")")[2].split()
+            fields = node.path_of(f"/proc/{process}/stat").read_text(errors="replace").rpartition(")")[2].split()
         except OSError:
             continue
-        parents[int(path.parent.name)] = int(fields[1])
-        ticks[int(path.parent.name)] = sum(map(int, fields[11:15]))
+        parents[process] = int(fields[1])
+        ticks[process] = sum(map(int, fields[11:15]))
     family = [pid]
     for member in family:
         family += [child for child, parent in parents.items() if parent == member]

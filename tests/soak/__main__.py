@@ -1,7 +1,7 @@
 """`python -m tests.soak`: everyday programs on three nodes, with the balancer on, random moves and faults.
 
-Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if no job was wrong, lost
-or hung, and nothing is left behind.
+Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if something moved,
+no job was wrong, lost or hung, and nothing is left behind.
 """
 
 from __future__ import annotations
@@ -10,9 +10,12 @@ import argparse
 import os
 import random
 import sys
+import tempfile
+import threading
 import time
+import traceback
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 
 from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
@@ -43,9 +46,16 @@ def main() -> int:
     install(sorted({package for one in workloads for package in one.packages}))
     reset_ignored_internal_signals()
     with Cluster(3, name=f"soak{os.getpid()}", start_daemon=False, quota_percent=_QUOTA_PERCENT) as cluster:
-        is_clean = soak(FaultLab(cluster), workloads, options)
-        if options.logs:
-            print(cluster.logs())
+        is_clean = False
+        try:
+            is_clean = soak(FaultLab(cluster), workloads, options)
+        finally:
+            if options.logs:
+                print(cluster.logs())
+            elif not is_clean:
+                with tempfile.NamedTemporaryFile("w", prefix="soak-", suffix=".log", delete=False) as file:
+                    file.write(cluster.logs())
+                print(f"the daemons' logs are in {file.name}")
     return 0 if is_clean else 1
 
 
@@ -54,34 +64,41 @@ def soak(lab: FaultLab, workloads: list[Workload], options: argparse.Namespace) 
     unmoved = {one: _unmoved(jobs, one) for one in workloads}
     for node in lab.cluster.nodes.values():
         node.run(["mosctl", "nostay"])
-    end_s = time.monotonic() + 60 * options.minutes
+    disturbances = Disturbances(lab, jobs, options.seed, say)
+    results: list[tuple[str, str]] = []
+    is_ending = threading.Event()
 
-    def keep_running(lane: int) -> Counter[str]:
-        rng, verdicts = random.Random(f"jobs {options.seed} {lane}"), Counter[str]()
-        while time.monotonic() < end_s:
+    def keep_running(lane: int) -> None:
+        rng = random.Random(f"jobs {options.seed} {lane}")
+        while not is_ending.is_set():
             workload = rng.choice(workloads)
             result = jobs.run(workload)
-            verdicts[verdict := result.verdict(unmoved[workload])] += 1
+            results.append((workload.name, verdict := result.verdict(unmoved[workload])))
             say(f"{workload.name}: {verdict}" + ("" if verdict == "right" else _details(result)))
-        return verdicts
 
-    disturbances = Disturbances(lab, jobs, options.seed, say)
     with ThreadPoolExecutor(options.jobs + 2) as threads:
         loops = [threads.submit(disturbances.move_at_random), threads.submit(disturbances.make_faults)]
+        lanes = [threads.submit(keep_running, lane) for lane in range(options.jobs)]
         try:
-            verdicts = sum(threads.map(keep_running, range(options.jobs)), Counter())
+            wait([*loops, *lanes], 60 * options.minutes, FIRST_EXCEPTION)
+            is_ending.set()
+            wait(lanes)
         finally:
+            is_ending.set()
             disturbances.over.set()
-        for loop in loops:
-            loop.result()
-    lab.wait_for_map()
+    errors = [error for one in (*loops, *lanes) if (error := one.exception()) is not None]
+    for error in errors:
+        say("the run has failed: " + "".join(traceback.format_exception(error)))
+    verdicts = Counter(verdict for _, verdict in results)
     left = _left_behind(lab)
     moves = lab.home.log().count("move.done ")
     print(f"seed {options.seed}, {options.minutes:g} minutes: {moves} moves, {disturbances.faults.total()} faults")
     print(f"faults: {_counts(disturbances.faults)}\nmigrate commands: {_counts(disturbances.commands)}")
     bad = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("wrong", "lost", "hung"))
     print(f"{verdicts.total()} jobs: {bad}; {left or 'nothing left behind'}")
-    return verdicts["right"] == verdicts.total() and not left
+    if failed := Counter(f"{name} {verdict}" for name, verdict in results if verdict != "right"):
+        print(f"not right: {_counts(failed)}")
+    return bool(moves) and not (failed or left or errors or disturbances.commands["hung"])
 
 
 def _unmoved(jobs: Jobs, workload: Workload) -> Result:
@@ -94,8 +111,9 @@ def _unmoved(jobs: Jobs, workload: Workload) -> Result:
 
 def _left_behind(lab: FaultLab) -> str:
     try:
+        lab.wait_for_map()
         lab.wait_clean()
-    except AssertionError as error:
+    except (AssertionError, TimeoutError) as error:
         return str(error)
     return ""
 

@@ -7,6 +7,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from subprocess import TimeoutExpired
 
 from tests.real.journey import family_at
 from tests.soak.jobs import Jobs
@@ -34,7 +35,12 @@ class Disturbances:
             command = ["migrate", str(rng.choice(pids)), rng.choice(["home", "2", "3"])]
             if rng.random() < 0.2:
                 command = ["timeout", "--signal=INT", f"{rng.uniform(0.1, 1.0):.2f}", *command]
-            status = home.run(command, user="om", check=False, timeout_s=_MOVE_TIMEOUT_S).returncode
+            try:
+                status = home.run(command, user="om", check=False, timeout_s=_MOVE_TIMEOUT_S).returncode
+            except TimeoutExpired:
+                self._say(f"{' '.join(command)}: hung")
+                self.commands["hung"] += 1
+                continue
             self.commands[{0: "done", 124: "interrupted"}.get(status, "refused or failed")] += 1
 
     def make_faults(self) -> None:

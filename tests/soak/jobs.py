@@ -64,4 +64,4 @@ class Jobs:
         for file in FILES:
             self.home.path_of(f"{directory}/{file.name}").write_bytes(file.read_bytes())
         yield directory
-        self.home.run(["rm", "-rf", directory])
+        self.home.run(["rm", "-rf", directory], check=False)  # what a failed job has left running may still write there

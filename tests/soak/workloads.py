@@ -41,4 +41,12 @@ WORKLOADS = (
         "seq 4000000 | awk '{ print ($1 * 7919) % 100003 }' | gzip | gunzip | sort -n | uniq -c | sha256sum",
     ),
     Workload("tcp", (), "/usr/bin/python3 digests.py serve & /usr/bin/python3 digests.py ask; wait $!"),
+    Workload("wal", (), "/usr/bin/python3 wal.py"),
+    Workload(
+        "mapped",
+        (),
+        "mkfifo seen; /usr/bin/python3 mapped.py write | /usr/bin/python3 mapped.py read; cat own shared* | sha256sum",
+    ),
+    Workload("descriptors", (), "/usr/bin/python3 passing.py"),
+    Workload("trees", (), "bash trees.sh"),
 )
