@@ -16,6 +16,7 @@ import shutil
 import signal
 import socket
 import sys
+import time
 from functools import partial
 from pathlib import Path
 
@@ -29,20 +30,23 @@ from migrated.guest.shim import GuestShim
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.jail.init_process import InitProcess
 from migrated.linux.fork_child import Child, fork_child
-from migrated.linux.poll import readable
+from migrated.linux.poll import readable, until_readable
 from migrated.linux.process_title import set_title
 from migrated.linux.resumable_stream import ResumableStream, Stream
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.linux.syslog import log_to_syslog
 from migrated.memory.receive import Memory, MemoryFromImages, StreamedMemory
+from migrated.memory.rounds import ROUNDS
+from migrated.memory.stream import PageStream
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, serve
 from migrated.wire.link import Link, has_expected_hello, peers_count
 from migrated.wire.messages import Hello
-from migrated.wire.tls_streams import answer, join, notice_outages, tune
+from migrated.wire.screened_listener import BACKLOG, RECHECK_S, ScreenedListener
+from migrated.wire.tls_streams import answer, is_handshake_with, join, notice_outages, tune
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -78,7 +82,7 @@ def main() -> int:
 
 
 def _host(
-    spec: GuestSpec, hello: Hello, listeners: dict[str, socket.socket], directory: Path, init: InitProcess | None
+    spec: GuestSpec, hello: Hello, listeners: dict[str, ScreenedListener], directory: Path, init: InitProcess | None
 ) -> None:
     """Receive the rounds of pre-copy, fork the helpers, and serve the guest."""
     identity, pages = spec.identity, listeners["pages"]
@@ -110,13 +114,19 @@ def _host(
     asyncio.run(_serve(spec, identity, hello, listeners, directory, files_of_home, memory, order))
 
 
-def _receive_rounds(spec: GuestSpec, memory: StreamedMemory, control: socket.socket, pages: socket.socket) -> bool:
+def _receive_rounds(
+    spec: GuestSpec, memory: StreamedMemory, control: ScreenedListener, pages: ScreenedListener
+) -> bool:
     """Receive the rounds, unless home connects without any.  Returns False if the move has ended."""
+    rounds, end_s = PageStream(spec.token, ROUNDS), time.monotonic() + CONNECT_TIMEOUT_S
     try:
-        if not (ready := readable([control, pages], CONNECT_TIMEOUT_S)):
-            raise TimeoutError("nothing came")
-        if control not in ready:
-            memory.receive_rounds()
+        while control.find(partial(is_handshake_with, spec.node)) is None:
+            if pages.find(rounds.is_greeting) is not None:
+                memory.receive_rounds()
+                break
+            if time.monotonic() > end_s:
+                raise TimeoutError("nothing came")
+            readable([*control.watched, *pages.watched], RECHECK_S)
     except OSError as error:
         _log.info("guest.precopy_ended", extra={"pid": spec.pid, "home": spec.home, "why": str(error)})
         return False
@@ -127,7 +137,7 @@ async def _serve(
     spec: GuestSpec,
     identity: Identity,
     hello: Hello,
-    listeners: dict[str, socket.socket],
+    listeners: dict[str, ScreenedListener],
     directory: Path,
     files: GuestRoot,
     memory: Memory,
@@ -150,6 +160,7 @@ async def _serve(
             connection.abort()
 
     server = await serve(listeners["control"], identity, accepted)
+    screening = asyncio.create_task(_admit_strays(listeners["pages"], memory), name="pages port")
     try:
         if (await asyncio.wait({first}, timeout=CONNECT_TIMEOUT_S))[0]:
             await GuestShim(spec, identity, directory, first.result(), files, memory, listeners["pages"]).run()
@@ -160,6 +171,17 @@ async def _serve(
             memory.end()
     finally:
         server.close()
+        screening.cancel()
+        await asyncio.wait([screening])
+
+
+async def _admit_strays(pages: ScreenedListener, memory: Memory) -> None:
+    """Keep the queue of the pages port empty between transfers, so that home can always connect to it."""
+    while True:
+        await until_readable(pages.fileno())
+        if not isinstance(memory, MemoryFromImages) or memory.has_ended:  # until then its process accepts them
+            pages.admit()
+        await asyncio.sleep(RECHECK_S)
 
 
 def _receive_pages(spec: GuestSpec, identity: Identity, hello: Hello, listener: socket.socket, directory: Path) -> int:
@@ -216,7 +238,7 @@ def _fork_init() -> InitProcess | None:
         return None  # `Jail.start` tries again, and then home learns the reason
 
 
-def _listen(address: str, ports: tuple[int, int]) -> socket.socket:
+def _listen(address: str, ports: tuple[int, int]) -> ScreenedListener:
     """A listener on a free port of the range.  Raises MosixError when all are taken."""
     first, last = ports
     start = os.getpid() % (last - first + 1)
@@ -225,13 +247,13 @@ def _listen(address: str, ports: tuple[int, int]) -> socket.socket:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of earlier guests may linger
         try:
             listener.bind((address, first + (start + step) % (last - first + 1)))
-            listener.listen(8)
+            listener.listen(BACKLOG)
         except OSError as error:
             listener.close()
             if error.errno != errno.EADDRINUSE:
                 raise
         else:
-            return listener
+            return ScreenedListener(listener.detach())
     raise MosixError("no-port", f"All TCP ports from {first} to {last} are taken by guests.")
 
 

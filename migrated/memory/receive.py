@@ -76,6 +76,11 @@ class MemoryFromImages(Memory):
     def __init__(self, receiver: Child) -> None:
         self._receiver = receiver
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the process that receives the pages has ended."""
+        return self._receiver.ended()
+
     async def before_restore(self, images: Path, timeout_s: float, jail: Confinement | None = None) -> None:
         """Wait until the page server has written all images."""
         if await self._receiver.wait(timeout_s) != 0:

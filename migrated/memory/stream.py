@@ -37,8 +37,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESOCB3
 from migrated.core.page_runs import Run, size_of
 from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.buffers import buffer
-from migrated.linux.poll import readable
 from migrated.memory.process_vm import RUNS_LIMIT, ProcessMemory
+from migrated.wire.screened_listener import screened
 from omprotocol.timeouts import scaled
 
 STREAMS: Final = 2
@@ -55,12 +55,13 @@ page is allocated twice.
 """
 _NICE: Final = -5
 """Lower priority than the shims, whose dump and restore the stream waits for anyway, but higher than users' jobs."""
-_CONNECT_TIMEOUT_S, _PROOF_TIMEOUT_S, _POLL_S = scaled(10.0), scaled(2.0), 0.1
+_CONNECT_TIMEOUT_S, _POLL_S = scaled(10.0), 0.1
 _LENGTH, _RUN, _TRAILER = struct.Struct("!I"), struct.Struct("!QQ"), struct.Struct("!II")
 _END: Final = 0xFFFF_FFFF
 _TAG_BYTES: Final = 16
 _KEY_BYTES: Final = 16
 """AES-128 is as strong as the secret and the TLS that carried it; AES-256 takes a third longer."""
+_GREETING_BYTES: Final = 1 + 32 - _KEY_BYTES
 _PLAIN_LIMIT_BYTES: Final = RECORD_BYTES + RUNS_LIMIT * _RUN.size + _TRAILER.size
 _BUFFER_BYTES: Final = RECORD_BYTES + (32 << 10)
 """The buffer size for one record, encrypted or not, in whole pages."""
@@ -137,13 +138,18 @@ class PageStream:
             opened.sendall(greeting)
 
     def accept(self, listener: socket.socket, timeout_s: float = _CONNECT_TIMEOUT_S) -> None:
-        """Accept the connections, and drop any that does not prove a key."""
+        """Accept the connections that prove a key, without waiting for any other."""
         end_s = time.monotonic() + timeout_s
-        while self._keys:
-            if self._is_ended or time.monotonic() > end_s:
-                raise StreamBroken("the other end of its page stream did not connect")
-            if readable([listener], _POLL_S):
-                self._greet(listener.accept()[0])
+        with screened(listener) as port:
+            while self._keys:
+                if self._is_ended or time.monotonic() > end_s:
+                    raise StreamBroken("the other end of its page stream did not connect")
+                if (accepted := port.take(self.is_greeting, _POLL_S)) is not None:
+                    self._add(accepted, accepted.recv(_GREETING_BYTES))
+
+    def is_greeting(self, first_bytes: bytes) -> bool:
+        """Whether a connection that begins with these bytes proves a key that is not yet used."""
+        return any(hmac.compare_digest(one, first_bytes[:_GREETING_BYTES]) for one in self._keys)
 
     def send(self, parts: Iterable[Part], *, is_running: bool = False) -> Sent:
         """Send one round.  If the process `is_running`, pages that it has unmapped meanwhile are left out."""
@@ -201,16 +207,6 @@ class PageStream:
             self.end()
             await asyncio.gather(running, return_exceptions=True)
             raise
-
-    def _greet(self, accepted: socket.socket) -> None:
-        greeting = memoryview(bytearray(len(next(iter(self._keys)))))
-        accepted.settimeout(_PROOF_TIMEOUT_S)
-        with contextlib.suppress(OSError):  # a stranger
-            _receive_exactly(accepted, greeting)
-        if known := next((one for one in self._keys if hmac.compare_digest(one, greeting)), None):
-            self._add(accepted, known)
-        else:
-            accepted.close()
 
     def _add(self, opened: socket.socket, greeting: bytes) -> None:
         self._connections.append(_Connection(opened, self._keys.pop(greeting), self._stall_s))
