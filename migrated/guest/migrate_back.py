@@ -99,7 +99,8 @@ class GuestCapture:
     async def message(self) -> Captured:
         """Build the answer to Capture.  Posts the tree's remaining output, and takes back its unread input."""
         states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
-        answer = Captured(b"", {}, {}, {}, zombies=self._zombies, processors=os.cpu_count() or 1)
+        processors = 0 if self._guest.home_revision else os.cpu_count() or 1
+        answer = Captured(b"", {}, {}, {}, zombies=self._zombies, processors=processors)
         departure = Departure(list(states), answer, states=states)
         await self._guest.detach(departure)
         find_shared(states)
@@ -107,7 +108,8 @@ class GuestCapture:
             state.dfsa_files = read_dfsa_files(pid, state, self._guest.jail.spec.dfsa)
         answer.state, *answer.members = map(encode_state, states.values())
         answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
-        answer.offsets, answer.attributes = offsets_of(departure.pids[0]), read_attributes(states)
+        answer.offsets = offsets_of(departure.pids[0])
+        answer.attributes = read_attributes(states, self._guest.affinities)
         for kind in self._guest.kinds:
             await kind.save(departure)
         return answer

@@ -96,7 +96,8 @@ class OnwardMove:
             for kind in guest.kinds:
                 held.enter_context(kind.dumping(departure))
             until_asleep(jail.pids())
-            answer.attributes = read_attributes(jail.pids())  # just after the dump a stop is not visible
+            # Just after the dump a stop is not visible.
+            answer.attributes = read_attributes(jail.pids(), guest.affinities)
             if order.streamed:
                 answer.memory_bytes = await self._dump_leaving_memory(order, precopy, answer.keys)
             else:

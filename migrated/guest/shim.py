@@ -221,6 +221,7 @@ class GuestShim:
         if unknown := {spec.kind for spec in prepare.relays}.difference(*(kind.relayed for kind in guest.kinds)):
             raise ValueError(f"no relay for a {min(unknown)}")
         guest.home_revision = prepare.revision
+        guest.affinities = {tid: one.processors for tid, one in prepare.attributes.items()}
         prepare.jail["lacks_state"] = needs_adjusting(prepare)
         for kind in guest.kinds:
             kind.prepare(arrival)
@@ -395,6 +396,8 @@ class GuestShim:
         assert self._keeper is not None
         self._keeper.granted(lease.number)
         apply_settings({self._spec.pid: self._guest.body, **self._descendants.host_pids}, lease.changes)
+        for settings in lease.changes.values():
+            self._guest.affinities |= settings.processors
 
     async def _start_rounds(self, order: StartRounds) -> None:
         try:

@@ -29,6 +29,8 @@ class GuestState:
         self.relays = GuestRelays()
         self.started_jail: Jail | None = None
         self.body = 0
+        self.affinities: dict[int, list[int]] = {}
+        """By thread id at home: the processors that were asked for before it came, or since then at home."""
         self.home_revision = 0
         self.recalls = GuestRecalls(link.post)
         self.kinds = [resource.guest(self) for resource in RESOURCES]

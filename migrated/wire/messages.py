@@ -251,7 +251,7 @@ class Captured(Sectioned, tag="Captured"):
     """From the host: the encoded BodyState of the root, and in `members` those of its living descendants.
 
     `unread`: by relay, the input that the tree has not read; `links`: by relay, what /proc/PID/fd shows for it;
-    `offsets`: by descriptor of the root; `zombies`: PID -> wait status; `processors`: how many the host has.
+    `offsets`: by descriptor of the root; `zombies`: PID -> wait status; `processors`: see `sync_attributes`.
     """
 
     state: bytes
