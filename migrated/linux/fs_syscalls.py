@@ -183,7 +183,7 @@ def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
             data = os.read(fd, _EVENTS_BYTES)
         except BlockingIOError:
             return
-        for number, mask, _, name in _events_in(data):
+        for number, mask, _, name in inotify_events_in(data):
             yield number, mask, name
         if len(data) < _EVENTS_BYTES // 2:
             return  # a short read: the queue is empty
@@ -192,10 +192,11 @@ def inotify_events(fd: int) -> Iterator[tuple[int, int, bytes]]:
 def waiting_inotify_events(fd: int) -> Iterator[tuple[int, int, int, bytes]]:
     """Read the queued events from an `fd` that may be blocking: watch descriptor, mask, cookie and name of each."""
     size = waiting_bytes(fd)
-    return _events_in(os.read(fd, size) if size else b"")
+    return inotify_events_in(os.read(fd, size) if size else b"")
 
 
-def _events_in(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
+def inotify_events_in(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
+    """The watch descriptor, mask, cookie and name of each event in data read from an inotify descriptor."""
     at = 0
     while at < len(data):
         number, mask, cookie, length = _EVENT.unpack_from(data, at)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from migrated.linux.procfs import fdinfo_lines
 from migrated.probe.fdinfo import inotify_watch
 
-_LINK = "anon_inode:inotify"
+INOTIFY_LINK = "anon_inode:inotify"
 
 
 class Mark(NamedTuple):
@@ -28,9 +28,19 @@ def inotify_descriptors(pid: int) -> list[int]:
     with contextlib.suppress(OSError):
         for name in os.listdir(f"/proc/{pid}/fd"):
             with contextlib.suppress(OSError):
-                if os.readlink(f"/proc/{pid}/fd/{name}") == _LINK:
+                if os.readlink(f"/proc/{pid}/fd/{name}") == INOTIFY_LINK:
                     found.append(int(name))
     return found
+
+
+def watched_kinds(pid: int, number: int) -> int:
+    """The union of the masks of the watches of inotify descriptor `number` of `pid`; 0 if it is gone."""
+    kinds = 0
+    with contextlib.suppress(OSError):
+        for line in fdinfo_lines(pid, number):
+            if line.startswith("inotify "):
+                kinds |= int(inotify_watch(line)["mask"], 16)
+    return kinds
 
 
 def read_marks(pid: int, number: int) -> set[Mark]:

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
+
 import pytest
 
 from migrated.probe.inotify_marks import inotify_descriptors
 from omlab.node import Node
-from tests.e2e.conftest import migrate, read_line
+from omlab.process import NodeProcess
+from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+OPEN, CREATE, DELETE, DELETE_SELF, MOVE_SELF, OVERFLOW, IGNORED = 0x20, 0x100, 0x200, 0x400, 0x800, 0x4000, 0x8000
 
 
 def test_tail_follows_a_log_that_home_writes(home: Node) -> None:
@@ -38,3 +43,77 @@ def test_tail_follows_a_name_over_rotations(home: Node) -> None:
             with log.open("a") as file:
                 file.write(f"more {turn}\n")
             assert read_line(tail) == f"more {turn}"
+
+
+@pytest.fixture
+def directory(home: Node) -> str:
+    return home.run(["mktemp", "-d"], user="om").stdout.strip()
+
+
+@contextlib.contextmanager
+def watcher_of(home: Node, directory: str, mask: int) -> Iterator[NodeProcess]:
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as watcher:
+        assert ask(watcher, f"fd = libc.inotify_init(); libc.inotify_add_watch(fd, b'{directory}', {mask})") == "1"
+        yield watcher
+
+
+def refusal(home: Node, process: NodeProcess, to: int) -> str:
+    done = home.run(["migrate", str(process.pid), str(to)], check=False)
+    assert done.returncode != 0
+    return done.stderr
+
+
+def test_a_watch_added_away_reports_the_events_of_later_moves(home: Node, directory: str) -> None:
+    with watcher_of(home, directory, DELETE) as watcher:
+        migrate(home, watcher, 2)
+        assert (
+            ask(watcher, f"os.mkdir('{directory}/new'); libc.inotify_add_watch(fd, b'{directory}/new', {CREATE})")
+            == "2"
+        )
+        home.run(["touch", f"{directory}/new/file"])
+        migrate(home, watcher, 3)
+        assert ask(watcher, "events(fd, 1)") == str([(CREATE, "file")])
+
+
+def test_events_that_only_the_host_has_keep_it_there_or_become_an_overflow(home: Node, directory: str) -> None:
+    with watcher_of(home, directory, CREATE) as watcher:
+        home.run(["touch", f"{directory}/file"])
+        migrate(home, watcher, 2)
+        assert ask(watcher, "len(select.select([fd], [], [], 30)[0])") == "1"
+        assert "it has inotify events to read first" in refusal(home, watcher, 3)
+        migrate(home, watcher, "home")
+        assert ask(watcher, "events(fd, 1)") == str([(OVERFLOW, "")])
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"), [("mv $0 $0.moved", [MOVE_SELF]), ("rmdir $0", [DELETE_SELF, IGNORED])]
+)
+def test_an_event_that_cannot_be_replayed_is_read_at_home(
+    home: Node, directory: str, command: str, expected: list[int]
+) -> None:
+    with watcher_of(home, directory, CREATE | MOVE_SELF | DELETE_SELF) as watcher:
+        migrate(home, watcher, 2)
+        home.run(["sh", "-c", "touch $0/file; rm $0/file", directory])
+        assert ask(watcher, "events(fd, 1)") == str([(CREATE, "file")])
+        home.run(["sh", "-c", command, directory])
+        assert ask(watcher, f"events(fd, {len(expected)})") == str([(mask, "") for mask in expected])
+
+
+def test_a_local_guest_gets_an_overflow_and_then_stays(home: Node, directory: str) -> None:
+    with watcher_of(home, directory, CREATE) as watcher:
+        migrate(home, watcher, 2)
+        assert ask(watcher, "ends = connected_pair('127.0.0.1'); len(ends)") == "2"  # not restorable in place
+        migrate(home, watcher, "home")
+        assert ask(watcher, "events(fd, 1)") == str([(OVERFLOW, "")])
+        assert "it uses inotify as a local guest" in refusal(home, watcher, 2)
+        home.run(["touch", f"{directory}/file"])
+        assert ask(watcher, "events(fd, 1)") == str([(CREATE, "file")])
+
+
+def test_watches_that_a_host_cannot_serve_are_refused(home: Node, directory: str) -> None:
+    with watcher_of(home, directory, OPEN) as watcher:
+        assert "watches for files being opened or read" in refusal(home, watcher, 2)
+    with watcher_of(home, directory, CREATE) as watcher:
+        child = ask(watcher, "os.fork() or (select.select([], [], [], 60), os._exit(0))")
+        assert "it shares an inotify instance" in home.run(["migrate", child, "2"], check=False).stderr
+        home.run(["kill", child])

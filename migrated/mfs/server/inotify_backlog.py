@@ -7,12 +7,13 @@ restore in place the tree reads them again, so events that it received while awa
 from __future__ import annotations
 
 import errno
+import mmap
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from migrated.linux import fs_syscalls
 from migrated.linux.syscalls import copy_descriptor
-from migrated.probe.inotify_marks import inotify_descriptors, read_marks
+from migrated.probe.inotify_marks import inotify_descriptors, read_marks, watched_kinds
 from migrated.ptrace.fd_state import is_same_open_file
 
 KEPT_S = 5.0
@@ -20,6 +21,52 @@ KEPT_S = 5.0
 
 Event = tuple[int, int, int, bytes]
 """An event: the id of the watched file, mask, cookie and name."""
+REPLAYED = 0x3CE
+"""The kinds of event that a host can replay: from IN_MODIFY to IN_DELETE, without those of opening and reading."""
+_NEEDS_RECALL, _HAS_LOST, _HAS_ONLY_COPY, _IS_STOPPED = range(4)
+
+
+class ReplayState:
+    """How complete one session's replay is. It is in memory that the home shim shares with the file server it forks."""
+
+    def __init__(self) -> None:
+        self._flags = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("?")
+
+    @property
+    def needs_recall(self) -> bool:
+        """Whether something has happened that the replay cannot report."""
+        return bool(self._flags[_NEEDS_RECALL])
+
+    @property
+    def has_lost(self) -> bool:
+        """Whether the deputies' queues no longer have such an event either."""
+        return bool(self._flags[_HAS_LOST])
+
+    @property
+    def has_only_copy(self) -> bool:
+        """Whether events that were taken from the deputies' queues may still be unread on the host."""
+        return bool(self._flags[_HAS_ONLY_COPY])
+
+    @has_only_copy.setter
+    def has_only_copy(self, value: bool) -> None:
+        self._flags[_HAS_ONLY_COPY] = value
+
+    @property
+    def is_stopped(self) -> bool:
+        """Set by the home shim while the body leaves: the server must not touch the deputies' queues any more."""
+        return bool(self._flags[_IS_STOPPED])
+
+    @is_stopped.setter
+    def is_stopped(self, value: bool) -> None:
+        self._flags[_IS_STOPPED] = value
+
+    def recall(self) -> None:
+        """Ask for a recall, after which the process reads the event itself."""
+        self._flags[_NEEDS_RECALL] = True
+
+    def lose(self) -> None:
+        """Ask for a recall, after which the process gets an overflow event."""
+        self._flags[_HAS_LOST] = self._flags[_NEEDS_RECALL] = True
 
 
 class InotifyBacklog:
@@ -31,6 +78,14 @@ class InotifyBacklog:
         self._looked_s = 0.0
         self.inodes: set[int] = set()
         """The inode numbers of the watched files."""
+        self.kinds = 0
+        """The union of the watches' masks."""
+        self.state = ReplayState()
+
+    @property
+    def descriptors(self) -> list[int]:
+        """The duplicates, one for each instance. The caller must not close them."""
+        return list(self._noted_bytes)
 
     @classmethod
     def take(cls, family: Iterable[int], *, is_news: bool = True) -> InotifyBacklog:
@@ -44,28 +99,42 @@ class InotifyBacklog:
                 if not any(is_same_open_file((us, fd), (pid, number)) for fd in taken._noted_bytes):
                     taken._noted_bytes[fd := copy_descriptor(pid, number)] = 0
                     taken._inodes |= {(fd, mark.number): mark.inode for mark in read_marks(pid, number) if is_news}
+                    taken.kinds |= watched_kinds(pid, number)
         taken.inodes = set(taken._inodes.values())
         return taken
 
     def events(self) -> Iterator[Event]:
         """Drain the queues. Each event names its file by inode number."""
-        for fd in self._noted_bytes:
+        for fd in filter(fs_syscalls.waiting_bytes, self._noted_bytes):
+            self.state.has_only_copy = True  # first, since the shim sets `is_stopped` and then reads this
+            if self.state.is_stopped:
+                return
             for number, mask, cookie, name in fs_syscalls.waiting_inotify_events(fd):
+                if not mask & REPLAYED:
+                    self.state.lose()
                 yield self._inodes.get((fd, number), 0), mask, cookie, name
 
     def note(self) -> None:
         """Record the current length of each queue for `drop_noted`."""
         self._noted_bytes = {fd: fs_syscalls.waiting_bytes(fd) for fd in self._noted_bytes}
 
-    def drop_noted(self, kept_bytes: int = 0) -> None:
-        """Discard the events that were queued at the last `note`, except any within the last `kept_bytes` of those."""
+    def drop_noted(self, kept_bytes: int = 0, replayed: Container[int] | None = None) -> None:
+        """Discard the events that were queued at the last `note`, except any within the last `kept_bytes` of those.
+
+        `replayed`: the inode numbers whose events the host has had. Discarding any other event is recorded as a loss.
+        """
         for fd, noted_bytes in self._noted_bytes.items():
             if (size := min(noted_bytes, fs_syscalls.waiting_bytes(fd)) - kept_bytes) > 0:
                 try:
-                    self._noted_bytes[fd] -= len(os.read(fd, size))
+                    data = os.read(fd, size)
                 except OSError as error:
                     if error.errno not in (errno.EINVAL, errno.EAGAIN):  # less than an event, or none any more
                         raise
+                    continue
+                self._noted_bytes[fd] -= len(data)
+                for number, mask, _, _ in fs_syscalls.inotify_events_in(data) if replayed is not None else ():
+                    if not mask & REPLAYED or self._inodes.get((fd, number), 0) not in (replayed or ()):
+                        self.state.lose()
 
     def look(self, now_s: float, *, is_served: bool) -> None:
         """Discard events older than KEPT_S. Call this periodically.

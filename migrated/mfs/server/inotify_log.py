@@ -2,12 +2,14 @@
 
 It mirrors the guest's watches on an inotify descriptor at home, and keeps the events until the host fetches them for
 replay (see resources/inotify). The guest's own actions are left out, since the host's kernel reports those.
+Whatever cannot be replayed is recorded in the ReplayState, on which the home shim acts.
 """
 
 from __future__ import annotations
 
 import os
 import stat
+import time
 from collections.abc import Callable, Collection
 from itertools import pairwise
 from typing import Final
@@ -15,15 +17,16 @@ from typing import Final
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.inode import Node
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.inotify_backlog import Event, InotifyBacklog
+from migrated.mfs.server.inotify_backlog import REPLAYED, Event, InotifyBacklog
 
 MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE = 0x2, 0x4, 0x8, 0x40, 0x80, 0x100, 0x200
 IS_DIRECTORY: Final = 0x40000000
 EVENTS_MAX: Final = 1 << 16
-"""Further events are dropped while this many are waiting."""
+"""With more events than this waiting, the process is recalled."""
 FETCH_MAX: Final = 200
 """Events per fetch: as many as fit into an extended attribute."""
-_MASK: Final = MODIFY | ATTRIB | CLOSE_WRITE | MOVED_FROM | MOVED_TO | CREATE | DELETE
+_MOVE_SELF, _OVERFLOW = 0x800, 0x4000
+_LOOK_S: Final = 0.5
 
 _IsOwn = Callable[[Node | None, int, bytes], bool]
 """Decides from the watched node, mask and name whether the guest itself caused an event."""
@@ -44,6 +47,9 @@ class InotifyLog:
         self._events: list[Event] = []  # files identified by node id
         self._inherited: list[Event] | None = []  # files identified by inode number
         self._has_read = False
+        self._is_handed_over = False
+        """Whether the host has fetched all events that came from `old`."""
+        self._looked_s = 0.0
 
     def close(self) -> None:
         """Close the descriptors."""
@@ -61,7 +67,9 @@ class InotifyLog:
         node = self._nodes.get(node_id)
         if self._fd < 0:
             self._fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._watched[fs_syscalls.inotify_add_watch(self._fd, str(node.fd), _MASK)] = node
+        self._watched[fs_syscalls.inotify_add_watch(self._fd, str(node.fd), REPLAYED | self.old.kinds & _MOVE_SELF)] = (
+            node
+        )
         is_inherited = self._inherited is not None and node.key[1] in self.old.inodes
         if is_late and node.kind == stat.S_IFREG and not is_inherited:
             self._events.append((node.id, MODIFY, 0, b""))  # a spurious event is better than a missed one
@@ -74,19 +82,30 @@ class InotifyLog:
 
     def fetch(self, unread_bytes: int) -> list[Event]:
         """Take up to FETCH_MAX events. `unread_bytes` is how much of the earlier ones the guest has not read yet."""
+        state = self.old.state
+        if state.is_stopped:
+            return []
+        by_inode = {node.key[1]: node.id for node in self._watched.values()}
         if self._inherited is not None:
             self.collect()
-            by_inode = {node.key[1]: node.id for node in self._watched.values()}
+            if any(event[0] not in by_inode for event in self._inherited):
+                state.lose()
             self._events += [(by_inode[event[0]], *event[1:]) for event in self._inherited if event[0] in by_inode]
             self._inherited = None
         self.collect()
+        self._look_for_removals()
         # The kernel may have merged the last noted event with an identical later one.
-        self.old.drop_noted(max(unread_bytes, self._has_read))
+        self.old.drop_noted(max(unread_bytes, self._has_read), by_inode)
+        if self._is_handed_over and not unread_bytes:
+            state.has_only_copy = False
+        if state.needs_recall and not state.has_lost:
+            return []  # the deputies' queues keep the rest
         if len(self._events) <= FETCH_MAX:
             self.old.note()
             self._has_read = False
             self.collect()
         some, self._events = self._events[:FETCH_MAX], self._events[FETCH_MAX:]
+        self._is_handed_over |= not self._events
         return some[:1] + [event for before, event in pairwise(some) if not self._is_same(before, event)]
 
     def collect(self, is_own: _IsOwn = lambda *_: False) -> None:
@@ -95,12 +114,15 @@ class InotifyLog:
             self._has_read = True
             node = self._watched.get(number)
             is_inherited = self._inherited is not None and node is not None and node.key[1] in self.old.inodes
-            if node is not None and not is_inherited and not is_own(node, mask, name):
-                _add(self._events, (node.id, mask, cookie, name))
+            if not mask & REPLAYED:
+                if node is not None or mask & _OVERFLOW:  # otherwise it confirms a `forget`
+                    self.old.state.recall()
+            elif node is not None and not is_inherited and not is_own(node, mask, name):
+                self._add(self._events, (node.id, mask, cookie, name))
         if self._inherited is not None:
             for event in self.old.events():
                 if not is_own(None, event[1], event[3]):
-                    _add(self._inherited, event)
+                    self._add(self._inherited, event)
 
     def collect_except_names(self, names: Collection[bytes]) -> None:
         """Like `collect`, skipping the events from the guest's creating or removing `names`, link counts included."""
@@ -110,6 +132,24 @@ class InotifyLog:
         """Like `collect`, skipping the events in the mask `kinds` that the guest has just caused on this file."""
         file = self._nodes.known(node_id)
         self.collect(lambda watched, mask, name: bool(file and mask & kinds and self._is_about(file, watched, name)))
+
+    def _look_for_removals(self) -> None:
+        """Recall the guest if a watched file is gone. The kernel reports that only once this server has closed it."""
+        if time.monotonic() < self._looked_s + _LOOK_S:
+            return
+        self._looked_s = time.monotonic()
+        try:
+            is_gone = any(self._nodes.status(node.id).st_nlink == 0 for node in self._watched.values())
+        except OSError:
+            is_gone = True
+        if is_gone:
+            self.old.state.recall()
+
+    def _add(self, events: list[Event], event: Event) -> None:
+        if len(events) >= EVENTS_MAX:
+            self.old.state.lose()
+        elif event[1] & REPLAYED and events[-1:] != [event]:
+            events.append(event)
 
     def _is_same(self, before: Event, event: Event) -> bool:
         """Whether `event` on a file duplicates the event `before` of its parent. Replaying `before` produces both."""
@@ -125,8 +165,3 @@ class InotifyLog:
             return file.is_like(os.stat(name, dir_fd=self._nodes.get(watched.id).fd, follow_symlinks=False))
         except OSError:
             return True  # the name no longer exists
-
-
-def _add(events: list[Event], event: Event) -> None:
-    if event[1] & _MASK and events[-1:] != [event] and len(events) < EVENTS_MAX:
-        events.append(event)

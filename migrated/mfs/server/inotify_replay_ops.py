@@ -26,9 +26,9 @@ REPLAY_UID: Final = 0xFFFFFFE0
 OF_DIRECTORY, FORCE_PHANTOM, ABSENT, FAIL_CREATE = 1, 2, 4, 8
 """Flags: the phantom is a directory; lookups give a phantom even for a real name; lookups fail; creation fails."""
 CONTROL_XATTR_PREFIX: Final = "trusted."
-"""Prefix of a phantom's xattrs `watch.NODE.IS_LATE`, `forget.NODE.0` and `fetch.0.UNREAD_BYTES`.
+"""Prefix of a phantom's xattrs `watch.NODE.IS_LATE`, `forget.NODE.0`, `lose.0.0` and `fetch.0.UNREAD_BYTES`.
 
-Reading one calls the method of that name on the inotify log.
+Reading one calls the method of that name on the inotify log or its state.
 """
 _PHANTOM: Final = 1 << 62
 _FOR_LONG_S: Final = 1 << 20
@@ -90,6 +90,8 @@ class ReplayOperations:
                 self._chronicle.watch(int(node_id), is_late=is_late == "1")
             case ["forget", node_id, _]:
                 self._chronicle.forget(int(node_id))
+            case ["lose", _, _]:
+                self._chronicle.old.state.lose()
             case ["fetch", _, unread_bytes]:
                 return msgspec.msgpack.encode(self._chronicle.fetch(int(unread_bytes)))
             case _:

@@ -102,8 +102,6 @@ class EventReplayer:
 
         `unread_bytes` is the current size of the guest's event queue.
         """
-        if not self._handles:
-            return False
         events = msgspec.msgpack.decode(self._control("fetch", 0, unread_bytes), type=list[Event])
         arrivals = {event[2]: event for event in events if event[1] & MOVED_TO}
         departures = {event[2] for event in events if event[1] & MOVED_FROM}
@@ -114,7 +112,7 @@ class EventReplayer:
 
     def _watch(self, kind: int, handle: bytes, *, is_late: bool) -> None:
         self._handles[_node_of(handle)] = kind, handle
-        with contextlib.suppress(OSError):  # the file is gone or access is denied: there will be no events
+        with contextlib.suppress(OSError):  # the file is gone or access is denied: home notices the missing events
             self._control("watch", _node_of(handle), is_late)
 
     def _control(self, what: str, node: int, how: int = 0) -> bytes:
@@ -137,10 +135,13 @@ class EventReplayer:
         for _ in range(_TRIES):
             try:
                 self._replay_event(event, arrival)
-            except OSError as error:  # usually: it is no longer watched
+            except OSError as error:
                 if error.errno == errno.EBUSY:  # the guest has just looked the name up
                     continue
+                break
             return
+        with contextlib.suppress(OSError):  # home has release 0.2.0
+            self._control("lose", 0)
 
     def _replay_event(self, event: Event, arrival: Event | None) -> None:
         node, mask, _, name = event
@@ -179,12 +180,14 @@ def _change(entry: _DirEntry, mask: int) -> None:
         path = f"/proc/self/fd/{fd}"
         status = stat_cached(path)
         if status.st_dev != stat_cached(f"/proc/self/fd/{entry[0]}").st_dev:
-            return  # a mount point: the operation would really be carried out
+            raise OSError(errno.EXDEV, "on a mount point the operation would really be carried out")
         if mask & ATTRIB:
             fs_syscalls.utimens(path, _ANY_TIME, _ANY_TIME)
         if mask & MODIFY:
             fs_syscalls.utimens(path, _KEEP, _ANY_TIME)
-        if mask & CLOSE_WRITE and stat.S_ISREG(status.st_mode):
+        if mask & CLOSE_WRITE:
+            if not stat.S_ISREG(status.st_mode):
+                raise OSError(errno.ENXIO, "only a regular file can be opened without an effect")
             os.close(os.open(path, os.O_WRONLY))
     finally:
         os.close(fd)
