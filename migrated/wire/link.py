@@ -19,7 +19,7 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, dial
 from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
-from migrated.wire.messages import BadMessage, Hello, LeaseAsked, LeaseGranted, Message
+from migrated.wire.messages import BadMessage, Hello, LeaseAsked, LeaseGranted, Message, Running
 from migrated.wire.tls_streams import notice_outages, tune
 from migrated.wire.write_barrier import WriteBarrier
 from omprotocol.certificates import Identity
@@ -32,6 +32,8 @@ SEND_TIMEOUT_S = scaled(30.0)
 _FULL_BYTES = 1 << 20
 _ACKNOWLEDGED_BYTES = 512 << 10
 """An acknowledgement is sent after this many received bytes."""
+_NEVER_HELD = (LeaseAsked, LeaseGranted, Running)
+"""The messages that do not wait for file operations.  Home cannot release a deputy's lock until it has Running."""
 Recover = Callable[[], Coroutine[Any, Any, str]]
 """Runs while the link is disconnected, and is cancelled on reconnection.  Returns the reason to give up, if any."""
 Handle = Callable[[Message], bool]
@@ -53,8 +55,8 @@ class ReservationCancelled(LinkLost):
 class Link:
     """One end of a link.  Several tasks may send, but only one may receive.
 
-    `hello`: the connection's first message.  `order`: the progress of file operations; every message except those of
-    the lease waits for the operations that preceded it (see `migrated.wire.write_barrier`).
+    `hello`: the connection's first message.  `order`: the progress of file operations; nearly every message waits
+    for the operations that preceded it (see `migrated.wire.write_barrier`).
     """
 
     def __init__(self, connection: Connection, hello: Hello, order: Order | None = None) -> None:
@@ -128,7 +130,7 @@ class Link:
         for first in self.updates() if message.is_observable else ():
             self.post(first)
         frame = pack(message)
-        if self._behind is not None and not isinstance(message, (LeaseAsked, LeaseGranted)):
+        if self._behind is not None and not isinstance(message, _NEVER_HELD):
             self._behind.post(frame)
         else:
             self._write(frame)

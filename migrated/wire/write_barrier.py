@@ -1,7 +1,7 @@
 """The write barrier: holds back a shim's messages until the other node has seen all earlier file operations.
 
-A process that learns through a pipe, signal or socket that a file was written must find the new data.  That holds at
-home despite write-behind (`migrated.mfs.protocol.write_behind`), and on the host despite the kernel's caches
+A process that learns through a pipe, signal or socket that a file was written must find the new data, and the file
+closed.  That holds at home (`migrated.mfs.protocol.request_order`), and on the host despite the kernel's caches
 (`migrated.mfs.protocol.invalidation_order`).
 """
 
@@ -60,6 +60,7 @@ class WriteBarrier:
 
     async def passed(self) -> None:
         """Wait until the other node has caught up and no frame is held back."""
+        self._order.poll()
         while self._waiting or self.is_behind:
             if not self._waiting:
                 self._drain_notifications()

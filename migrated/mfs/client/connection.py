@@ -28,6 +28,7 @@ from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADE
 from migrated.mfs.protocol.invalidation_order import ECHO
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
+from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Counts
 from migrated.mfs.protocol.write_behind import CREDIT, DONE, MAX_MERGED_BYTES, WriteBehind
 
@@ -68,8 +69,9 @@ class Ended(Exception):
 class ProxyConnection:
     """One connection to a file server. `fuse_fd` and `stream` are non-blocking, and the caller keeps owning them.
 
-    `order` enables write-behind. `slowly` is given the messages whose write to /dev/fuse can block. `for_everybody`
-    marks a mount for all users, where LISTXATTR goes to home because root sees more names than others.
+    `order` enables write-behind; a RequestOrder also counts the RELEASEs that others can notice. `slowly` is given the
+    messages whose write to /dev/fuse can block. `for_everybody` marks a mount for all users, where LISTXATTR goes to
+    home because root sees more names than others.
     """
 
     def __init__(
@@ -100,7 +102,11 @@ class ProxyConnection:
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
         self._local_close = LocalClose()
-        self._write_behind = WriteBehind(order) if order is not None else None
+        writes = order.writes if isinstance(order, RequestOrder) else order
+        self._write_behind = WriteBehind(writes) if writes is not None else None
+        self._releases = order.releases if isinstance(order, RequestOrder) else None
+        self._unconfirmed: set[int] = set()
+        """The RELEASEs that are answered here, but to which home replies too."""
 
     def has_room(self) -> bool:
         """Whether the send buffer has room for another request."""
@@ -124,7 +130,7 @@ class ProxyConnection:
 
     def silent_s(self) -> float | None:
         """Seconds for which home has been silent while a reply is outstanding, or None if none is."""
-        if self._pending or (self._write_behind is not None and self._write_behind.is_behind):
+        if self._pending or self._unconfirmed or (self._write_behind is not None and self._write_behind.is_behind):
             return time.monotonic() - self._received_at
         return None
 
@@ -161,12 +167,17 @@ class ProxyConnection:
             write_behind.sent()
         if opcode in _RELEASES:
             self._write(reply(unique))
+            if self._releases is not None and self._local_close.is_noticed(request):
+                self._releases.begins(1)
+                self._unconfirmed.add(unique)
+                return True
             _REQUEST.pack_into(request, 0, count, opcode, NO_ANSWER, node_id)
             may_wait = self._local_close.may_wait(request)
         elif opcode in UNANSWERED:
             may_wait = opcode == Opcode.FORGET
         else:
-            self._local_close.has_locked |= opcode in _LOCKS
+            if opcode in _LOCKS:
+                self._local_close.locks(node_id)
             self._pending.add(unique)
             return len(self._pending) > 1
         if may_wait and self._lazy_bytes < _LAZY_BYTES:
@@ -294,6 +305,10 @@ class ProxyConnection:
                 os.write(self._fuse_fd, message)
 
     def _reply(self, unique: int, message: memoryview) -> None:
+        if self._releases is not None and unique in self._unconfirmed:
+            self._unconfirmed.remove(unique)
+            self._releases.is_done(self._releases.done + 1)
+            return
         if unique not in self._pending:  # it could answer a request of another connection
             self.refused += 1
             return

@@ -16,6 +16,7 @@ from typing import Final, NoReturn
 from migrated.linux.resumable_stream import pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
+from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import SOON_S
 from omprotocol.timeouts import scaled
@@ -24,6 +25,8 @@ STALL_S: Final = scaled(30.0)
 """Default for how long home may stay silent while a reply is outstanding."""
 _LAZY_MS: Final = 10
 """How long requests that are not urgent wait for company: longer than a short command takes to start the next."""
+_QUEUED_MAX: Final = 4096
+"""A flush reads at most this many requests, in case the body makes new ones as fast as they are answered."""
 _READ_AGAIN: Final = (errno.ENOENT, errno.EINTR)
 
 
@@ -52,7 +55,8 @@ def run_proxy(
     * `stream` is connected, with the TLS handshake done. It is made non-blocking and left open.
     * `stop_fd` ends the proxy when it becomes readable.
     * `stall_s` limits home's silence while a reply is outstanding; None means no limit.
-    * `order` enables write-behind. Its creator keeps other messages from overtaking the writes.
+    * `order` enables write-behind. Its creator keeps other messages from overtaking the writes, and with a
+      RequestOrder the closes too.
 
     Network errors are reported in the result, not raised.
     """
@@ -63,8 +67,9 @@ def run_proxy(
         stream.settimeout(0)
         notifier = BlockingNotifier(fuse_fd)
         connection = ProxyConnection(fuse_fd, stream, order, notifier.tell)
+        flushes = order if isinstance(order, RequestOrder) else None
         try:
-            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s)
+            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes)
         except Ended as end:
             return ProxyResult(end.reason, connection.requests, connection.replies, connection.refused)
         finally:
@@ -81,10 +86,13 @@ def _run(
     echoes: socket.socket,
     stop_fd: int | None,
     stall_s: float | None,
+    flushes: RequestOrder | None,
 ) -> NoReturn:
     poller, stream_fd = select.poll(), stream.fileno()
     if stop_fd is not None:
         poller.register(stop_fd, select.POLLIN)
+    if flushes is not None:
+        flushes.watch(fuse_fd)
     fuse_mask = stream_mask = -1
     more = True
     while True:
@@ -93,6 +101,8 @@ def _run(
             fuse_mask = wanted
             poller.register(fuse_fd, wanted)
             poller.register(echoes, wanted)
+            if flushes is not None:
+                poller.register(flushes.asked, wanted)
         wanted = select.POLLIN | select.POLLOUT if connection.wants_to_write() else select.POLLIN
         if wanted != stream_mask:
             stream_mask = wanted
@@ -101,11 +111,15 @@ def _run(
         is_readable = more
         for fd, _ in events:
             if fd == fuse_fd:
+                if flushes is not None:
+                    flushes.takes_requests()
                 _read_requests(connection, fuse_fd)
             elif fd == stream_fd:
                 is_readable = True
             elif fd == stop_fd:
                 raise Ended(ProxyEndReason.STOPPED)
+            elif flushes is not None and fd == flushes.asked:
+                _begin_flush(connection, fuse_fd, flushes)
             elif connection.has_room():
                 connection.take(echoes.recv_into(connection.room()))
         if connection.is_urgent() or not events:
@@ -114,6 +128,22 @@ def _run(
             more = connection.receive()
         elif stall_s is not None and (connection.silent_s() or 0.0) >= stall_s:
             raise Ended(ProxyEndReason.STALLED)
+        if flushes is not None:
+            flushes.settle()
+
+
+def _begin_flush(connection: ProxyConnection, fuse_fd: int, flushes: RequestOrder) -> None:
+    """Read what the kernel has queued. If the send buffer fills up first, the flush begins anew when it has room."""
+    question = flushes.question()
+    flushes.takes_requests()
+    for _ in range(_QUEUED_MAX):
+        if not connection.has_room():
+            os.eventfd_write(flushes.asked, 1)
+            return
+        if not (count := _next_request(connection, fuse_fd)):
+            break
+        connection.take(count)
+    flushes.has_taken(question)
 
 
 def _wait_ms(connection: ProxyConnection, stall_s: float | None) -> float | None:
@@ -125,16 +155,22 @@ def _wait_ms(connection: ProxyConnection, stall_s: float | None) -> float | None
 
 
 def _read_requests(connection: ProxyConnection, fuse_fd: int) -> None:
-    while connection.has_room():
+    while connection.has_room() and (count := _next_request(connection, fuse_fd)):
+        if not (connection.take(count) or (connection.more_soon and select.select([fuse_fd], [], [], SOON_S)[0])):
+            return
+
+
+def _next_request(connection: ProxyConnection, fuse_fd: int) -> int:
+    """Read a request into the connection's room, and return its size; 0 if none is queued."""
+    while True:
         try:
             count = os.readv(fuse_fd, [connection.room()])
         except BlockingIOError:
-            return
+            return 0
         except OSError as error:
             if error.errno in _READ_AGAIN:
                 continue
             raise Ended(ProxyEndReason.UNMOUNTED) from error
         if count == 0:
             raise Ended(ProxyEndReason.UNMOUNTED)
-        if not (connection.take(count) or (connection.more_soon and select.select([fuse_fd], [], [], SOON_S)[0])):
-            return
+        return count

@@ -11,11 +11,13 @@ import os
 from typing import Final
 
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
-from migrated.mfs.protocol.fuse_structs import FLUSH_IN, RELEASE_IN, WRITE_IN
+from migrated.mfs.protocol.fuse_structs import FLUSH_IN, HEADER, RELEASE_IN, WRITE_IN
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES
 
 LOCAL_CLOSE: Final = NO_XATTRS << 7
 """Code of the message that closing a file at home reports no error. The proxy consumes it."""
+LOCKED_NODES_MAX: Final = 1 << 16
+"""Once locks have been requested on this many files, every file counts as locked."""
 
 
 class LocalClose:
@@ -25,7 +27,15 @@ class LocalClose:
         self.is_allowed = False
         self.has_locked = False
         """Whether any lock was ever requested. A restore requests those that the process brings along."""
+        self._locked: set[int] = set()
+        """The nodes on which one was."""
         self._unconfirmed: set[int] = set()
+
+    def locks(self, node_id: int) -> None:
+        """Record a request for a lock on this node."""
+        self.has_locked = True
+        if len(self._locked) < LOCKED_NODES_MAX:
+            self._locked.add(node_id)
 
     def acknowledged(self, write: memoryview) -> None:
         """Record a write-behind write, whose result the next close of that file must fetch."""
@@ -37,12 +47,18 @@ class LocalClose:
         if handle in self._unconfirmed:
             self._unconfirmed.remove(handle)
             return False
-        return self.is_allowed and not self.has_locked
+        return self.is_allowed and not self._may_be_locked(flush)
+
+    def is_noticed(self, release: memoryview) -> bool:
+        """Whether other processes can notice this RELEASE: it may free a lock, or make a written file executable."""
+        flags = RELEASE_IN.unpack(release, HEADER_BYTES).flags
+        return self._may_be_locked(release) or flags & os.O_ACCMODE != os.O_RDONLY
 
     def may_wait(self, release: memoryview) -> bool:
-        """Whether this RELEASE or RELEASEDIR can wait for the next request.
+        """Whether this RELEASE or RELEASEDIR can wait for the next request."""
+        return self.is_allowed and not self.is_noticed(release)
 
-        One that may free a lock cannot. Nor can that of a written file, which is not executable while it is open.
-        """
-        flags = RELEASE_IN.unpack(release, HEADER_BYTES).flags
-        return self.is_allowed and not self.has_locked and flags & os.O_ACCMODE == os.O_RDONLY
+    def _may_be_locked(self, request: memoryview) -> bool:
+        if not self.has_locked:
+            return False
+        return len(self._locked) >= LOCKED_NODES_MAX or HEADER.unpack(request).nodeid in self._locked

@@ -39,15 +39,18 @@ from migrated.core.file_locks import (
     pack,
     unpack_lock_reply,
 )
+from migrated.linux.poll import readable
 from migrated.mfs.protocol.fuse_constants import LK_FLOCK
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.flocks import Flocks
 from migrated.mfs.server.open_file import OpenFile
 from migrated.mfs.server.record_locks import OwnerAndFile, RecordLocks
+from omprotocol.timeouts import scaled
 
 _BUSY: Final = (errno.EAGAIN, errno.EACCES)
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.001, 0.05
+_DEPUTY_TIMEOUT_S: Final = scaled(10.0)
 _ANSWER_BYTES: Final = 4096
 _RECEIVE: Final = socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
 
@@ -162,6 +165,7 @@ class Locks:
         for place in [place for place, kept in self._deputy_locks.items() if kept.file is file]:
             self._own_number -= 1
             self._release_deputy_lock(self._own_number, file, place, LockOperation.CLOSED)
+            self._await_answer(self._own_number)
         self._publish_holders()
 
     def wait_s(self) -> float | None:
@@ -197,6 +201,13 @@ class Locks:
         self._pending[unique] = request
         self._ask(request, asked, kept.original)
         return True
+
+    def _await_answer(self, unique: int) -> None:
+        """Block until the home shim has answered, since the guest's next request may tell others of the close."""
+        deadline = time.monotonic() + _DEPUTY_TIMEOUT_S
+        while self.desk is not None and unique in self._pending and (left_s := deadline - time.monotonic()) > 0:
+            readable([self.desk], left_s)
+            self._receive_answers()
 
     def _begin(self, request: _Request) -> None:
         self._pending[request.unique] = request

@@ -96,8 +96,8 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
         session.track(node)  # the kernel is about to ask for its capabilities
     how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
-    if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors:
-        how |= OpenReply.NOFLUSH  # locks taken through it are released at the last close
+    if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors and session.locks is None:
+        how |= OpenReply.NOFLUSH  # otherwise any close of the file releases its owner's record locks
     if _bypasses_cache(session, file, flags):
         how |= OpenReply.DIRECT_IO
     return OPEN_OUT.pack(handle, how, 0)
