@@ -39,6 +39,7 @@ class BoundSocket(msgspec.Struct, frozen=True, array_like=True):
     host: str
     port: int
     backlog: int = 0
+    is_6_only: bool = False
 
     @property
     def address(self) -> tuple[str, int]:

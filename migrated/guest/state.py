@@ -55,8 +55,6 @@ class GuestState:
 
     def post_output(self, message: Message) -> None:
         if isinstance(message, Data):
-            for kind in self.kinds:
-                kind.before_output()
             self.relays.report_peeked_reads()
         self.link.post(message)
 

@@ -12,7 +12,7 @@ import struct
 import msgspec
 
 from migrated.core.ip_packets import TCP, UDP
-from migrated.probe.unix_diag import NETLINK_SOCK_DIAG, dump
+from migrated.probe.unix_diag import NETLINK_SOCK_DIAG, attributes, dump
 from omprotocol.timeouts import scaled
 
 LISTENS = 10
@@ -22,13 +22,15 @@ _SOCKET = struct.Struct("=BBBB")
 _PORTS = struct.Struct("!HH")
 _NUMBERS = struct.Struct("=IIIII")
 _KINDS = [(protocol, family) for protocol in (TCP, UDP) for family in (socket.AF_INET, socket.AF_INET6)]
+_ATTRIBUTES_AT, _INET_DIAG_SKV6ONLY = 72, 11
 _TIMEOUT_S = scaled(5.0)
 
 
 class InetSocket(msgspec.Struct, frozen=True, array_like=True):
     """One TCP (protocol 6) or UDP (17) socket, with its addresses and the number of bytes in its queues.
 
-    `inode` is 0 for a connection that has not been accepted yet, or that its process has closed.
+    `inode` is 0 for a connection that has not been accepted yet, or that its process has closed.  `is_6_only`:
+    IPV6_V6ONLY, for a socket that is not connected.
     """
 
     protocol: int
@@ -39,6 +41,7 @@ class InetSocket(msgspec.Struct, frozen=True, array_like=True):
     unread: int
     unsent: int
     inode: int
+    is_6_only: bool = False
 
 
 def open_diag() -> socket.socket:
@@ -67,7 +70,8 @@ def _parse(protocol: int, payload: bytes) -> InetSocket:
     size = 16 if family == socket.AF_INET6 else 4
     local, remote = (socket.inet_ntop(family, payload[at : at + size]) for at in (8, 24))
     _, unread, unsent, _, inode = _NUMBERS.unpack_from(payload, 52)
-    return InetSocket(protocol, family, state, (local, near), (remote, far), unread, unsent, inode)
+    is_6_only = family == socket.AF_INET6 and any(attributes(payload[_ATTRIBUTES_AT:]).get(_INET_DIAG_SKV6ONLY, b""))
+    return InetSocket(protocol, family, state, (local, near), (remote, far), unread, unsent, inode, is_6_only)
 
 
 def listening_sockets() -> set[int]:

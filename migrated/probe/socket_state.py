@@ -72,17 +72,23 @@ def sockets_of(family: Iterable[int], protocol: int) -> Iterator[socket.socket]:
     holders = {link: (pid, number) for pid in family for link, number in socket_links(pid).items()}
     for pid, number in holders.values():
         with copy_socket(pid, number) as sock:
-            if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == protocol:
+            if is_tcp_or_udp(sock) and sock.proto == protocol:
                 yield sock
+
+
+def is_tcp_or_udp(sock: socket.socket) -> bool:
+    """Whether family, type and protocol are all those of a TCP or UDP socket.  A raw socket can have their protocol."""
+    is_known = (sock.type, sock.proto) in ((socket.SOCK_STREAM, TCP), (socket.SOCK_DGRAM, UDP))
+    return is_known and sock.family in (socket.AF_INET, socket.AF_INET6)
 
 
 def describe(sock: socket.socket) -> OpenSocket | None:
     """Describe a TCP, UDP, rtnetlink, or unbound and unconnected unix socket; None for any other.  Raises OSError."""
-    if sock.family == socket.AF_UNIX and not sock.getsockname() and not _has_peer(sock):
+    if sock.family == socket.AF_UNIX and not sock.getsockname() and not has_peer(sock):
         return OpenSocket(UNIX + sock.type, sock.family, 0, _NO_ADDRESS, _NO_ADDRESS)
     if sock.family == socket.AF_NETLINK and sock.proto == socket.NETLINK_ROUTE:
         return OpenSocket(NETLINK, sock.family, 0, _NO_ADDRESS, _NO_ADDRESS)
-    if sock.family not in (socket.AF_INET, socket.AF_INET6) or sock.proto not in (TCP, UDP):
+    if not is_tcp_or_udp(sock):
         return None
     state = 0
     if sock.proto == TCP:
@@ -114,7 +120,8 @@ def was_connected(sock: socket.socket) -> bool:
     return any(info[at : at + 8] != bytes(8) for at in (_ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT))
 
 
-def _has_peer(sock: socket.socket) -> bool:
+def has_peer(sock: socket.socket) -> bool:
+    """Whether the socket is connected."""
     try:
         sock.getpeername()
     except OSError:
@@ -164,8 +171,8 @@ def socket_reasons(pid: int, fd: int) -> list[str]:
             found = describe(sock)
             if found is None and sock.family == socket.AF_UNIX and sock.type != socket.SOCK_DGRAM:
                 return [ABOUT_TO_LISTEN]
-            if found is None:
-                return [f"descriptor {fd} is a {_kind(sock)}"]
+            if found is None or found.protocol == NETLINK:  # on a host it would reach the jail's namespace
+                return [f"descriptor {fd} is a {kind_of(sock)}"]
     except PermissionError:
         return ["socket"]
     except OSError:
@@ -173,7 +180,7 @@ def socket_reasons(pid: int, fd: int) -> list[str]:
     return [CONNECT_IN_PROGRESS] if found.state == CONNECTING else []
 
 
-def _kind(sock: socket.socket) -> str:
+def kind_of(sock: socket.socket) -> str:
     """The name, for messages, of a kind of socket that `describe` does not support."""
     if sock.family == socket.AF_UNIX:
         return "datagram socket with a name"

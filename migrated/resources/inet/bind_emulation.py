@@ -1,8 +1,9 @@
-"""Emulates bind(2) so that the body gets only ports that are free at home.
+"""Emulates bind(2) and listen(2), so that the body gets only ports that are free at home, and is reachable at once.
 
 Home chooses the port for port 0, and checks any other.  The host's kernel alone could grant a port on which another
 program listens at home, and that program would get the body's clients.  Home does not reserve the port: a process that
-binds only to find a free port must be able to pass it on.
+binds only to find a free port must be able to pass it on.  A listen(2), or a bind(2) for UDP, returns only when
+home has opened the port, since the caller may tell a client next.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from typing import Final
 from migrated.core.ip_packets import TCP, UDP, Address
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
-from migrated.probe.socket_state import copy_socket
-from migrated.relay.pending_syscalls import PendingSyscalls
+from migrated.probe.socket_state import copy_socket, is_tcp_or_udp
+from migrated.relay.pending_syscalls import PendingSyscalls, socket_of_call
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.user_sockets import BIND_ADDRESS_NO_PORT, SHARING
 from omprotocol.errors import MosixError
@@ -31,10 +32,11 @@ _LAYOUTS: Final[dict[int, struct.Struct]] = {
 }
 _REUSE: Final = (socket.SO_REUSEADDR, socket.SO_REUSEPORT)
 _TRIES: Final = 20
+_FIRST_UNPRIVILEGED_PORT, _CAP_NET_BIND_SERVICE = 1024, 10
 
 
 class BindEmulator(PendingSyscalls):
-    """Answers bind(2) on TCP and UDP sockets for one guest."""
+    """Answers bind(2) and listen(2) on TCP and UDP sockets for one guest."""
 
     def __init__(self, network: GuestNetwork) -> None:
         super().__init__()
@@ -42,7 +44,8 @@ class BindEmulator(PendingSyscalls):
 
     def take(self, listener: int, call: InterceptedCall, family: Collection[int]) -> bool:
         """Take over an intercepted bind(2) of a TCP or UDP port; False for any other.  Raises ProcessGone."""
-        pid = int(read_status(call.tid)["Tgid"])
+        status = read_status(call.tid)
+        pid = int(status["Tgid"])
         if pid not in family:
             return False  # the caller is CRIU, during the restore
         try:
@@ -53,24 +56,69 @@ class BindEmulator(PendingSyscalls):
         except (OSError, OverflowError):
             return False  # the kernel will report the error
         kind, host, port, scope = wanted
-        is_tcp_or_udp = sock.family == kind and sock.proto in (TCP, UDP) and sock.type != socket.SOCK_RAW
-        if not is_tcp_or_udp or (not port and sock.getsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT)):
+        if (
+            sock.family != kind
+            or not is_tcp_or_udp(sock)
+            or (not port and sock.getsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT))
+        ):
             sock.close()
             return False
-        outcome = partial(self._try, sock, (host, port)) if port else partial(self._choose, sock, host, scope)
+        may_bind = port >= _FIRST_UNPRIVILEGED_PORT or bool(int(status["CapEff"], 16) >> _CAP_NET_BIND_SERVICE & 1)
+        if port:
+            outcome = partial(self._try, sock, (host, port), scope, binds=may_bind and sock.proto == UDP)
+        else:
+            outcome = partial(self._choose, sock, host, scope)
         self._begin(listener, lambda own: _answer_with(own, call, sock, outcome), "port")
         return True
 
-    async def _try(self, sock: socket.socket, address: Address) -> int | None:
+    def take_listen(self, listener: int, call: InterceptedCall, family: Collection[int]) -> bool:
+        """Take over an intercepted listen(2) of a TCP socket; False for any other.  Raises ProcessGone."""
+        if (found := socket_of_call(call, family)) is None:
+            return False
+        sock = found[1]
+        if not is_tcp_or_udp(sock):
+            sock.close()
+            return False
+        outcome = partial(self._listen, sock, call.integer(1))
+        self._begin(listener, lambda own: _answer_with(own, call, sock, outcome), "listen")
+        return True
+
+    async def _listen(self, sock: socket.socket, backlog: int) -> int:
+        host, port = sock.getsockname()[:2]
+        if sock.proto == TCP and not port:
+            await self._choose(sock, host, 0)
+        sock.listen(backlog)
+        if await self._open_at_home(sock):
+            return 0
+        sock.shutdown(socket.SHUT_RDWR)  # another program has taken the port since the bind(2)
+        return errno.EADDRINUSE
+
+    async def _open_at_home(self, sock: socket.socket) -> bool:
+        """Have home open the socket's port.  Returns False if another program has it."""
+        self._network.report_ports()
+        return not await self._is_taken(sock, sock.getsockname()[:2])  # home answers in order
+
+    async def _try(self, sock: socket.socket, address: Address, scope: int, *, binds: bool) -> int | None:
+        if await self._is_taken(sock, address):
+            return errno.EADDRINUSE
+        if not binds:
+            return None
+        sock.bind((*address, 0, scope) if sock.family == socket.AF_INET6 else address)
+        await self._open_at_home(sock)
+        return 0
+
+    async def _is_taken(self, sock: socket.socket, address: Address) -> bool:
         known = [option for option in SHARING if option[0] == socket.SOL_SOCKET or sock.family == socket.AF_INET6]
         options = [option for option in known if sock.getsockopt(*option)]
-        return errno.EADDRINUSE if await self._network.is_taken(sock.proto, address, options) else None
+        return await self._network.is_taken(sock.proto, address, options)
 
     async def _choose(self, sock: socket.socket, host: str, scope: int) -> int | None:
         is_6 = sock.family == socket.AF_INET6
         for _ in range(_TRIES):
             port = await self._network.free_port(sock.proto, is_6=is_6)
             if _bind_exclusively(sock, (host, port, 0, scope) if is_6 else (host, port)):
+                if sock.proto == UDP:
+                    await self._open_at_home(sock)
                 return 0
         return None
 

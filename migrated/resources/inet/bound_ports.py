@@ -136,7 +136,7 @@ class BoundPorts:
             bound = wanted[key]
             try:
                 opened = open_listener if bound.protocol == TCP else open_udp
-                self._ports[key] = _Port(opened(self.user, bound.address, bound.backlog))
+                self._ports[key] = _Port(opened(self.user, bound.address, bound.backlog, is_6_only=bound.is_6_only))
             except OSError as error:
                 _log.warning("network.not_bound", extra={"address": bound.address, "why": str(error)})
                 continue

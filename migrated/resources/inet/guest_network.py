@@ -31,6 +31,7 @@ from migrated.resources.inet.messages import (
 )
 from migrated.resources.inet.namespaces import BodyNetwork, configure_body_network
 from migrated.resources.inet.proxy_namespace import normalize_address
+from migrated.resources.inet.shortcuts import DIRECTIONS_MAX, Direction, Shortcuts
 from migrated.resources.inet.unread import take_datagrams, take_unaccepted
 from migrated.wire.link import Link
 from omprotocol.rhythm import next_beat_s
@@ -57,11 +58,12 @@ class GuestNetwork:
 
     def __init__(self, link: Link) -> None:
         self._network: BodyNetwork | None = None
+        self._shortcuts = Shortcuts()
         self._link = link
         self._own: set[bytes] = set()
         self._shared: set[tuple[int, str, int]] = set()
-        self._has_sent = False
-        self._inside: dict[tuple[bytes, int, bytes, int], None] = {}
+        self._has_sent = self._is_sending = False
+        self._inside: dict[Direction, None] = {}
         self._bound: list[BoundSocket] | None = None  # home keeps its previous list until the first report
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: asyncio.TimerHandle | None = None
@@ -80,23 +82,34 @@ class GuestNetwork:
         namespace = os.open(f"/proc/{jail_pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
             self._network = await asyncio.to_thread(configure_body_network, namespace, addresses)
+            self._shortcuts.open(namespace, self._network.tunnel)
         finally:
             os.close(namespace)
 
     def start(self) -> None:
         """Start forwarding packets: the body runs, for the first time or after a failed move."""
-        self.stop()
+        self._pause()
         if self._network is None:
             return
         self._is_forwarding = True
+        self.add_shortcuts()
         unread, self._unread = self._unread, []
         for frame in unread:
             self.frame(frame)
         self._loop.add_reader(self._network.tunnel, self._read)
         self._poll_ports()
 
+    def add_shortcuts(self) -> None:
+        """Let the kernel deliver the segments of the body's latest connections with itself."""
+        for direction in self.inside[-DIRECTIONS_MAX:]:
+            self._shortcuts.add(direction)
+
     def stop(self) -> None:
-        """Stop forwarding packets in both directions."""
+        """Stop forwarding packets in both directions, and within the body."""
+        self._pause()
+        self._shortcuts.clear()
+
+    def _pause(self) -> None:
         if self._network is None:
             return
         self._is_forwarding = False
@@ -107,8 +120,9 @@ class GuestNetwork:
 
     def close(self) -> None:
         """Stop forwarding, and close the devices and sockets."""
-        self.stop()
+        self._pause()
         if self._network is not None:
+            self._shortcuts.close()
             self._network.diag.close()
             self._network.counts.close()
             self._network.loopback.close()
@@ -153,7 +167,7 @@ class GuestNetwork:
             self._link.post(NotAccepted(call=call))
 
     @property
-    def inside(self) -> list[tuple[bytes, int, bytes, int]]:
+    def inside(self) -> list[Direction]:
         """Both directions of each connection that the body has with itself, as (source, port, target, port)."""
         return list(self._inside)
 
@@ -181,6 +195,12 @@ class GuestNetwork:
         found = self._sockets(connections=True)
         listening = {one.local[1] for one in found if one.protocol == TCP and one.state == LISTENS}
         return sum(one.inode == 0 and one.state in _OPEN and one.local[1] in listening for one in found)
+
+    def from_home(self, frame: bytes) -> None:
+        """Deliver a packet from home.  A client there may have the addresses of an earlier connection of the body."""
+        if self._inside and (packet := parse(frame)) is not None and packet.opens:
+            self._set_inside(packet, is_inside=False)
+        self.frame(frame)
 
     def frame(self, frame: bytes) -> None:
         """Deliver a packet to the body.  It is dropped if the queue is full, as on any network."""
@@ -235,7 +255,7 @@ class GuestNetwork:
 
     def _bound_sockets(self) -> list[BoundSocket]:
         return [
-            BoundSocket(found.protocol, *found.local, found.unsent if found.protocol == TCP else 0)
+            BoundSocket(found.protocol, *found.local, found.unsent if found.protocol == TCP else 0, found.is_6_only)
             for found in self._sockets()
             if found.protocol == UDP or found.state == LISTENS
         ]
@@ -248,8 +268,15 @@ class GuestNetwork:
             self._link.post(PortsBound(sockets=present))
 
     def report_ports_before_output(self) -> None:
-        """As `report_ports`, but cheap if there were none: listen(2) causes its own report, so only UDP can be new."""
-        if self._bound != [] or (self._network is not None and self._network.counts.udp_in_use):
+        """As `report_ports`, but cheap if there were none: listen(2) causes its own report, so only UDP can be new.
+
+        Does nothing if the output is a packet: there are too many of them, and `_read_one` reports what they need.
+        """
+        if (
+            self._network is not None
+            and not self._is_sending
+            and (self._bound != [] or self._network.counts.udp_in_use)
+        ):
             self.report_ports()
 
     def _sockets(self, *, connections: bool = False) -> list[InetSocket]:
@@ -289,7 +316,11 @@ class GuestNetwork:
         if packet.opens if packet.protocol == TCP else not self._is_bound(packet.source_port):
             self.report_ports()  # home may still hold the port of a socket that the body has just closed
         self._has_sent = True
-        self._link.post(Frame(data=frame))
+        self._is_sending = True
+        try:
+            self._link.post(Frame(data=frame))
+        finally:
+            self._is_sending = False
         return True
 
     def _is_own(self, host: bytes) -> bool:
@@ -304,14 +335,25 @@ class GuestNetwork:
         if packet.protocol == UDP:
             return self._has_receiver(packet)
         if packet.opens:
-            back = (packet.target, packet.target_port, packet.source, packet.source_port)
-            for direction in (there, back):
-                self._inside.pop(direction, None)
-                if self._has_receiver(packet):
-                    self._inside[direction] = None
-            while len(self._inside) > _INSIDE_MAX:
-                del self._inside[next(iter(self._inside))]
+            self._set_inside(packet, is_inside=self._has_receiver(packet))
+        elif there in self._inside and self._is_forwarding:
+            self._set_inside(packet, is_inside=True)  # its shortcut has made room for a later one
         return there in self._inside
+
+    def _set_inside(self, packet: Packet, *, is_inside: bool) -> None:
+        """Record whether both ends of the packet's connection are the body's."""
+        there = (packet.source, packet.source_port, packet.target, packet.target_port)
+        for direction in (there, (*there[2:], *there[:2])):
+            self._inside.pop(direction, None)
+            if is_inside:
+                self._inside[direction] = None
+            if is_inside and self._is_forwarding:
+                self._shortcuts.add(direction)
+            else:
+                self._shortcuts.remove(direction)
+        while len(self._inside) > _INSIDE_MAX:
+            del self._inside[oldest := next(iter(self._inside))]
+            self._shortcuts.remove(oldest)
 
     def _has_receiver(self, packet: Packet) -> bool:
         host, port = packet.destination

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import socket
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import AbstractContextManager
 
 from migrated.images.tcp import uses_network
@@ -14,7 +13,6 @@ from migrated.probe.fds import socket_links
 from migrated.probe.pending_connects import has_pending_connections, has_pending_self_connect
 from migrated.probe.socket_state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
-from migrated.relay.pending_syscalls import socket_of_call
 from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.messages import (
@@ -28,6 +26,7 @@ from migrated.resources.inet.messages import (
     UnreadDatagrams,
 )
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
+from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded, Message
 
@@ -54,6 +53,7 @@ class GuestInet(GuestSide):
 
     def before_start(self, arrival: Arrival) -> None:
         self._network.prepare_port_report()
+        self._network.add_shortcuts()
 
     def resume(self) -> None:
         self._network.start()
@@ -61,29 +61,30 @@ class GuestInet(GuestSide):
     def handle(self, message: Message) -> None:
         match message:
             case Frame(data=data):
-                self._network.frame(data)
+                self._network.from_home(data)
             case PortReply():
                 self._network.port_found(message)
             case SocketInputReady() if (awaited := self._network.awaited(message)) is not None:
                 self.guest.relays.shared_input.told((message.local, message.remote), awaited)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if call.number == BIND:
-            return self._ports.take(listener, call, self.guest.jail.pids())
-        # Listen at home before the call returns, so that a client that learns the port can connect at once.
-        if (found := socket_of_call(call, self.guest.jail.pids())) is not None:
-            with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
-                if sock.family != socket.AF_UNIX:
-                    sock.listen(call.integer(1))
-                    self._network.report_ports()
-        return False
+        take = self._ports.take if call.number == BIND else self._ports.take_listen
+        return take(listener, call, self.guest.jail.pids())
 
     @property
     def is_busy(self) -> bool:
         return self._ports.is_busy
 
-    def before_output(self) -> None:
-        self._network.report_ports_before_output()  # the output may say that the body listens now
+    def updates(self) -> Iterable[Message]:
+        self._network.report_ports_before_output()  # the next message may say that the body has closed a port
+        return ()
+
+    def reason_to_stay(self) -> str:
+        return next(iter(self._uncarried(self.guest.jail.pids())), "")
+
+    def _uncarried(self, pids: Iterable[int]) -> list[str]:
+        """Why a local guest's sockets cannot move.  On a host, setting such an option causes a recall."""
+        return [] if self.guest.spec.root == "mfs" else uncarried_reasons(pids)
 
     async def obstacle(self, pids: list[int]) -> str:
         await self._network.drain()
@@ -119,6 +120,8 @@ class GuestInet(GuestSide):
             for link, number in socket_links(pid).items():
                 with copy_socket(pid, number) as sock:
                     options.options[link] = read_options(sock)
+        if self._uncarried(departure.pids):
+            idle.sockets.clear()  # it then remains a local guest
         departure.answer.add(idle)
         departure.answer.add(options)
 

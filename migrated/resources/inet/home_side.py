@@ -23,8 +23,9 @@ from migrated.resources.inet.messages import (
 from migrated.resources.inet.namespaces import home_addresses
 from migrated.resources.inet.return_side import ReturningInet
 from migrated.resources.inet.socket_states import socket_states
+from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.inet.user_sockets import free_port
-from migrated.resources.interface import Home, HomeSide, Move, Return, ReturnSide, Session
+from migrated.resources.interface import CannotMove, Home, HomeSide, Move, Return, ReturnSide, Session
 from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
 
 
@@ -40,6 +41,8 @@ class HomeInet(HomeSide):
         self._addresses = home_addresses()
 
     def take(self, freezer: Freezer) -> None:
+        if reasons := uncarried_reasons(self.home.pids):
+            raise CannotMove(self.home.pid, reasons)
         self._network.keep(take_sockets(self.home.tree))
         self._addresses.shared = self._network.shared
 

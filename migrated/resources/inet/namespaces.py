@@ -79,7 +79,7 @@ def home_addresses() -> Addresses:
     outside = {
         name: address
         for name, family, far in (("4", socket.AF_INET, "192.0.2.1"), ("6", socket.AF_INET6, "2001:db8::1"))
-        if (address := _source_towards(family, far))
+        if (address := source_towards(family, far))
     }
     first = sorted(found, key=lambda name: not any(a.split("/")[0] in outside.values() for a in found[name]))
     return Addresses({name: found[name] for name in first[:_INTERFACES_MAX]}, outside)
@@ -203,7 +203,8 @@ def _set_sysctls(names: list[str]) -> None:
         Path("/proc/sys/net/ipv6/conf/all/disable_ipv6").write_text("0")
 
 
-def _source_towards(family: socket.AddressFamily, far: str) -> str:
+def source_towards(family: socket.AddressFamily, far: str) -> str:
+    """The source address that the kernel chooses for packets to `far`; empty if there is none."""
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as sock:
             sock.connect((far, 9))  # sends nothing

@@ -6,7 +6,7 @@ import os
 import socket
 
 from migrated.core.ip_packets import UDP
-from migrated.linux.socket_options import set_options
+from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.socket_state import REFUSED
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
@@ -34,16 +34,26 @@ class ReturningInet(ReturnSide):
         pid = process.original.facts.pid
         for file in process.state.files:
             idle = self._idle.sockets.get(file.link)
-            if idle is not None and (original := self._network.original_of(idle, pid, file)) is not None:
+            original = None if idle is None else self._network.original_of(idle, pid, file)
+            if original is not None and self._can_take_options(original[0].sock, file):
                 process.kept[file.link] = original[1]
                 self._inherited.append((original[0], file))
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         idle = self._idle.sockets.get(file.link)
-        if idle is None or (sock := self._network.opened_away(idle)) is None:
+        if idle is None or (sock := self._network.opened_away(idle)) is None or not self._can_take_options(sock, file):
             return None
         self._opened_away.append((sock, file))
         return sock.fileno()
+
+    def _can_take_options(self, sock: socket.socket, file: OpenFile) -> bool:
+        """Whether `sock` can get the options of the body's `file`: IPV6_V6ONLY is fixed once a socket has a port.
+
+        It has no effect on a connected socket, and CRIU's restore of one sets it.
+        """
+        if sock.family != socket.AF_INET6 or not sock.getsockname()[1] or self._idle.sockets[file.link].remote[1]:
+            return True
+        return _is_6_only(read_options(sock)) == _is_6_only(self._options.get(file.link, []))
 
     def configure(self) -> None:
         for kept, file in self._inherited:
@@ -64,3 +74,8 @@ class ReturningInet(ReturnSide):
 
     def finish(self) -> None:
         self._network.close()  # or killing the body would close the connections at home
+
+
+def _is_6_only(options: list[Option]) -> list[bytes]:
+    """The value of IPV6_V6ONLY, if it is among these options that differ from the default."""
+    return [value for level, number, value in options if (level, number) == (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import socket
 import struct
+from collections.abc import Mapping
 from typing import Final
 
 from migrated.probe.unix_diag import messages
@@ -32,7 +33,7 @@ _MIRRED: Final = struct.Struct("=8xi8xiI")  # tc_mirred: verdict, action, index
 _U32: Final = struct.Struct("=I")
 
 _RTM_SETLINK, _RTM_NEWADDR, _RTM_NEWROUTE, _RTM_NEWRULE, _RTM_DELRULE = 19, 20, 24, 32, 33
-_RTM_NEWQDISC, _RTM_NEWTFILTER = 36, 44
+_RTM_NEWQDISC, _RTM_NEWTFILTER, _RTM_DELTFILTER = 36, 44, 45
 _NLM_F_REQUEST, _NLM_F_ACK, _NLM_F_EXCL, _NLM_F_CREATE = 1, 4, 0x200, 0x400
 _NEW: Final = _NLM_F_CREATE | _NLM_F_EXCL
 _IFF_UP, _IFLA_IFNAME, _IFLA_MTU, _IFLA_TXQLEN, _IFLA_AF_SPEC = 1, 3, 4, 13, 26
@@ -43,8 +44,10 @@ _RTPROT_BOOT, _RT_SCOPE_LINK, _RT_SCOPE_HOST, _RTN_UNICAST, _RTN_LOCAL = 3, 253,
 _FRA_DST, _FRA_SRC, _FRA_IIFNAME, _FRA_PRIORITY, _FR_ACT_TO_TBL = 1, 2, 3, 6, 1
 _CLSACT_HANDLE, _TC_H_CLSACT, _CLSACT_EGRESS = 0xFFFF0000, 0xFFFFFFF1, 0xFFFFFFF3
 _TCA_KIND, _TCA_OPTIONS, _TCA_U32_SEL, _TCA_U32_ACT, _TC_U32_TERMINAL = 1, 2, 5, 7, 1
-_TCA_MIRRED_PARMS, _TCA_EGRESS_REDIR, _TC_ACT_STOLEN = 2, 1, 4
-_ETH_P_IPV6, _IPV6_TARGET_AT = 0x86DD, 24
+_TCA_MIRRED_PARMS, _TCA_EGRESS_REDIR, _TCA_INGRESS_REDIR, _TC_ACT_STOLEN = 2, 1, 3, 4
+_ETH_P_ALL, _ETH_P_IPV6, _IPV6_TARGET_AT = 3, 0x86DD, 24
+_LOOPBACK_INDEX: Final = 1
+_FIRST_U32_TABLE: Final = 0x800 << 20
 
 
 class Rtnetlink:
@@ -58,6 +61,10 @@ class Rtnetlink:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the netlink socket."""
         self._sock.close()
 
     def rename(self, device: str, name: str) -> None:
@@ -120,15 +127,37 @@ class Rtnetlink:
         tc filter add dev DEVICE egress protocol ipv6 prio 1 u32 match ip6 dst TARGET
             action mirred egress redirect dev OTHER
         """
-        qdisc = _TC.pack(_index(device), _CLSACT_HANDLE, _TC_H_CLSACT, 0) + _attribute(_TCA_KIND, _text("clsact"))
-        self._request("add a clsact qdisc (module sch_ingress)", _RTM_NEWQDISC, _NEW, qdisc)
+        self.add_clsact(_index(device))
         packed = socket.inet_pton(socket.AF_INET6, target)
-        keys = [_KEY.pack(b"\xff" * 4, packed[at : at + 4], _IPV6_TARGET_AT + at) for at in range(0, len(packed), 4)]
+        pattern = {_IPV6_TARGET_AT + at: (b"\xff" * 4, packed[at : at + 4]) for at in range(0, len(packed), 4)}
+        self._add_u32(_index(device), 0, pattern, _redirect(_TCA_EGRESS_REDIR, _index(other)))
+
+    def add_clsact(self, index: int) -> None:
+        """tc qdisc add dev DEVICE clsact
+
+        This and the following methods take the device's index, and so can be called from another namespace.
+        """
+        qdisc = _TC.pack(index, _CLSACT_HANDLE, _TC_H_CLSACT, 0) + _attribute(_TCA_KIND, _text("clsact"))
+        self._request("add a clsact qdisc (module sch_ingress)", _RTM_NEWQDISC, _NEW, qdisc)
+
+    def add_filter(self, index: int, number: int, pattern: Mapping[int, tuple[bytes, bytes]], *, turns: bool) -> None:
+        """Exempt packets from later filters, or with `turns` have the device receive them instead of sending them.
+
+        `number` is below 0x800, the number of `redirect_ipv6`.  `pattern`: a mask and a value of 4 bytes, by offset.
+
+        tc filter add dev DEVICE egress prio 1 handle ::NUMBER u32 match ... [action mirred ingress redirect dev DEVICE]
+        """
+        self._add_u32(index, number, pattern, _redirect(_TCA_INGRESS_REDIR, index) if turns else b"")
+
+    def delete_filter(self, index: int, number: int) -> None:
+        """tc filter del dev DEVICE egress prio 1 handle 800::NUMBER u32"""
+        body = _filter_head(index, _FIRST_U32_TABLE | number) + _attribute(_TCA_KIND, _text("u32"))
+        self._request("delete a filter", _RTM_DELTFILTER, 0, body)
+
+    def _add_u32(self, index: int, number: int, pattern: Mapping[int, tuple[bytes, bytes]], actions: bytes) -> None:
+        keys = [_KEY.pack(mask, value, at) for at, (mask, value) in pattern.items()]
         selector = _attribute(_TCA_U32_SEL, _SELECTOR.pack(_TC_U32_TERMINAL, len(keys)) + b"".join(keys))
-        redirect = _attribute(_TCA_MIRRED_PARMS, _MIRRED.pack(_TC_ACT_STOLEN, _TCA_EGRESS_REDIR, _index(other)))
-        actions = _attribute(_TCA_U32_ACT, _attribute(1, _of_kind("mirred", redirect)))  # numbered from 1
-        head = _TC.pack(_index(device), 0, _CLSACT_EGRESS, 1 << 16 | socket.htons(_ETH_P_IPV6))
-        body = head + _of_kind("u32", actions + selector)
+        body = _filter_head(index, number) + _of_kind("u32", actions + selector)
         self._request("add a filter (modules cls_u32 and act_mirred)", _RTM_NEWTFILTER, _NEW, body)
 
     def _set_link(self, device: str, flags: int, attributes: bytes) -> None:
@@ -143,6 +172,16 @@ class Rtnetlink:
 
 def _index(device: str) -> int:
     return socket.if_nametoindex(device)
+
+
+def _filter_head(index: int, handle: int) -> bytes:
+    protocol = _ETH_P_IPV6 if index == _LOOPBACK_INDEX else _ETH_P_ALL
+    return _TC.pack(index, handle, _CLSACT_EGRESS, 1 << 16 | socket.htons(protocol))
+
+
+def _redirect(how: int, index: int) -> bytes:
+    parameters = _attribute(_TCA_MIRRED_PARMS, _MIRRED.pack(_TC_ACT_STOLEN, how, index))
+    return _attribute(_TCA_U32_ACT, _attribute(1, _of_kind("mirred", parameters)))  # actions are numbered from 1
 
 
 def _prefix(address: str) -> tuple[socket.AddressFamily, bytes, int]:

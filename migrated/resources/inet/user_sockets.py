@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator
 from migrated.core.ip_packets import TCP, Address, finish_checksum, parse
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.socket_options import Option
+from migrated.resources.inet.namespaces import source_towards
 from migrated.resources.inet.proxy_namespace import family_of, normalize_address
 
 _PACKET_INFO: dict[int, tuple[int, int]] = {
@@ -40,6 +41,8 @@ def start_connect(user: Credentials, source: Address, target: Address) -> socket
     with acting_as(user):
         sock = _socket(family_of(target), socket.SOCK_STREAM)
         try:
+            if sock.family == socket.AF_INET6 and source[0] == source_towards(socket.AF_INET6, target[0]):
+                source = "::", source[1]  # binding to a single address would set IPV6_V6ONLY
             try:
                 sock.bind(source)
             except OSError:
@@ -55,16 +58,16 @@ def start_connect(user: Credentials, source: Address, target: Address) -> socket
         return sock
 
 
-def open_listener(user: Credentials, address: Address, backlog: int) -> socket.socket:
+def open_listener(user: Credentials, address: Address, backlog: int, *, is_6_only: bool = False) -> socket.socket:
     """A listening TCP socket.  Raises OSError if the port is taken, or not permitted to this user."""
-    sock = _bound(user, address, socket.SOCK_STREAM)
+    sock = _bound(user, address, socket.SOCK_STREAM, is_6_only=is_6_only)
     sock.listen(backlog)
     return sock
 
 
-def open_udp(user: Credentials, address: Address, _backlog: int = 0) -> socket.socket:
+def open_udp(user: Credentials, address: Address, _backlog: int = 0, *, is_6_only: bool = False) -> socket.socket:
     """A bound UDP socket that reports destination addresses and errors.  Raises OSError as `open_listener` does."""
-    sock = _bound(user, address, socket.SOCK_DGRAM)
+    sock = _bound(user, address, socket.SOCK_DGRAM, is_6_only=is_6_only)
     set_pktinfo(sock, wanted=True)
     set_recverr(sock, wanted=True)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
@@ -149,11 +152,11 @@ def resend_datagrams(frames: list[bytes]) -> None:
                 sending.sendto(finish_checksum(frame), socket.MSG_DONTWAIT, (packet.destination[0], 0))
 
 
-def _bound(user: Credentials, address: Address, kind: socket.SocketKind) -> socket.socket:
+def _bound(user: Credentials, address: Address, kind: socket.SocketKind, *, is_6_only: bool = False) -> socket.socket:
     family = family_of(address)
     with acting_as(user):
         # Try a dual-stack socket, as most IPv6 ones are, then IPv6 only in case IPv4 has the port already.
-        for only in (0, 1):
+        for only in (1,) if is_6_only else (0, 1):
             sock = _socket(family, kind)
             try:
                 if family == socket.AF_INET6:

@@ -94,10 +94,15 @@ def test_tcp_and_udp_sockets_stay_at_home_and_others_are_a_reason() -> None:
         assert survey(pid).reasons == []
     with program("a = socket.create_server(('127.0.0.1', 0)); b = socket.create_connection(a.getsockname())") as pid:
         assert survey(pid).reasons == []
-    with program("a = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0)") as pid:
-        assert survey(pid).reasons == []
-    with program("a = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 15); os.dup2(a.fileno(), 9); a.close()") as pid:
-        assert survey(pid).reasons == ["descriptor 9 is a netlink socket"]
+    for made, kind in (
+        ("socket.AF_NETLINK, socket.SOCK_RAW, 0", "netlink"),
+        ("socket.AF_NETLINK, socket.SOCK_RAW, 15", "netlink"),
+        ("socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP", "raw"),
+        ("socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_TCP", "raw"),
+        ("socket.AF_PACKET, socket.SOCK_DGRAM, 0", "packet"),
+    ):
+        with program(f"a = socket.socket({made}); os.dup2(a.fileno(), 9); a.close()", "unshare", "-rn") as pid:
+            assert f"descriptor 9 is a {kind} socket" in survey(pid).reasons
 
 
 def test_datagram_sockets_stay_at_home_if_their_names_tell_them_apart(tmp_path: Path) -> None:
