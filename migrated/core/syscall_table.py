@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from migrated.core.inet_options import SETTABLE
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Runs
 from omprotocol.home_marker import MARKER_PID
@@ -188,20 +189,32 @@ _SOCKET: Final = ByArgument(
 )
 _MULTICAST: Final = Recall(Cause.NAMESPACE, "change its multicast groups")
 _MCAST_OPTIONS = tuple(range(42, 49))  # MCAST_JOIN_GROUP to MCAST_MSFILTER
-_SO_PEERCRED = 17
-_GETSOCKOPT: Final = ByArgument(1, {(_SOL_SOCKET,): ByArgument(2, {(_SO_PEERCRED,): EMULATED}, AT_HOME)}, AT_HOME)
+_OTHER_OPTION: Final = Recall(Cause.SYSTEM_CALL, "use a socket option that does not move")
+_OF_NAMESPACE: Final[dict[int, dict[tuple[int, ...], Rule]]] = {
+    _SOL_IP: {(32, *range(35, 42), *_MCAST_OPTIONS): _MULTICAST},  # IP_MULTICAST_IF; IP_ADD_MEMBERSHIP to IP_MSFILTER
+    _SOL_IPV6: {(17, 20, 21, 27, 28, *_MCAST_OPTIONS): _MULTICAST},  # IPV6_MULTICAST_IF; groups; the same for anycast
+    _SOL_SOCKET: {(25, 62): Recall(Cause.NAMESPACE, "use a network interface")},  # SO_BINDTODEVICE, SO_BINDTOIFINDEX
+}
 _SETSOCKOPT: Final = ByArgument(
     1,
     {
-        # IP_MULTICAST_IF; IP_ADD_MEMBERSHIP to IP_MSFILTER
-        (_SOL_IP,): ByArgument(2, {(32, *range(35, 42), *_MCAST_OPTIONS): _MULTICAST}, ANYWHERE),
-        # IPV6_MULTICAST_IF; join and leave a group; the same for anycast
-        (_SOL_IPV6,): ByArgument(2, {(17, 20, 21, 27, 28, *_MCAST_OPTIONS): _MULTICAST}, ANYWHERE),
-        # SO_BINDTODEVICE, SO_BINDTOIFINDEX
-        (_SOL_SOCKET,): ByArgument(2, {(25, 62): Recall(Cause.NAMESPACE, "use a network interface")}, ANYWHERE),
+        (level,): ByArgument(2, {carried: ANYWHERE, **_OF_NAMESPACE.get(level, {})}, _OTHER_OPTION)
+        for level, carried in SETTABLE.items()
     },
-    ANYWHERE,
+    _OTHER_OPTION,
 )
+_SO_PEERCRED, _IPV6_V6ONLY = 17, 26
+_GETSOCKOPT: Final = ByArgument(
+    1,
+    {
+        (_SOL_SOCKET,): ByArgument(2, {(_SO_PEERCRED,): EMULATED}, AT_HOME),
+        (_SOL_IPV6,): ByArgument(2, {(_IPV6_V6ONLY,): _OTHER_OPTION}, AT_HOME),  # CRIU sets it on connected sockets
+    },
+    AT_HOME,
+)
+
+_INOTIFY: Final = Recall(Cause.SYSTEM_CALL, "change what it watches with inotify")
+"""Only the deputy's inotify instances collect events during a move."""
 
 TABLE: Final[dict[int, tuple[str, Rule]]] = {
     0: ("read", AT_HOME),
@@ -457,9 +470,9 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     250: ("keyctl", _KEYRING),
     251: ("ioprio_set", _IO_PRIORITY),
     252: ("ioprio_get", _IO_PRIORITY),
-    253: ("inotify_init", ANYWHERE),
-    254: ("inotify_add_watch", EMULATED),
-    255: ("inotify_rm_watch", ANYWHERE),
+    253: ("inotify_init", _INOTIFY),
+    254: ("inotify_add_watch", _INOTIFY),
+    255: ("inotify_rm_watch", _INOTIFY),
     256: ("migrate_pages", _self_or_tree(0)),
     257: ("openat", _open(2)),
     258: ("mkdirat", AT_HOME),
@@ -498,7 +511,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     291: ("epoll_create1", ANYWHERE),
     292: ("dup3", ANYWHERE),
     293: ("pipe2", ANYWHERE),
-    294: ("inotify_init1", ANYWHERE),
+    294: ("inotify_init1", _INOTIFY),
     295: ("preadv", AT_HOME),
     296: ("pwritev", AT_HOME),
     297: ("rt_tgsigqueueinfo", _in_tree(0)),

@@ -41,6 +41,7 @@ from migrated.memory.rounds import ROUNDS
 from migrated.memory.stream import PageStream
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.proxy import run_proxy
+from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, serve
 from migrated.wire.link import Link, has_expected_hello, peers_count
@@ -104,8 +105,8 @@ def _host(
     if fuse_fd is not None:
         files, fuse = listeners["files"], fuse_fd
         mounted, tell_mounted = os.pipe()
-        order = writes = Order()
-        keep = {files.fileno(), fuse, mounted, writes.tell}
+        order = writes = RequestOrder()
+        keep = {files.fileno(), fuse, mounted, *writes.for_proxy}
         proxy = fork_child("files", keep, lambda: _run_fuse_proxy(spec, identity, hello, files, fuse, mounted, writes))
         os.close(mounted)
         os.close(writes.tell)

@@ -13,30 +13,22 @@ import socket
 import struct
 from collections.abc import Iterable
 
+from migrated.core.inet_options import MULTICAST, OF_IP, OF_IPV6, OF_SOCKET, OF_TCP
+
 Option = tuple[int, int, bytes]
 """Level, number and value."""
 _Name = tuple[int, int]
 
-_TIMESTAMP, _TIMESTAMP_NS, _LOCKED_BUFFERS = 29, 35, 72
+_LOCKED_BUFFERS = 72
 _BUFFERS = {(socket.SOL_SOCKET, socket.SO_SNDBUF): (1, 32), (socket.SOL_SOCKET, socket.SO_RCVBUF): (2, 33)}
 """For each buffer size: its bit in SO_BUF_LOCK, and the option with which root can exceed this node's limit."""
-_OF_ALL = (
-    *(socket.SO_BROADCAST, socket.SO_KEEPALIVE, socket.SO_LINGER, socket.SO_OOBINLINE, socket.SO_PRIORITY),
-    *(socket.SO_RCVTIMEO, socket.SO_SNDTIMEO, socket.SO_REUSEADDR, _TIMESTAMP, _TIMESTAMP_NS),
-    *(socket.SO_SNDBUF, socket.SO_RCVBUF, socket.SO_RCVLOWAT),
-)
-_OF_TCP = (
-    *(socket.TCP_KEEPCNT, socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_USER_TIMEOUT),
-    *(socket.TCP_NODELAY, socket.TCP_CORK, socket.TCP_NOTSENT_LOWAT, socket.TCP_CONGESTION),
-)
-# The numbers are PKTINFO, RECVERR, MTU_DISCOVER and (for IPv4) RECVTTL.
-_OF_IP = (socket.IP_TOS, socket.IP_TTL, 8, 11, 10, 12, socket.IP_RECVTOS)
-_OF_IP_6 = (socket.IPV6_TCLASS, socket.IPV6_UNICAST_HOPS, 49, 25, 23, socket.IPV6_RECVHOPLIMIT, socket.IPV6_RECVTCLASS)
-_OF_UDP = (socket.IP_MULTICAST_TTL, socket.IP_MULTICAST_LOOP)
-_OF_UDP_6 = (socket.IPV6_MULTICAST_HOPS, socket.IPV6_MULTICAST_LOOP)
-_OF_FAMILY: dict[int, tuple[int, tuple[int, ...], tuple[int, ...]]] = {
-    socket.AF_INET: (socket.IPPROTO_IP, _OF_IP, _OF_UDP),
-    socket.AF_INET6: (socket.IPPROTO_IPV6, _OF_IP_6, _OF_UDP_6),
+_OF_FAMILY: dict[int, dict[int, tuple[int, ...]]] = {
+    socket.AF_INET: {socket.IPPROTO_IP: OF_IP},
+    socket.AF_INET6: {socket.IPPROTO_IP: OF_IP, socket.IPPROTO_IPV6: OF_IPV6},
+}
+_TOLERATED = {
+    (socket.IPPROTO_TCP, socket.TCP_CONGESTION): (errno.ENOENT, errno.EPERM),  # this kernel lacks or forbids it
+    (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY): (errno.EINVAL,),  # the socket has a port already
 }
 _VALUE_BYTES = 16
 _NUMBER = struct.Struct("i")
@@ -72,8 +64,8 @@ def _set(sock: socket.socket, name: _Name, value: bytes) -> None:
         else:
             sock.setsockopt(*name, value)
     except OSError as error:
-        if name != (socket.IPPROTO_TCP, socket.TCP_CONGESTION) or error.errno not in (errno.ENOENT, errno.EPERM):
-            raise  # tolerated: this kernel lacks or forbids the congestion control algorithm
+        if error.errno not in _TOLERATED.get(name, ()):
+            raise
 
 
 def _set_buffer(sock: socket.socket, name: _Name, size_bytes: int) -> None:
@@ -99,9 +91,9 @@ def _read_defaults(family: int, kind: int) -> dict[_Name, bytes]:
     """The options of a new socket, in the order in which to set them: the type of service changes the priority."""
     levels: list[tuple[int, tuple[int, ...]]] = [(socket.SOL_SOCKET, (socket.SO_PASSCRED,))]
     if family != socket.AF_UNIX:
-        level, common, of_udp = _OF_FAMILY[family]
-        own = (socket.IPPROTO_TCP, _OF_TCP) if kind == socket.SOCK_STREAM else (level, of_udp)
-        levels = [(level, common), own, (socket.SOL_SOCKET, (socket.SO_REUSEPORT,))]
-    names = [(level, number) for level, numbers in (*levels, (socket.SOL_SOCKET, _OF_ALL)) for number in numbers]
+        common = _OF_FAMILY[family]
+        own = {socket.IPPROTO_TCP: OF_TCP} if kind == socket.SOCK_STREAM else {one: MULTICAST[one] for one in common}
+        levels = [*common.items(), *own.items(), (socket.SOL_SOCKET, (socket.SO_REUSEPORT,))]
+    names = [(level, number) for level, numbers in (*levels, (socket.SOL_SOCKET, OF_SOCKET)) for number in numbers]
     with socket.socket(family, kind) as new:
         return {name: new.getsockopt(*name, _VALUE_BYTES) for name in names}

@@ -454,7 +454,7 @@ class Guest(Protocol):
         """Hold an intercepted call until the process is at home, where it starts over.  Raises ProcessGone."""
 
     def post_output(self, message: Message) -> None:
-        """Send a relay's message to home.  Data is preceded by whatever the `before_output` hooks send."""
+        """Send a relay's message to home."""
 
 
 @dataclass
@@ -569,9 +569,6 @@ class GuestSide:
     def updates(self) -> Iterable[Message]:
         """Messages, such as changed file offsets, to send home before the next one that a program there can observe."""
         return ()
-
-    def before_output(self) -> None:
-        """Output of the body is about to be sent: first report what its reader may rely on, such as a new listener."""
 
     def drain(self) -> None:
         """The body has stopped or ended, and its remaining output is about to be sent."""
