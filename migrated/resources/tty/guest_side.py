@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 
 from migrated.probe.maps import own_id, read_status
 from migrated.ptrace.tracee import Tracee
@@ -17,8 +18,15 @@ from migrated.relay.termios import open_relay, packet_mode, peer_of, write_size
 from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
 from migrated.resources.tty.controlling import take_terminal
 from migrated.resources.tty.internal_ptys import MASTERS, fill_internal_terminals, take_internal_terminals
-from migrated.resources.tty.messages import InternalTerminal, InternalTerminals, RelayedTerminal, TerminalSet
+from migrated.resources.tty.messages import (
+    InternalTerminal,
+    InternalTerminals,
+    RelayedTerminal,
+    TerminalFlags,
+    TerminalSet,
+)
 from migrated.resources.tty.relay_terminal import RelayTerminal
+from migrated.resources.tty.status_flags import reopen_terminal, unusual_flags
 from migrated.wire.messages import Message
 from omprotocol.errors import MosixError
 
@@ -37,6 +45,8 @@ class GuestTerminal(GuestSide):
     def prepare(self, arrival: Arrival) -> None:
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "tty"]
         arrival.options["tty_keys"] = [spec.key for spec in specs]
+        if arrival.prepare.section(TerminalFlags).terminal_flags:
+            arrival.needs_adjusting()
         if specs and arrival.prepare.jail.get("tty_index") is None:
             self._adopt(arrival, *open_relay())
 
@@ -58,6 +68,10 @@ class GuestTerminal(GuestSide):
         spec = self.guest.jail.spec
         if spec.leads_terminal:
             take_terminal(held[self.guest.body][0], self._relays.slave, spec.foreground_pgid)
+        if not is_confined and (unusual := arrival.prepare.section(TerminalFlags).terminal_flags):
+            os.fchown(self._relays.slave, spec.uid, -1)
+            for pid, flags in unusual.items():
+                reopen_terminal(held[arrival.host_pids[pid]][0], flags)
 
     def handle(self, message: Message) -> None:
         terminal, master = self._terminal, self._relays.master
@@ -72,6 +86,13 @@ class GuestTerminal(GuestSide):
             case EndOfInput() | Broken() if terminal is not None and message.relay == terminal.sink.relay:
                 terminal.hang_up()
                 self._relays.master = -1
+
+    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
+        tree = {inner: pid for inner, pid in departure.host_pids.items() if pid in departure.pids}
+        for relay in self._relays:
+            if relay.spec.kind == "tty":
+                departure.answer.add(TerminalFlags(unusual_flags(tree, relay.identity)))
+        return contextlib.nullcontext()
 
     async def save(self, departure: Departure) -> None:
         if departure.states is None:

@@ -22,9 +22,10 @@ from migrated.relay.reopen import reopen_nonblocking
 from migrated.relay.termios import TerminalState, are_alike, pseudo_terminal_index, read_size, read_state, write_modes
 from migrated.resources.interface import CannotMove, Home, HomeSide, Move, Return, ReturnSide, Session
 from migrated.resources.tty.home_input import HomeTerminalSource
-from migrated.resources.tty.messages import ModesChanged, RelayedTerminal, TerminalSet
+from migrated.resources.tty.messages import ModesChanged, RelayedTerminal, TerminalFlags, TerminalSet
 from migrated.resources.tty.other_readers import reader_elsewhere
 from migrated.resources.tty.return_side import ReturningTerminals
+from migrated.resources.tty.status_flags import unusual_flags
 from migrated.wire.messages import Message, Prepare
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -63,6 +64,10 @@ class HomeTerminal(HomeSide):
             "tty_index": index if index is not None and index <= INDEX_LIMIT else None,
         }
         prepare.add(RelayedTerminal(self._read_state()))
+        if move.dumped is not None:
+            prepare.add(move.dumped.section(TerminalFlags))
+        elif (relay := self.home.relays.terminal) is not None:
+            prepare.add(TerminalFlags(unusual_flags({pid: pid for pid in relay.numbers}, relay.key)))
 
     def attach(self, session: Session) -> None:
         post = session.link.post

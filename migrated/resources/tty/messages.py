@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from migrated.relay.termios import TerminalState
-from migrated.wire.messages import Captured, Message, Prepare, Section
+from migrated.wire.messages import Captured, Dumped, Message, Prepare, Section
 
 
 class InternalTerminal(msgspec.Struct):
@@ -39,6 +39,13 @@ class RelayedTerminal(Section):
 
     carriers = (Prepare,)
     terminal: TerminalState | None = None
+
+
+class TerminalFlags(Section):
+    """The result of `status_flags.unusual_flags` for the relayed terminal."""
+
+    carriers = (Prepare, Dumped)
+    terminal_flags: dict[int, dict[int, int]] = {}
 
 
 class InternalTerminals(Section):
