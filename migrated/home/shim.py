@@ -28,12 +28,14 @@ from migrated.home.migrate_back import migrate_back
 from migrated.home.migrate_on import migrate_on, prepare_onward
 from migrated.home.migrate_out import migrate_out
 from migrated.home.precopy import precopy_back, resuming_on_failure
-from migrated.home.recalls import HomeRecalls, ask_daemon
+from migrated.home.recalls import RETRY_TIMEOUT_S, HomeRecalls, ask_daemon
 from migrated.home.remote_session import clear_directory, close_session
 from migrated.home.reservation import cancelling_on_failure
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.home.supervise import Supervisor
 from migrated.inplace.deputy_memory import DeputyMemory
+from migrated.linux.clock import now
+from migrated.relay.descriptor_channel import SHARES_PASSED_FILE
 from migrated.resources.interface import NotInPlace, Pinned
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.timeouts import scaled
@@ -46,6 +48,7 @@ PINNED_TRIES = 30
 """How often a move is retried when the process has acquired such a resource again."""
 DUMP_TRIES, DUMP_PAUSE_S = 4, 0.02
 REJOIN_TRIES, REJOIN_PAUSE_S = 5, 0.1
+RECALL_PAUSE_S = 0.5
 _REQUEST_BYTES = 65536
 _CLOSE_TIMEOUT_S = scaled(5.0)
 _Move = Callable[[], Awaitable[dict[str, Any]]]
@@ -125,12 +128,29 @@ class HomeShim:
         """Whenever `recall_needed` is set, bring the process home.  This goes through the daemon, so that it knows."""
         while True:
             await self._shim.recall_needed.wait()
-            try:
-                await ask_daemon(self._shim, "input waited for it that cannot be relayed", self._shim.pid)
-            except MosixError as error:
-                _log.warning("home.called_in_vain", extra={"pid": self._shim.pid, "why": error.message})
+            if obstacle := await self._recall_for_input():
+                _log.warning("home.called_in_vain", extra={"pid": self._shim.pid, "why": obstacle})
+                self._shim.recall_needed.clear()  # a failed attempt has set it again
                 self._shim.relays.disable_recall()
-            self._shim.recall_needed.clear()  # a failed attempt has set it again
+
+    async def _recall_for_input(self) -> str:
+        """Try for RETRY_TIMEOUT_S, not counting other moves and outages.  Returns the last obstacle, or ""."""
+        shim, deadline, obstacle = self._shim, now() + RETRY_TIMEOUT_S, ""
+        while True:
+            async with self._busy:  # wait for a move in progress
+                shim.recall_needed.clear()
+            if shim.state is State.HOME or (shim.session is not None and shim.session.is_local):
+                return ""
+            if now() >= deadline or shim.state is State.DEAD:
+                return obstacle or "the process that was moved has ended"
+            await asyncio.sleep(RECALL_PAUSE_S if obstacle else 0)
+            try:
+                await ask_daemon(shim, "input waited for it that cannot be relayed", shim.pid)
+                obstacle = "it cannot come any nearer"
+            except MosixError as error:
+                obstacle = error.message
+                if error.code in ("busy", "waiting", "no-daemon"):
+                    deadline = now() + RETRY_TIMEOUT_S
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         client: asyncio.Task[None] | None = asyncio.current_task()
@@ -279,8 +299,9 @@ class HomeShim:
                 report = await migrate_back(shim, dispatcher, memory, progress, with_new_children=with_new_children)
             except BaseException as error:
                 self._start_supervisor()
-                if isinstance(error, GuestFailed) and error.message.endswith(RUNS_32_BIT):
-                    raise NotInPlace(shim.pid, [RUNS_32_BIT]) from error
+                for reason in (RUNS_32_BIT, SHARES_PASSED_FILE):
+                    if isinstance(error, GuestFailed) and error.message.endswith(reason):
+                        raise NotInPlace(shim.pid, [reason]) from error
                 raise
         return _as_dict(rounds.add_to(report))
 

@@ -19,7 +19,7 @@ Option = tuple[int, int, bytes]
 """Level, number and value."""
 _Name = tuple[int, int]
 
-_LOCKED_BUFFERS = 72
+_PEEK_OFFSET, _LOCKED_BUFFERS = 42, 72
 _BUFFERS = {(socket.SOL_SOCKET, socket.SO_SNDBUF): (1, 32), (socket.SOL_SOCKET, socket.SO_RCVBUF): (2, 33)}
 """For each buffer size: its bit in SO_BUF_LOCK, and the option with which root can exceed this node's limit."""
 _OF_FAMILY: dict[int, dict[int, tuple[int, ...]]] = {
@@ -89,7 +89,7 @@ def _defaults(sock: socket.socket) -> dict[_Name, bytes]:
 @functools.cache
 def _read_defaults(family: int, kind: int) -> dict[_Name, bytes]:
     """The options of a new socket, in the order in which to set them: the type of service changes the priority."""
-    levels: list[tuple[int, tuple[int, ...]]] = [(socket.SOL_SOCKET, (socket.SO_PASSCRED,))]
+    levels: list[tuple[int, tuple[int, ...]]] = [(socket.SOL_SOCKET, (socket.SO_PASSCRED, _PEEK_OFFSET))]
     if family != socket.AF_UNIX:
         common = _OF_FAMILY[family]
         own = {socket.IPPROTO_TCP: OF_TCP} if kind == socket.SOCK_STREAM else {one: MULTICAST[one] for one in common}

@@ -14,9 +14,10 @@ import socket
 from collections.abc import Callable
 
 from migrated.probe.unix_diag import OPEN_FILE
+from migrated.relay.descriptor_channel import Ancillary
 from migrated.relay.ends import Post
 from migrated.relay.read_on_demand import SharedSocketSource
-from migrated.relay.socket_ends import SocketSink, SocketSource, read_socket
+from migrated.relay.socket_ends import SocketSink, SocketSource
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
 _SENT_AND_LOST = {errno.EMSGSIZE, errno.EPERM, errno.EACCES}
@@ -29,16 +30,13 @@ SocketLookup = Callable[[bytes], socket.socket | None]
 class AddressedSource(SocketSource):
     """Reads datagrams with the names of their senders."""
 
-    def _receive(self) -> bytes:
-        return read_socket(self._sock, with_sender=True)
+    _with_sender = True
 
 
 class SharedAddressedSource(SharedSocketSource):
     """An AddressedSource for a socket that other processes at home also read."""
 
-    def _receive(self) -> bytes:
-        self._take_wanted()
-        return read_socket(self._sock, with_sender=True)
+    _with_sender = True
 
 
 class AddressedSink(SocketSink):
@@ -73,15 +71,15 @@ class AddressedSink(SocketSink):
             os.close(self._address)
         super().close()
 
-    def _send(self, packet: bytes) -> None:
+    def _send(self, packet: bytes, ancillary: Ancillary) -> None:
         name, datagram = split_sender(packet)
         sock = self._named(name) if name else None
         try:
-            self._send_from(sock or self._sock, datagram)
+            self._send_from(sock or self._sock, datagram, ancillary)
         except OSError as error:
             if error.errno == _NOT_ITS_PEER and (peer := self._peer()) is not None:
                 with peer:
-                    self._send_from(peer, datagram)
+                    self._send_from(peer, datagram, ancillary)
             elif error.errno not in _SENT_AND_LOST:
                 raise
         finally:
@@ -89,8 +87,8 @@ class AddressedSink(SocketSink):
                 sock.close()
         self._pause_s = _FIRST_PAUSE_S
 
-    def _send_from(self, sock: socket.socket, datagram: bytes) -> None:
-        sock.sendmsg([datagram], self._sender, socket.MSG_DONTWAIT, sendto_address(self._address))
+    def _send_from(self, sock: socket.socket, datagram: bytes, ancillary: Ancillary) -> None:
+        sock.sendmsg([datagram], ancillary, socket.MSG_DONTWAIT, sendto_address(self._address))
 
     def _watch(self, wanted: bool) -> None:
         """Retry on a timer, because an unconnected socket always polls as writable."""

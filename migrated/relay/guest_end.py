@@ -20,7 +20,7 @@ from migrated.relay.messages import Data, InputWanted, PipeResized, TerminalInpu
 from migrated.relay.peek_ahead import PeekedCopy
 from migrated.relay.read_on_demand import AnnouncedInput, file_of_socket
 from migrated.relay.reopen import read_back, reopen_nonblocking, resize, size_of
-from migrated.relay.socket_ends import SocketSink, SocketSource, refuse_descriptors, unread_in
+from migrated.relay.socket_ends import SocketSink, SocketSource, unread_in
 from migrated.relay.socket_pairs import JailSockets, copy_body_descriptor
 from migrated.relay.termios import take_input
 from migrated.wire.relay_spec import RelaySpec
@@ -57,9 +57,9 @@ class GuestRelay:
 
     def connect(self, ours: socket.socket, sockets: JailSockets, post: Post) -> None:
         """Relay through `ours`, the peer of the body's socket.  The source starts paused."""
-        refuse_descriptors(ours)
+        sockets.limit_passing(ours)
         is_gone = partial(sockets.is_gone, os.fstat(ours.fileno()).st_ino)
-        self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True)
+        self.source = SocketSource(self.spec.relay, ours.dup(), post, is_gone, paused=True, channel=sockets.channel)
         self.sink = SocketSink(self.spec.relay, ours, post, is_gone, sender=(os.getpid(), *self.spec.peer))
 
     def begin(self) -> None:

@@ -15,6 +15,7 @@ from migrated.probe.fds import Descriptor
 from migrated.probe.pipe_peers import OtherEnds
 from migrated.probe.relatives import only_waits_for
 from migrated.probe.tree import PIPES
+from migrated.probe.unix_diag import unix_sockets
 from migrated.relay.datagram_ends import name_if_addressed
 from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
 from migrated.relay.packet_ends import PacketSource
@@ -112,6 +113,9 @@ class HomeRelay:
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
             spec.directory, spec.name, spec.paths = self.place[0], self.name, self.paths
+            own, peer = spec.abstract = self._abstract_names()
+            # Only a listener's name can belong to several sockets.
+            spec.is_accepted = bool(own) and (not peer or sum(one.name == own for one in unix_sockets().values()) > 1)
         elif self.fits_in_spec(unread):
             spec.ahead, spec.is_over = unread + self._copied, self._is_over()
         if self.descriptor.kind in PIPES and self.fd >= 0:
@@ -167,13 +171,19 @@ class HomeRelay:
 
         A path that is too long is left out, and so is one with "..", which would prevent a further move.
         """
-        if not self.is_socket or type_of(self.fd) == socket.SOCK_DGRAM or listens(self.fd):
-            return b"", b""
-        with socket_of(self.fd) as sock:
-            names = sock.getsockname(), sock.getpeername()
-        paths = (os.fsencode(name) if isinstance(name, str) else b"" for name in names)
+        paths = (b"" if name.startswith(b"\0") else name for name in self._names())
         own, peer = (b"" if b".." in path or len(path) > _PATH_BYTES else path for path in paths)
         return own, peer
+
+    def _abstract_names(self) -> tuple[bytes, bytes]:
+        own, peer = (name if name.startswith(b"\0") else b"" for name in self._names())
+        return own, b"" if type_of(self.fd) == socket.SOCK_DGRAM else peer  # that name is its proxy's on the host
+
+    def _names(self) -> tuple[bytes, bytes]:
+        if self.is_socket:
+            with contextlib.suppress(OSError), socket_of(self.fd) as sock:  # it is not connected
+                return self.own_name, os.fsencode(sock.getpeername())
+        return b"", b""
 
     @property
     def own_name(self) -> bytes:

@@ -22,7 +22,7 @@ from migrated.probe.socket_state import polled
 from migrated.relay.ends import Post, Source, hung_up
 from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
 from migrated.relay.reopen import read_nonblocking
-from migrated.relay.socket_ends import SocketSource, read_socket
+from migrated.relay.socket_ends import SocketSource
 from migrated.wire.messages import Message
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
@@ -134,8 +134,8 @@ class SharedSocketSource(OnDemand, SocketSource):
     def _is_over(self) -> bool:
         return bool(polled(self._sock, select.POLLRDHUP) & _ENDS)
 
-    def _receive(self) -> bytes:
-        return read_socket(self._sock, most_bytes=self._take_wanted())
+    def _most_bytes(self) -> int:
+        return self._take_wanted()
 
 
 class AnnouncedInput(NamedTuple):

@@ -4,9 +4,8 @@ A stream is relayed as bytes.  Datagrams and packets keep their boundaries: each
 flags of a socket are never changed, since other processes may share it.  For the same reason a socket at home is shut
 down only if the body has called shutdown(2), not if it has closed it.
 
-Descriptors cannot be passed through a relay.  If a process at home passes some, the body is recalled and receives them
-at home; if it cannot be recalled, the connection ends for both sides.  If the body passes some, its call fails: see
-`refuse_descriptors`.
+Only the relays of a local guest carry passed descriptors (see `descriptor_channel`).  A process that is away is
+recalled before it sends or receives any.  If it cannot be recalled to receive them, the connection ends for both sides.
 """
 
 from __future__ import annotations
@@ -24,20 +23,34 @@ from collections.abc import Callable
 from migrated.linux import kernel_features
 from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.socket_state import polled
+from migrated.relay.descriptor_channel import (
+    RIGHTS_BYTES,
+    Ancillary,
+    DescriptorChannel,
+    WithDescriptors,
+    close_all,
+    descriptors_in,
+    rights,
+)
 from migrated.relay.ends import Post, Sink, Source
-from migrated.relay.messages import Broken, Closed, EndOfInput
+from migrated.relay.messages import Broken, Closed, DescriptorsFollow, EndOfInput
 
 _READ_BYTES = 64 << 10
 _LENGTH = struct.Struct("=I")
 _SEND_BYTES_FORCED = 32  # SO_SNDBUFFORCE
 _SEND_BUFFER_BYTES = 16 << 20
+_SEARCH_BYTES = 4096
+"""How much of a stream is searched at a time for the byte that carries descriptors."""
 
 
 class SocketSource(Source):
     """Reads a unix socket.  Owns `sock`; `is_gone` returns whether the peer has closed its end.
 
     `call_home` is called when passed descriptors are next in the queue.  They and all later data stay unread.
+    With a `channel` they are forwarded instead.
     """
+
+    _with_sender = False
 
     def __init__(
         self,
@@ -48,10 +61,13 @@ class SocketSource(Source):
         *,
         paused: bool = False,
         call_home: Callable[[], None] | None = None,
+        channel: DescriptorChannel | None = None,
     ) -> None:
         self._sock = sock
         self._is_gone = is_gone
         self._call_home = call_home
+        self._channel = channel
+        self._has_passed = False
         super().__init__(relay, sock.fileno(), post, paused=paused)
 
     def report_if_closed(self) -> bool:
@@ -76,19 +92,52 @@ class SocketSource(Source):
         """Request no more recalls after a failed one.  A message that passes descriptors now ends the connection."""
         self._call_home = None
 
+    def _may_read(self) -> bool:
+        """Descriptors must be written before more is read, or they would pile up in the other shim."""
+        self._has_passed &= self._in_flight > 0
+        return super()._may_read() and not self._has_passed
+
+    def _most_bytes(self) -> int:
+        return _READ_BYTES
+
     def _read(self) -> bytes:
-        if self._call_home is not None and _has_descriptors(self._sock):
-            self.pause()
-            self._call_home()
-            raise BlockingIOError
+        count, has_descriptors = self._most_bytes(), False
+        if self._call_home is not None or self._channel is not None:
+            count, has_descriptors = _peek(self._sock, count)
         try:
-            return self._receive()
+            if has_descriptors and self._channel is not None:
+                return self._read_descriptors(self._channel, count)
+            if has_descriptors and self._call_home is not None:
+                self.pause()
+                self._call_home()
+                raise BlockingIOError
+            return read_socket(self._sock, most_bytes=count, with_sender=self._with_sender)
         except DescriptorsPassed:
             _shut(self._sock, socket.SHUT_RDWR)
             return b""
 
-    def _receive(self) -> bytes:
-        return read_socket(self._sock)
+    def _read_descriptors(self, channel: DescriptorChannel, count: int) -> bytes:
+        """Read a packet, or up to `count` bytes of a stream, and announce the descriptors that come with them."""
+        fds: list[int] = []
+        try:
+            if self._sock.type == socket.SOCK_STREAM:
+                before, data = _read_stream(self._sock, count, fds)
+                if not data:
+                    return before
+                if before:
+                    self._deliver(before)
+            else:
+                data = read_socket(self._sock, with_sender=self._with_sender, fds=fds)
+            if fds:
+                try:
+                    channel.send(fds)
+                except OSError as error:
+                    raise DescriptorsPassed from error
+                self._has_passed = True
+                self._post(DescriptorsFollow(relay=self.relay))
+            return data
+        finally:
+            close_all(fds)
 
     def _at_end(self) -> None:
         self.ended = True
@@ -113,7 +162,25 @@ class SocketSink(Sink):
         self._is_gone = is_gone
         self._skips_shutdown = False
         self._sender = [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, struct.pack("3i", *sender))]
+        self._next_fds: list[int] = []
         super().__init__(relay, sock.fileno(), post)
+
+    @property
+    def has_descriptors(self) -> bool:
+        """Whether descriptors wait to be written."""
+        return any(isinstance(data, WithDescriptors) for data in self._buffer)
+
+    def attach_descriptors(self, fds: list[int]) -> None:
+        """Pass `fds` with the next data.  Owns them."""
+        self._next_fds += fds
+        self._delays = False  # the source waits until everything is acknowledged
+
+    def data(self, data: bytes) -> None:
+        """Queue bytes to be written, with the descriptors that were attached since the last."""
+        fds, self._next_fds = self._next_fds, []
+        if self.broken or self.fd < 0:
+            close_all(fds)
+        super().data(WithDescriptors(data, fds) if fds else data)
 
     def leave(self) -> None:
         """Close the descriptor once everything is written, without shutting the socket down."""
@@ -128,19 +195,27 @@ class SocketSink(Sink):
     def _report_broken(self) -> None:
         self._post(Closed(relay=self.relay) if self._is_gone() else Broken(relay=self.relay))
 
+    def _drop_queue(self) -> None:
+        close_all(fd for data in self._buffer if isinstance(data, WithDescriptors) for fd in data.fds)
+        super()._drop_queue()
+
     def _write(self, data: bytes) -> int:
+        fds = data.fds if isinstance(data, WithDescriptors) else []
+        ancillary = self._sender + rights(fds)
         if self._sock.type == socket.SOCK_STREAM:
-            return self._sock.sendmsg([data], self._sender, socket.MSG_DONTWAIT)
-        packet, size = first_packet(data)
-        try:
-            self._send(packet)
-        except OSError as error:
-            if error.errno != errno.EMSGSIZE:
-                raise  # an oversized packet is dropped, and the next one is sent
+            size = self._sock.sendmsg([data], ancillary, socket.MSG_DONTWAIT)
+        else:
+            packet, size = first_packet(data)
+            try:
+                self._send(packet, ancillary)
+            except OSError as error:
+                if error.errno != errno.EMSGSIZE:
+                    raise  # an oversized packet is dropped, and the next one is sent
+        close_all(fds)
         return size
 
-    def _send(self, packet: bytes) -> None:
-        self._sock.sendmsg([packet], self._sender, socket.MSG_DONTWAIT)
+    def _send(self, packet: bytes, ancillary: Ancillary) -> None:
+        self._sock.sendmsg([packet], ancillary, socket.MSG_DONTWAIT)
 
     def _finish_if_done(self) -> None:
         if self._end_wanted and not self._buffer:
@@ -160,23 +235,29 @@ def first_packet(frames: bytes) -> tuple[bytes, int]:
 
 
 def read_socket(
-    sock: socket.socket, flags: int = 0, most_bytes: int = _READ_BYTES, *, with_sender: bool = False
+    sock: socket.socket,
+    flags: int = 0,
+    most_bytes: int = _READ_BYTES,
+    *,
+    with_sender: bool = False,
+    fds: list[int] | None = None,
 ) -> bytes:
     """Read the available bytes of a stream, or one framed packet; b"" at end of file.  Raises BlockingIOError.
 
-    With `with_sender`, a datagram is preceded by one length byte and the name of its sender.
+    With `with_sender`, a datagram is preceded by one length byte and the name of its sender.  Passed descriptors
+    are appended to `fds`; without that list they raise DescriptorsPassed.
     """
     flags |= socket.MSG_DONTWAIT
     try:
         if sock.type == socket.SOCK_STREAM:
-            return _receive(sock, most_bytes, flags)[0]
+            return _receive(sock, most_bytes, flags, fds)[0]
         (waiting,) = struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, b"\0" * 4))
-        packet, sender = _receive(sock, PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags)
+        packet, sender = _receive(sock, PACKET_BYTES if flags & socket.MSG_PEEK else max(waiting, 1), flags, fds)
     except ConnectionError as error:  # its peer has gone without reading all
         if sock.type == socket.SOCK_DGRAM:
             raise BlockingIOError from error  # others may still write
         return b""
-    if not packet and sock.type == socket.SOCK_SEQPACKET and polled(sock, select.POLLRDHUP) & select.POLLRDHUP:
+    if not (packet or fds) and sock.type == socket.SOCK_SEQPACKET and polled(sock, select.POLLRDHUP) & select.POLLRDHUP:
         return b""
     if with_sender:
         packet = bytes([len(sender)]) + sender + packet
@@ -192,6 +273,7 @@ def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = Fa
     """
     parts = []
     is_peeking = keep or sock.type != socket.SOCK_DGRAM
+    before = sock.getsockopt(socket.SOL_SOCKET, PEEK_OFFSET)
     sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, 0 if is_peeking else -1)
     try:
         while part := read_socket(sock, socket.MSG_PEEK if is_peeking else 0, with_sender=with_sender):
@@ -199,7 +281,7 @@ def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = Fa
     except BlockingIOError:
         pass
     finally:
-        sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, -1)
+        sock.setsockopt(socket.SOL_SOCKET, PEEK_OFFSET, before)
     return b"".join(parts)
 
 
@@ -209,27 +291,71 @@ def enlarge_send_buffer(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _SEND_BUFFER_BYTES)
 
 
+def attach_descriptors(channel: DescriptorChannel, sink: Sink | None) -> list[int]:
+    """Act on DescriptorsFollow.  Returns the descriptors, which are open until the sink gets its next data."""
+    fds = channel.receive()
+    if fds is not None and isinstance(sink, SocketSink):
+        sink.attach_descriptors(fds)
+        return fds
+    close_all(fds or ())
+    if sink is not None:
+        sink.mark_broken()  # the data must not arrive without them
+    return []
+
+
 def refuse_descriptors(sock: socket.socket) -> None:
     """Make passing descriptors to this socket, or to one that it accepts, fail with EPERM.
 
-    Linux before 6.16 cannot do that: there the connection ends when the descriptors are read.
+    This is for a call that was not held for a recall.  Linux before 6.16 cannot do that: there the connection ends when
+    the descriptors are read.
     """
     if kernel_features.has(kernel_features.Feature.SOCKET_PASSRIGHTS):
         sock.setsockopt(socket.SOL_SOCKET, kernel_features.SO_PASSRIGHTS, 0)
 
 
-def _has_descriptors(sock: socket.socket) -> bool:
-    """Whether the next read would return passed descriptors."""
+def _peek(sock: socket.socket, count: int) -> tuple[int, bool]:
+    """How many of `count` bytes to read, and whether descriptors are queued.  Raises BlockingIOError.
+
+    A longer read could take descriptors that have arrived since.
+    """
     try:
-        received_flags = sock.recvmsg(_READ_BYTES, 0, socket.MSG_PEEK | socket.MSG_DONTWAIT)[2]
-    except OSError:
-        return False
-    return bool(received_flags & socket.MSG_CTRUNC)
+        data, _, received_flags, _ = sock.recvmsg(count, 0, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    except ConnectionError:  # the peer has gone
+        return count, False
+    return len(data) or count, bool(received_flags & socket.MSG_CTRUNC)
 
 
-def _receive(sock: socket.socket, count: int, flags: int) -> tuple[bytes, bytes]:
+def _read_stream(sock: socket.socket, count: int, fds: list[int]) -> tuple[bytes, bytes]:
+    """Read up to `count` bytes: those before the first that carries descriptors, and the rest.
+
+    The receiver may read the earlier bytes with read(2), which would discard the descriptors.  The kernel shows where
+    they begin only to a reader that takes one byte at a time.
+    """
+    before = bytearray()
+    while len(before) < min(count, _SEARCH_BYTES):
+        try:
+            byte = read_socket(sock, most_bytes=1, fds=fds)
+        except BlockingIOError:  # another process has read the rest
+            if before:
+                break
+            raise
+        if fds:
+            with contextlib.suppress(BlockingIOError):
+                left = count - len(before) - 1
+                byte += read_socket(sock, most_bytes=left, fds=fds) if left else b""
+            return bytes(before), byte
+        if not byte:
+            break
+        before += byte
+    return bytes(before), b""
+
+
+def _receive(sock: socket.socket, count: int, flags: int, fds: list[int] | None) -> tuple[bytes, bytes]:
     """Receive data and, for a datagram, the name of its sender."""
-    data, _, received_flags, sender = sock.recvmsg(count, 0, flags)
+    room = 0 if fds is None else RIGHTS_BYTES
+    data, ancillary, received_flags, sender = sock.recvmsg(count, room, flags | socket.MSG_CMSG_CLOEXEC)
+    if fds is not None:
+        fds += descriptors_in(ancillary)
     if received_flags & socket.MSG_CTRUNC and (sock.type == socket.SOCK_DGRAM or not flags & socket.MSG_PEEK):
         raise DescriptorsPassed
     return data, os.fsencode(sender or b"")

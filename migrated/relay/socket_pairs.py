@@ -18,13 +18,19 @@ from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.inet_diag import open_diag
 from migrated.probe.status import ProcessVanished
 from migrated.probe.unix_diag import UnixSocket, unix_sockets
+from migrated.relay.descriptor_channel import DescriptorChannel
+from migrated.relay.socket_ends import refuse_descriptors
 
 
 class JailSockets:
-    """Creates and queries unix sockets in the network namespace of `jail_pid`."""
+    """Creates and queries unix sockets in the network namespace of `jail_pid`.
 
-    def __init__(self, jail_pid: int) -> None:
+    `channel`: where the descriptors go that the body passes to the shim's sockets; None unless it is a local guest.
+    """
+
+    def __init__(self, jail_pid: int, channel: DescriptorChannel | None = None) -> None:
         """Open the jail's network namespace, and a sock_diag socket in it.  Raises OSError."""
+        self.channel = channel
         self._namespace = os.open(f"/proc/{jail_pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         with inside(self._namespace):
             self._diag = open_diag()
@@ -34,18 +40,31 @@ class JailSockets:
         with inside(self._namespace), acting_as(peer):
             return socket.socketpair(socket.AF_UNIX, kind)
 
+    def accepted_pair(self, kind: int, peer: Credentials, name: bytes) -> tuple[socket.socket, socket.socket]:
+        """Like `pair`, but the first end was accepted at the abstract `name`, which is free again afterwards."""
+        with inside(self._namespace), acting_as(peer), socket.socket(socket.AF_UNIX, kind) as listener:
+            listener.bind(name)
+            listener.listen()
+            client = socket.socket(socket.AF_UNIX, kind)
+            client.connect(name)
+            return listener.accept()[0], client
+
     def one(self, kind: int) -> socket.socket:
         """Create an unconnected unix socket of type `kind` in the jail's namespace.  Raises OSError."""
         with inside(self._namespace):
             return socket.socket(socket.AF_UNIX, kind)
 
-    def connect_as(self, kind: int, name: str | bytes, client: Credentials) -> socket.socket:
+    def connect_as(
+        self, kind: int, name: str | bytes, client: Credentials, bind: Callable[[socket.socket], None] | None = None
+    ) -> socket.socket:
         """A socket connected to `name` with the credentials `client`, without a check of file permissions.
 
-        Raises OSError; BlockingIOError if the listener's backlog is full.
+        `bind` gives it a name first.  Raises OSError; BlockingIOError if the listener's backlog is full.
         """
         sock = self.one(kind | socket.SOCK_NONBLOCK)
         try:
+            if bind is not None:
+                bind(sock)
             with acting_as(client):
                 set_file_user(0)
                 sock.connect(name)
@@ -53,6 +72,11 @@ class JailSockets:
             sock.close()
             raise
         return sock
+
+    def limit_passing(self, ours: socket.socket) -> None:
+        """Have a socket of the shim refuse descriptors, unless they can be forwarded."""
+        if self.channel is None:
+            refuse_descriptors(ours)
 
     def known(self) -> dict[int, UnixSocket]:
         """All unix sockets of the namespace, by inode.  Raises OSError."""

@@ -23,7 +23,7 @@ class RelaySpec(msgspec.Struct):
     Unix sockets: `socket_type` is a constant of the socket module, and `peer` is the peer's UID and GID.  `listens`
     marks a listener, which the body bound to `name` in `directory`; `name` is b"" if it has lost its name.  A datagram
     socket open to any sender has a `name` but no `directory`.  `paths`: a connection's own and peer address, b"" if
-    there is no path.
+    there is no path.  `abstract`: the same for abstract names.  `is_accepted`: the own one is a listener's name.
 
     Pipes and FIFOs: `ahead` is already in the pipe when the body starts, and is not sent again.  `is_over`: no data
     follows it, or the pipe has no reader.  `size_bytes`: the capacity, 0 for the default.
@@ -45,6 +45,8 @@ class RelaySpec(msgspec.Struct):
     is_over: bool = False
     size_bytes: int = 0
     paths: tuple[bytes, bytes] = (b"", b"")
+    abstract: tuple[bytes, bytes] = (b"", b"")
+    is_accepted: bool = False
 
     @property
     def is_addressed(self) -> bool:

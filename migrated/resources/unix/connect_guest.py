@@ -19,12 +19,15 @@ from typing import Any
 
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.probe.fds import read_descriptors
+from migrated.probe.unix_diag import bind_location
 from migrated.relay.datagram_ends import AddressedSource
+from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Closed
-from migrated.relay.socket_ends import enlarge_send_buffer, refuse_descriptors
+from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.relay.socket_pairs import JailSockets
+from migrated.resources.unix.listen_guest import bind_at_home
 from migrated.resources.unix.local_connection import ExternalSocket
 from migrated.resources.unix.messages import (
     AbstractNameConnected,
@@ -124,7 +127,8 @@ class GuestProxies:
                 if external is not None:
                     relay = self._new_relay(found.type, entry.target)
                     self._external[relay.spec.relay] = external
-                    self._post(LocalSocketFound(relay=relay.spec.relay, pid=os.getpid(), fd=external.copy.fileno()))
+                    place = bind_location(pid, found) if found.listens else ("", b"")
+                    self._post(LocalSocketFound(relay.spec.relay, os.getpid(), external.copy.fileno(), place))
 
     def release_external(self) -> None:
         """Undo `adopt_external`: the body stays here and keeps its sockets."""
@@ -154,23 +158,22 @@ class GuestProxies:
         kind = request.type
         if kind:
             try:
-                self._proxies[request.number] = sock = await asyncio.to_thread(self._bound, request.number, kind)
+                self._proxies[request.number] = sock = await self._bound(request)
             except OSError:
                 kind = 0  # the body's connection is refused
             else:
                 self._watch(request.number, sock)
         self._post(ProxyCreated(number=request.number, type=kind))
 
-    def _bound(self, number: int, kind: int) -> socket.socket:
-        """Create and bind the proxy's socket.  Accesses home's files, and so may block."""
-        sock = self._sockets.one(kind)
+    async def _bound(self, request: CreateProxy) -> socket.socket:
+        """Create the proxy's socket, if possible with the name of the real one, which getpeername(2) reports."""
+        sock, root = self._sockets.one(request.type), f"{self._root}/{DIRECTORY.decode()}"
         try:
-            directory = os.open(f"{self._root}/{DIRECTORY.decode()}", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-            try:
-                sock.bind(f"/proc/self/fd/{directory}/{number}")
-            finally:
-                os.close(directory)
-            if kind != socket.SOCK_DGRAM:
+            if request.name and (file := await bind_at_home(sock, root, request.directory, request.name)) >= 0:
+                os.close(file)
+            else:
+                await asyncio.to_thread(_bind_by_number, sock, root, request.number)
+            if request.type != socket.SOCK_DGRAM:
                 sock.listen(_BACKLOG)
         except OSError:
             sock.close()
@@ -178,14 +181,14 @@ class GuestProxies:
         return sock
 
     def _watch(self, key: Key, sock: socket.socket) -> None:
-        refuse_descriptors(sock)
+        self._sockets.limit_passing(sock)
         if sock.type != socket.SOCK_DGRAM:
             sock.setblocking(False)
             self._loop.add_reader(sock.fileno(), self._accept, key, sock)
             return
         relay = self._new_relay(sock.type, "")
         number = self._datagrams[key] = relay.spec.relay
-        relay.source = _ProxySource(number, sock.dup(), self._post, lambda: self._drop(key))
+        relay.source = _ProxySource(number, sock.dup(), self._post, lambda: self._drop(key), self._sockets.channel)
         self._request_connection(key, number, with_sender=True)
 
     def _request_connection(self, key: Key, relay: int, *, with_sender: bool = False) -> None:
@@ -227,15 +230,26 @@ class GuestProxies:
         sock.close()
 
 
+def _bind_by_number(sock: socket.socket, root: str, number: int) -> None:
+    """Accesses home's files, and so may block."""
+    directory = os.open(root, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        sock.bind(f"/proc/self/fd/{directory}/{number}")
+    finally:
+        os.close(directory)
+
+
 class _ProxySource(AddressedSource):
     """Reads the datagrams sent to a proxy.
 
     `drop` is called when the socket at home is gone, so that senders get an error from the kernel.
     """
 
-    def __init__(self, relay: int, sock: socket.socket, post: Post, drop: Callable[[], None]) -> None:
+    def __init__(
+        self, relay: int, sock: socket.socket, post: Post, drop: Callable[[], None], channel: DescriptorChannel | None
+    ) -> None:
         self._drop = drop
-        super().__init__(relay, sock, post, lambda: False, paused=True)
+        super().__init__(relay, sock, post, lambda: False, paused=True, channel=channel)
 
     def hang_up(self) -> None:
         """Remove the proxy."""

@@ -16,6 +16,7 @@ import socket
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
 from migrated.mfs.server.socket_files import ANSWER, BOUND, RENAMED, REQUEST
+from migrated.probe.unix_diag import unix_sockets
 from migrated.relay.ends import Post
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, EndOfInput
@@ -71,7 +72,7 @@ class HomeProxies:
         if not self._is_open:
             self._is_open = True
             for number in self._waiting:
-                self._post(CreateProxy(number=number, type=self._kinds[number]))
+                self._request_proxy(number)
             early, self._early = self._early, []
             for message in early:
                 self.handle(message)
@@ -142,7 +143,11 @@ class HomeProxies:
         self._kinds[number] = kind
         self._waiting[number] = self._loop.call_later(_WAIT_S, self._made, number, 0)
         if self._is_open:
-            self._post(CreateProxy(number=number, type=kind))
+            self._request_proxy(number)
+
+    def _request_proxy(self, number: int) -> None:
+        kind = self._kinds[number]
+        self._post(CreateProxy(number, kind, *(_place_of(self._files[number]) if kind else ("", b""))))
 
     def _listen(self, message: Listening) -> None:
         if message.file:
@@ -211,3 +216,14 @@ class HomeProxies:
         else:
             self._sockets.add(relay, sock, address=os.dup(file) if message.with_sender else b"")
             self._post(ConnectionAccepted(relay=relay))
+
+
+def _place_of(file: int) -> tuple[str, bytes]:
+    """The directory and name by which a socket was bound to this file; ("", b"") if they no longer lead to it."""
+    with contextlib.suppress(OSError, UnicodeDecodeError):
+        status, path = os.fstat(file), os.readlink(b"/proc/self/fd/%d" % file)
+        for name in {one.name for one in unix_sockets().values() if one.file == status.st_ino & 0xFFFF_FFFF}:
+            directory = b"/" if name.startswith(b"/") else path.removesuffix(os.path.normpath(name))
+            if os.path.samestat(status, os.lstat(os.path.join(directory, name))):
+                return directory.decode(), name
+    return "", b""

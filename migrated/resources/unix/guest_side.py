@@ -6,45 +6,61 @@ import asyncio
 import contextlib
 import os
 import socket
+from contextlib import AbstractContextManager
 from pathlib import Path
 
+from migrated.core.recall import Cause
 from migrated.images.external_unix import SocketSettings, socket_settings
 from migrated.linux.credentials import Credentials
-from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
+from migrated.linux.seccomp_notify import BIND, LISTEN, SENDMMSG, SENDMSG, InterceptedCall
+from migrated.probe.fds import read_descriptors, socket_links
+from migrated.probe.fds_in_flight import sockets_with_descriptors
+from migrated.probe.maps import read_status
+from migrated.probe.socket_state import copy_socket
+from migrated.relay.descriptor_channel import SHARES_PASSED_FILE, DescriptorChannel
 from migrated.relay.guest_end import GuestRelay
-from migrated.relay.messages import Broken
+from migrated.relay.messages import Broken, DescriptorsFollow
 from migrated.relay.pending_syscalls import socket_of_call
-from migrated.relay.socket_ends import SocketSink, SocketSource
+from migrated.relay.socket_ends import SocketSink, SocketSource, attach_descriptors
 from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface import Arrival, Departure, Guest, GuestSide, Stays
 from migrated.resources.unix.bind_emulation import BindEmulation
 from migrated.resources.unix.connect_guest import GuestProxies
 from migrated.resources.unix.datagram_guest import GuestDatagrams
+from migrated.resources.unix.details import apply_details, read_details
 from migrated.resources.unix.internal import read_sockets
 from migrated.resources.unix.listen_guest import GuestListeners
 from migrated.resources.unix.messages import (
     BindReply,
+    ChannelOffered,
     ConnectionAccepted,
     CreateProxy,
     DirectoryRenamed,
     IncomingConnection,
     InternalSockets,
+    PeerReply,
+    SocketDetails,
 )
+from migrated.resources.unix.passed_files import PassedFiles
+from migrated.resources.unix.peer_emulation import GETSOCKOPT, PeerEmulation
+from migrated.resources.unix.sent_descriptors import sent_descriptors
 from migrated.wire.messages import Captured, Message
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.timeouts import scaled
 
 _READ_TIMEOUT_S = scaled(0.5)
 _POLL_S = 0.001
+_ENDS_SENDING = 2
 
 
 class _Namespace:
     """The shim's sockets in the jail's network namespace, created once that exists.  Raises OSError."""
 
-    def __init__(self, guest: Guest, images_dir: str) -> None:
+    def __init__(self, guest: Guest, images_dir: str, channel: DescriptorChannel | None) -> None:
         self._relays, self._post = guest.relays.by_number, guest.post_output
         jail_pid, is_at_home = guest.jail.init_pid, guest.spec.root == "local"
-        self.sockets = JailSockets(jail_pid)
+        self._tree_pids = guest.jail.pids
+        self.sockets = JailSockets(jail_pid, channel)
         self.proxies = GuestProxies(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
         self.listeners = GuestListeners(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
         names = Path(images_dir).with_name("names")
@@ -58,10 +74,7 @@ class _Namespace:
         elif spec.is_addressed:
             body = self.datagrams.make(spec)
         else:
-            ours, body = self.sockets.pair(spec.socket_type, Credentials(*spec.peer))
-            for end, path in zip((body, ours), spec.paths, strict=True):
-                if path:
-                    self.datagrams.hidden.bind(end, path)
+            body, ours = self._pair(spec)
         if before is not None:
             before.apply(body)
         self._relays[spec.relay] = relay = GuestRelay(spec, -1, f"socket:[{os.fstat(body.fileno()).st_ino}]")
@@ -71,19 +84,67 @@ class _Namespace:
         if ours is not None:
             relay.connect(ours, self.sockets, self._post)
 
+    def _pair(self, spec: RelaySpec) -> tuple[socket.socket, socket.socket]:
+        """The body's end of a connection and the shim's, with the names that they have at home."""
+        kind, peer = spec.socket_type, Credentials(*spec.peer)
+        if kind == socket.SOCK_DGRAM or not any(spec.abstract):
+            body, ours = self.sockets.pair(kind, peer)
+        elif spec.is_accepted:
+            body, ours = self.sockets.accepted_pair(kind, peer, spec.abstract[0])
+        else:
+            ours, body = self.sockets.accepted_pair(kind, peer, spec.abstract[1])
+        for end, path, name in zip((body, ours), spec.paths, spec.abstract, strict=True):
+            if not end.getsockname():
+                self.datagrams.hidden.give(end, path or name)
+        return body, ours
+
+    def leads_outside(self, sock: socket.socket, *, has_address: bool) -> bool:
+        """Whether what the body sends on its unix socket `sock` may reach a process outside the tree, or a relay."""
+        if has_address and sock.type == socket.SOCK_DGRAM:
+            return True
+        self.proxies.collect_connections()
+        self.listeners.collect_connections()
+        inode = os.fstat(sock.fileno()).st_ino
+        if any(relay.identity == f"socket:[{inode}]" for relay in self._relays.values()):
+            return True
+        known = self.sockets.known()
+        if (own := known.get(inode)) is None:  # a local guest has received it from home's network namespace
+            return True
+        held = {link for pid in self._tree_pids() for link in socket_links(pid)}
+        if own.peer or not own.is_connected or own.shutdown & _ENDS_SENDING:
+            return bool(own.peer) and f"socket:[{own.peer}]" not in held
+        # Not accepted yet.  On a host, only the tree's own listeners are left.
+        name = os.fsencode(sock.getpeername())
+        return self.sockets.channel is not None and not any(
+            one.listens and one.name == name and f"socket:[{one.inode}]" in held for one in known.values()
+        )
+
     def close(self) -> None:
         for part in (self.listeners, self.datagrams, self.proxies, self.sockets):
             part.close()
 
 
 class GuestUnix(GuestSide):
-    handles = (ConnectionAccepted, IncomingConnection, CreateProxy, DirectoryRenamed, BindReply, Broken)
+    handles = (
+        ConnectionAccepted,
+        IncomingConnection,
+        CreateProxy,
+        DirectoryRenamed,
+        BindReply,
+        Broken,
+        DescriptorsFollow,
+        PeerReply,
+    )
     relayed = ("unix",)
-    syscalls = (BIND, LISTEN)
+    syscalls = (BIND, LISTEN, SENDMSG, SENDMMSG, GETSOCKOPT)
 
     def __init__(self, guest: Guest) -> None:
         super().__init__(guest)
         self._made: _Namespace | None = None
+        self._channel: DescriptorChannel | None = None
+        self._passed: PassedFiles | None = None
+        self._has_tried_in_place = False
+        self._peers = PeerEmulation(guest.link.post)
         self._bindings = BindEmulation()
         self._bindings.is_at_home = guest.spec.root == "local"
 
@@ -92,12 +153,26 @@ class GuestUnix(GuestSide):
         assert self._made is not None
         return self._made
 
+    def prepare(self, arrival: Arrival) -> None:
+        offer = arrival.prepare.section(ChannelOffered).descriptor_channel
+        if offer is not None and self.guest.spec.root == "local":
+            self._channel = DescriptorChannel(copy_socket(*offer))
+            self._channel.send([])
+
     async def before_restore(self, arrival: Arrival) -> None:
-        self._made = _Namespace(self.guest, arrival.images_dir)
+        self._made = _Namespace(self.guest, arrival.images_dir, self._channel)
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "unix"]
         dumped = socket_settings(arrival.images_dir) if specs else {}
-        for spec in specs:
+        for spec in sorted(specs, key=lambda spec: spec.listens):  # a connection borrows its listener's abstract name
             await self._made.add_relay(spec, dumped.get(spec.key))
+
+    def restored(self, arrival: Arrival) -> None:
+        details = arrival.prepare.section(SocketDetails).socket_details
+        self._peers.known = apply_details(details, arrival.host_pids, self._namespace.datagrams.hidden)
+
+    def before_start(self, arrival: Arrival) -> None:
+        if self._channel is not None:
+            self._passed = PassedFiles(list(arrival.host_pids.values()))
 
     def handle(self, message: Message) -> None:
         relays = self.guest.relays.by_number
@@ -106,8 +181,14 @@ class GuestUnix(GuestSide):
                 source.resume()
             case Broken(relay=number) if number not in relays or relays[number].source is None:
                 self._namespace.datagrams.unknown.add(number)
+            case DescriptorsFollow(relay=number) if self._channel is not None:
+                fds = attach_descriptors(self._channel, relays[number].sink if number in relays else None)
+                if self._passed is not None:
+                    self._passed.received(fds)
+            case PeerReply():
+                self._peers.replied(message)
             case IncomingConnection():
-                self._namespace.listeners.call(message)
+                self._namespace.listeners.call(message, self._namespace.datagrams.hidden)
             case CreateProxy():
                 self._namespace.proxies.make(message)
             case DirectoryRenamed(path=path):
@@ -118,6 +199,10 @@ class GuestUnix(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if self._made is None:
             return False
+        if call.number in (SENDMSG, SENDMMSG):
+            return self._holds_send(listener, call)
+        if call.number == GETSOCKOPT:
+            return self._tells_peer(listener, call)
         if call.number == BIND:
             return self._bindings.take(listener, call, self.guest.jail.pids(), self._made.datagrams)
         # Home learns of a listener before the call returns, so that a client that is told of it can connect.
@@ -127,9 +212,46 @@ class GuestUnix(GuestSide):
                     self._made.listeners.register(found[0], sock, call.integer(1))
         return False
 
+    def _tells_peer(self, listener: int, call: InterceptedCall) -> bool:
+        if not self.guest.home_revision or (found := socket_of_call(call, self.guest.jail.pids())) is None:
+            return False
+        with found[1] as sock:
+            link = f"socket:[{os.fstat(sock.fileno()).st_ino}]"
+        self.drain()
+        relay = next((one.spec.relay for one in self.guest.relays if one.identity == link and one.source), None)
+        return self._peers.take(listener, call, link, relay)
+
+    def _holds_send(self, listener: int, call: InterceptedCall) -> bool:
+        """Hold the call for a recall if it passes descriptors to where they cannot go from here."""
+        messages = call.words[2] & 0xFFFF_FFFF if call.number == SENDMMSG else None
+        sent = sent_descriptors(call.tid, call.words[1], messages)
+        if not sent.fds or (found := socket_of_call(call, pids := self.guest.jail.pids())) is None:
+            return False
+        with found[1] as sock:
+            if int(read_status(call.tid)["TracerPid"]) not in (0, *pids):
+                return False  # CRIU's parasite, which sends the body's descriptors to CRIU
+            if sock.family != socket.AF_UNIX or not self._namespace.leads_outside(sock, has_address=sent.has_address):
+                return False
+        if self._passed is not None:
+            if not self._has_tried_in_place and self._has_relay_end(call.tid, sent.fds):
+                # The receiver would get a substitute, which works only as long as this shim serves it.
+                self._has_tried_in_place = True
+                self.guest.recall(listener, call, Cause.RELAYED_DESCRIPTOR)
+                return True
+            self._passed.sent(call.tid, sent.fds, pids)
+            return False
+        if self.guest.spec.root == "local":  # of an older home shim: only its own connections carry descriptors
+            return False
+        self.guest.recall(listener, call, Cause.DESCRIPTOR)
+        return True
+
+    def _has_relay_end(self, tid: int, fds: list[int]) -> bool:
+        ends = {relay.identity for relay in self.guest.relays if relay.spec.kind != "file"}
+        return any(entry.fd in fds and entry.key in ends for entry in read_descriptors(tid))
+
     @property
     def is_busy(self) -> bool:
-        return self._bindings.is_busy
+        return self._bindings.is_busy or self._peers.is_busy
 
     def drain(self) -> None:
         self._namespace.proxies.collect_connections()
@@ -160,9 +282,28 @@ class GuestUnix(GuestSide):
     def reason_to_stay(self) -> str:
         return self._namespace.datagrams.reason_to_stay()
 
+    async def quiesce(self, departure: Departure) -> None:
+        if self._passed is not None and (
+            self._has_unread_descriptors(departure.pids) or self._passed.is_any_shared(departure.pids)
+        ):
+            raise Stays(SHARES_PASSED_FILE)
+
+    def _has_unread_descriptors(self, pids: list[int]) -> bool:
+        """Whether a relay has passed descriptors that the stopped tree has not received."""
+        if any(isinstance(relay.sink, SocketSink) and relay.sink.has_descriptors for relay in self.guest.relays):
+            return True
+        relayed = {relay.identity for relay in self.guest.relays}
+        links = (os.readlink(f"/proc/{pid}/fd/{fd}") for pid in pids for fd in sockets_with_descriptors(pid))
+        return not relayed.isdisjoint(links)
+
     def detach(self, departure: Departure) -> None:
         self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
         self._namespace.proxies.adopt_external(departure.pids)
+
+    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
+        tree = {inner: pid for inner, pid in departure.host_pids.items() if pid in departure.pids}
+        departure.answer.add(SocketDetails(read_details(tree, self._peers.known)))
+        return contextlib.nullcontext()
 
     async def save(self, departure: Departure) -> None:
         if isinstance(departure.answer, Captured):
@@ -176,3 +317,5 @@ class GuestUnix(GuestSide):
     def close(self) -> None:
         if self._made is not None:
             self._made.close()
+        if self._channel is not None:
+            self._channel.close()

@@ -3,27 +3,45 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 
+from migrated.linux.socket_options import Option, read_options
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import bind_location, unix_sockets
 from migrated.ptrace.freezer import Freezer
-from migrated.relay.home_end import listens
-from migrated.relay.messages import Closed
-from migrated.resources.interface import FileServerArguments, Home, HomeSide, Return, ReturnSide, Session
+from migrated.relay.descriptor_channel import DescriptorChannel
+from migrated.relay.home_end import listens, socket_of
+from migrated.relay.messages import Closed, DescriptorsFollow
+from migrated.relay.socket_ends import SocketSink, attach_descriptors, enlarge_send_buffer
+from migrated.resources.interface import (
+    CannotMove,
+    FileServerArguments,
+    Home,
+    HomeSide,
+    Move,
+    Return,
+    ReturnSide,
+    Session,
+)
 from migrated.resources.unix.connect_home import HomeProxies
+from migrated.resources.unix.details import credentials_of, read_details
 from migrated.resources.unix.home_sockets import HomeSockets
 from migrated.resources.unix.messages import (
     AbstractNameConnected,
     BindRequest,
+    ChannelOffered,
     ConnectionAccepted,
     Listening,
     LocalSocketFound,
+    PeerReply,
+    PeerRequest,
     ProxyConnected,
     ProxyCreated,
+    SocketDetails,
 )
 from migrated.resources.unix.return_side import ReturningUnix
-from migrated.wire.messages import Message
+from migrated.wire.messages import Message, Prepare
 
 
 class HomeUnix(HomeSide):
@@ -36,12 +54,19 @@ class HomeUnix(HomeSide):
         Listening,
         BindRequest,
         LocalSocketFound,
+        DescriptorsFollow,
+        PeerRequest,
     )
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self._proxies: dict[Session, HomeProxies] = {}
         self._server_ends: dict[Session, socket.socket] = {}
+        self._offers: dict[Session, tuple[DescriptorChannel, socket.socket]] = {}
+        self._channels: dict[Session, DescriptorChannel] = {}
+        """The offered channels that a guest shim has taken."""
+        self._options: dict[int, list[Option]] = {}
+        """By relay: the options that its socket had when the tree left."""
         self._attached: HomeProxies | None = None
         self._sockets: HomeSockets  # from `take` on: the user is known only once the tree is frozen
 
@@ -50,6 +75,8 @@ class HomeUnix(HomeSide):
         self._sockets = HomeSockets(relays, (self.home.pid, user.uid, user.gid))
         for relay in relays.of("unix"):
             relay.is_shared = bool(relays.other_ends.get(relay.descriptor.key))
+            with socket_of(relay.fd) as sock:
+                self._options[relay.number] = read_options(sock)
             if listens(relay.fd) and not relay.is_shared:
                 relay.place = bind_location(next(iter(relay.numbers)), unix_sockets()[relay.descriptor.inode])
 
@@ -63,8 +90,26 @@ class HomeUnix(HomeSide):
     def file_server_arguments(self, session: Session) -> FileServerArguments:
         return {"doors": self._server_ends[session]}
 
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if move.dumped is None:
+            prepare.add(SocketDetails(read_details({pid: pid for pid in self.home.pids}, {})))
+        else:
+            prepare.add(move.dumped.section(SocketDetails))
+        if move.target.is_local:
+            ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            for end in (ours, theirs):
+                enlarge_send_buffer(end)
+            self._offers[move.target] = DescriptorChannel(ours), theirs
+            prepare.add(ChannelOffered((os.getpid(), theirs.fileno())))
+
+    def verify(self, move: Move) -> None:
+        if any(isinstance(relay.sink, SocketSink) and relay.sink.has_descriptors for relay in self.home.relays.relays):
+            raise CannotMove(self.home.pid, ["a descriptor that it has sent is not received yet"])
+        if (offer := self._offers.get(move.target)) is not None and offer[0].receive() is not None:
+            self._channels[move.target] = offer[0]
+
     def attach(self, session: Session) -> None:
-        self._sockets.attach()
+        self._sockets.attach(self._channels.get(session))
         self._attached = self._proxies[session]
         self._attached.expect()
 
@@ -75,6 +120,9 @@ class HomeUnix(HomeSide):
 
     def close_session(self, session: Session) -> None:
         self._server_ends.pop(session, None)
+        self._channels.pop(session, None)
+        for end in self._offers.pop(session, ()):
+            end.close()
         if (proxies := self._proxies.pop(session, None)) is not None:
             proxies.close()
 
@@ -84,11 +132,20 @@ class HomeUnix(HomeSide):
                 self._sockets.handle(message)
             case ProxyCreated() | ProxyConnected() | Listening() | BindRequest() if self._attached is not None:
                 self._attached.handle(message)
+            case PeerRequest(relay=number):
+                reply = PeerReply(number, None)
+                if (relay := self.home.relays.find(number)) is not None and relay.is_socket and relay.fd >= 0:
+                    with socket_of(relay.fd) as sock:
+                        reply.peer = credentials_of(sock)
+                session.link.post(reply)
+            case DescriptorsFollow() if session in self._channels:
+                relay = self.home.relays.find(message.relay)
+                attach_descriptors(self._channels[session], relay.sink if relay is not None else None)
             case LocalSocketFound() if (
                 session is self.home.session and session.is_local
             ):  # no other may name a process here
                 with contextlib.suppress(OSError):  # then the body has a socket without a peer
-                    self._sockets.keep(message.relay, copy_socket(message.pid, message.fd))
+                    self._sockets.keep(message.relay, copy_socket(message.pid, message.fd)).place = message.place
 
     def returning(self, back: Return) -> ReturnSide:
-        return ReturningUnix(self.home, back)
+        return ReturningUnix(self.home, back, self._options)

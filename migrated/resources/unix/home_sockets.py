@@ -9,6 +9,7 @@ import socket
 from functools import partial
 
 from migrated.relay.datagram_ends import AddressedSink, AddressedSource, SharedAddressedSource, name_if_addressed
+from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.home_end import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Closed
@@ -25,9 +26,11 @@ class HomeSockets:
     def __init__(self, table: HomeRelays, sender: tuple[int, int, int]) -> None:
         self._table = table
         self._sender = sender
+        self._channel: DescriptorChannel | None = None
 
-    def attach(self) -> None:
-        """Create the source and sink of each socket.  Input stays paused."""
+    def attach(self, channel: DescriptorChannel | None = None) -> None:
+        """Create the source and sink of each socket.  Input stays paused.  `channel`: that of a local guest."""
+        self._channel = channel
         for relay in self._table.of("unix"):
             self._attach_socket(relay)
 
@@ -70,7 +73,13 @@ class HomeSockets:
             source = SharedSocketSource if relay.is_shared else SocketSource
             relay.attach_sink(self._socket_sink(relay))
         relay.source = source(
-            relay.number, socket_of(relay.fd), self._table.post, _is_never, paused=True, call_home=self._table.call_home
+            relay.number,
+            socket_of(relay.fd),
+            self._table.post,
+            _is_never,
+            paused=True,
+            call_home=self._table.call_home,
+            channel=self._channel,
         )
 
     def _socket_sink(self, relay: HomeRelay) -> SocketSink:
@@ -92,7 +101,9 @@ class HomeSockets:
         self._announce(relay)
 
     def _announce(self, relay: HomeRelay) -> None:
-        self._table.post(IncomingConnection(relay=relay.number, listener=relay.listener, peer=peer_of(relay.fd)))
+        with socket_of(relay.fd) as sock:
+            name = os.fsencode(sock.getpeername())
+        self._table.post(IncomingConnection(relay.number, relay.listener, peer_of(relay.fd), name))
 
     def keep(self, number: int, sock: socket.socket) -> HomeRelay:
         """Take over `sock`, to be relayed from the next `attach` on.  It is dropped if the body resumes before that."""

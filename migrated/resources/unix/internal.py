@@ -10,8 +10,11 @@ import contextlib
 import os
 import socket
 from collections.abc import Container, Iterable, Mapping
+from pathlib import Path
 
+from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.netns import inside, open_current
 from migrated.linux.poll import readable
 from migrated.linux.socket_options import read_options, set_options
 from migrated.probe.socket_peek import peek_queue
@@ -19,7 +22,9 @@ from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.socket_ends import enlarge_send_buffer
+from migrated.resources.unix.details import connection_name
 from migrated.resources.unix.messages import InternalSocket
+from migrated.resources.unix.unreachable_names import UnreachableNames
 
 _ENDS_RECEIVING, _ENDS_SENDING = 1, 2
 _ENDED = _ENDS_RECEIVING | _ENDS_SENDING
@@ -44,18 +49,27 @@ def read_sockets(
         with contextlib.suppress(OSError), copy_socket(pid, file.fd) as sock:
             if sock.type == socket.SOCK_DGRAM and readable([sock], 0):
                 continue  # peeking would hide empty datagrams from a later dump
-            parts, has_descriptors = peek_queue(sock)
+            parts, has_descriptors = peek_queue(sock) if one.is_connected else ([], False)
             if not has_descriptors:
                 peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
-                found.append(InternalSocket(file.link, peer, sock.type, parts, one.shutdown, read_options(sock)))
+                found.append(
+                    InternalSocket(
+                        file.link, peer, sock.type, parts, one.shutdown, read_options(sock), connection_name(sock)
+                    )
+                )
     return found
 
 
 class RecreatedSockets:
-    """New sockets like the body's internal `sockets`, created as `user`.  Close them once the tree has them."""
+    """New sockets like the body's internal `sockets`, created as `user`.  Close them once the tree has them.
 
-    def __init__(self, sockets: Iterable[InternalSocket], user: Credentials) -> None:
+    `directory`: a private directory to create.
+    """
+
+    def __init__(self, sockets: Iterable[InternalSocket], user: Credentials, directory: Path) -> None:
         self._held = contextlib.ExitStack()
+        self._names = UnreachableNames(directory)
+        self._held.callback(self._names.close)
         self._sockets: dict[str, socket.socket] = {}
         waiting = {one.link: one for one in sockets}
         while waiting:
@@ -77,14 +91,16 @@ class RecreatedSockets:
         self._held.close()
 
     def _make_sockets(self, one: InternalSocket, other: InternalSocket | None, user: Credentials) -> None:
-        with acting_as(user):
-            if one.peer is None:
+        if one.peer is None:
+            with acting_as(user):
                 first = self._held.enter_context(socket.socket(socket.AF_UNIX, one.type))
-                _set(first, one)
-                self._sockets[one.link] = first
-                return
-            pair = socket.socketpair(socket.AF_UNIX, one.type)
-        first, second = map(self._held.enter_context, pair)
+            _set(first, one)
+            self._sockets[one.link] = first
+            return
+        names = one.name, other.name if other is not None else b""
+        first, second = map(self._held.enter_context, _pair(one.type, names, user))
+        for end, name in zip((first, second), names, strict=True):
+            self._names.give(end, name)
         _fill(second, one.parts)
         if other is not None:
             _fill(first, other.parts)
@@ -94,6 +110,17 @@ class RecreatedSockets:
                 self._sockets[spec.link] = end
         if other is None:
             second.close()
+
+
+def _pair(kind: int, names: tuple[bytes, bytes], user: Credentials) -> tuple[socket.socket, socket.socket]:
+    """A pair for `names`.  For an abstract name it gets a network namespace of its own, in which that is free."""
+    with contextlib.ExitStack() as held:
+        if any(name.startswith(b"\0") for name in names):
+            held.callback(os.close, own := open_current())
+            held.enter_context(inside(own))  # returns to this namespace
+            syscalls.unshare(syscalls.CLONE_NEWNET)
+        with acting_as(user):
+            return socket.socketpair(socket.AF_UNIX, kind)
 
 
 def _fill(sender: socket.socket, parts: Iterable[bytes]) -> None:

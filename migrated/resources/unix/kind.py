@@ -15,6 +15,7 @@ from migrated.resources.unix.classify import (
     name_reasons,
     with_external_sockets,
 )
+from migrated.resources.unix.details import has_abstract_name, relay_reasons
 from migrated.resources.unix.guest_side import GuestUnix
 from migrated.resources.unix.home_side import HomeUnix
 
@@ -37,8 +38,11 @@ class UnixCheck(Check):
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
         if entry.kind == "unix":
-            return unix_reasons(pid, entry.fd)
-        return [] if entry.kind == "socket" and entry.inode in self._pairs else None
+            return unix_reasons(pid, entry.fd) + relay_reasons(pid, entry.fd)
+        if entry.kind != "socket" or entry.inode not in self._pairs:
+            return None
+        is_abstract = has_abstract_name(pid, entry.fd)
+        return [f"descriptor {entry.fd} is connected to itself by an abstract name"] if is_abstract else []
 
     def tree_reasons(self, tree: list[Survey]) -> list[str]:
         reasons = name_reasons([entry for one in tree for entry in one.descriptors], self._known)

@@ -7,6 +7,7 @@ another host after a move.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import fcntl
 import os
 import random
@@ -84,11 +85,11 @@ class GuestListeners:
         self._relays[number] = GuestRelay(spec, -1, link)
         self._post(Listening(relay=number, file=inode, backlog=backlog, directory=directory, name=name))
 
-    def call(self, incoming: IncomingConnection) -> None:
+    def call(self, incoming: IncomingConnection, hidden: UnreachableNames) -> None:
         """Connect to the body's listener for a client at home.  A repeated announcement is ignored."""
         if incoming.relay not in self._connections:
             self._connections[incoming.relay] = asyncio.create_task(
-                self._connect(incoming), name=f"call {incoming.relay}"
+                self._connect(incoming, hidden), name=f"call {incoming.relay}"
             )
 
     def collect_connections(self) -> None:
@@ -122,11 +123,11 @@ class GuestListeners:
         while self._files:
             os.close(self._files.pop())
 
-    async def _connect(self, incoming: IncomingConnection) -> None:
+    async def _connect(self, incoming: IncomingConnection, hidden: UnreachableNames) -> None:
         pause_s = _FIRST_PAUSE_S
         while incoming.relay not in self._waiting:
             try:
-                self._waiting[incoming.relay] = incoming, self._connected(incoming)
+                self._waiting[incoming.relay] = incoming, self._connected(incoming, hidden)
             except BlockingIOError:  # the backlog is full
                 await asyncio.sleep(_LONGEST_PAUSE_S)
             except (OSError, KeyError):  # the listener is closed
@@ -137,9 +138,13 @@ class GuestListeners:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
-    def _connected(self, incoming: IncomingConnection) -> socket.socket:
+    def _connected(self, incoming: IncomingConnection, hidden: UnreachableNames) -> socket.socket:
+        def bind(sock: socket.socket) -> None:
+            with contextlib.suppress(OSError):  # a socket on the host has the same abstract name
+                hidden.give(sock, incoming.name)
+
         kind = self._relays[incoming.listener].spec.socket_type
-        return self._sockets.connect_as(kind, self._names[incoming.listener], Credentials(*incoming.peer))
+        return self._sockets.connect_as(kind, self._names[incoming.listener], Credentials(*incoming.peer), bind)
 
 
 async def bind_at_home(sock: socket.socket, root: str, directory: str, name: bytes) -> int:

@@ -6,21 +6,22 @@ import os
 import socket
 from collections.abc import Callable
 
+from migrated.linux.poll import readable
 from migrated.relay.ends import Post, Source
 from migrated.relay.read_on_demand import OnDemand
 
 
 class HomeListener(Source):
-    """Accepts connections unless paused, and passes them to `accepted`.  Owns `sock` and makes it non-blocking."""
+    """Accepts connections unless paused, and passes them to `accepted`.  Owns `sock`.
+
+    The socket stays blocking if it is, because the process gets it back.  A pending connection does not go away unless
+    somebody accepts it, so accept(2) cannot block after poll(2).
+    """
 
     def __init__(self, relay: int, sock: socket.socket, post: Post, accepted: Callable[[socket.socket], None]) -> None:
         self._sock = sock
         self._accepted = accepted
-        self._prepare()
         super().__init__(relay, sock.fileno(), post, paused=True)
-
-    def _prepare(self) -> None:
-        os.set_blocking(self._sock.fileno(), False)
 
     def close(self) -> None:
         """Stop and close our descriptor."""
@@ -28,6 +29,8 @@ class HomeListener(Source):
         self._sock.detach()
 
     def _read_once(self) -> bool:
+        if not readable([self._sock], 0):
+            return False
         try:
             client, _ = self._sock.accept()
         except OSError:
@@ -43,13 +46,8 @@ class SharedListener(OnDemand, HomeListener):
     then block the shim.
     """
 
-    _is_left_to_others = False
-
-    def _prepare(self) -> None:
-        self._is_left_to_others = os.get_blocking(self._sock.fileno())
-
     def _may_read(self) -> bool:
-        return not self._is_left_to_others and super()._may_read()
+        return super()._may_read() and not os.get_blocking(self.fd)
 
     def _has_input(self) -> bool:
         return True

@@ -7,15 +7,23 @@ import socket
 import msgspec
 
 from migrated.linux.socket_options import Option
-from migrated.wire.messages import Captured, Delivery, Message, Section
+from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare, Section
+
+Peer = tuple[int, int, int]
+"""The PID at home, user and group that SO_PEERCRED reports."""
 
 
 class CreateProxy(Message, tag="Door"):
-    """From home: create a proxy of this socket type for socket file `number`.  Type 0 removes it."""
+    """From home: create a proxy of this socket type for socket file `number`.  Type 0 removes it.
+
+    The real socket is bound to `name` in `directory`; b"" if that name does not lead to the file.
+    """
 
     delivery = Delivery.URGENT
     number: int
     type: int
+    directory: str = ""
+    name: bytes = b""
 
 
 class ProxyCreated(Message, tag="DoorMade"):
@@ -52,16 +60,20 @@ class ConnectionAccepted(Message, tag="Answered"):
 
 
 class LocalSocketFound(Message, tag="Found"):
-    """From a local guest: the body has connected a socket itself, and process `pid` has a copy at `fd`."""
+    """From a local guest: the body has connected a socket itself, and process `pid` has a copy at `fd`.
+
+    `place`: for a listener, the directory and name to which it is bound (see RelaySpec).
+    """
 
     is_effect = False
     relay: int
     pid: int
     fd: int
+    place: tuple[str, bytes] = ("", b"")
 
 
 class IncomingConnection(Message, tag="Incoming"):
-    """From home: a client with the user and group `peer` has connected to the body's listener.
+    """From home: a client with the user and group `peer`, bound to `name`, has connected to the body's listener.
 
     The host answers ConnectionAccepted once the body has accepted it, which starts the relay, or refuses with Closed.
     """
@@ -70,6 +82,7 @@ class IncomingConnection(Message, tag="Incoming"):
     relay: int
     listener: int
     peer: tuple[int, int]
+    name: bytes = b""
 
 
 class Listening(Message, tag="Listens"):
@@ -108,11 +121,52 @@ class DirectoryRenamed(Message, tag="Renamed"):
     path: bytes
 
 
+class PeerRequest(Message, tag="PeerRequest"):
+    """From the host: the body asks for the peer of this relay's socket, and waits for PeerReply."""
+
+    relay: int
+
+
+class PeerReply(Message, tag="PeerReply"):
+    """From home: the answer to PeerRequest; None if there is no connection."""
+
+    delivery = Delivery.URGENT
+    relay: int
+    peer: Peer | None
+
+
+class SocketDetail(msgspec.Struct):
+    """The socket at descriptor `fd` of process `pid`.  `appends`: O_APPEND.  `name`: see `details.connection_name`."""
+
+    pid: int
+    fd: int
+    appends: bool
+    name: bytes
+    peer: Peer
+
+
+class SocketDetails(Section):
+    """The unix sockets of a tree that CRIU moves."""
+
+    carriers = (Prepare, Dumped)
+    socket_details: list[SocketDetail] = []
+
+
+class ChannelOffered(Section):
+    """For a local guest: the home shim's PID, and its descriptor for the guest shim's end of a DescriptorChannel.
+
+    A guest shim that takes it sends an empty list of descriptors first.
+    """
+
+    carriers = (Prepare,)
+    descriptor_channel: tuple[int, int] | None = None
+
+
 class InternalSocket(msgspec.Struct):
     """One end of an internal socket: its unread data and its settings.
 
     `peer`: the link of the other end; "" if that is closed, None if it was never connected.  `shutdown`: see
-    UnixSocket.
+    UnixSocket.  `name`: see `details.connection_name`.
     """
 
     link: str
@@ -121,6 +175,7 @@ class InternalSocket(msgspec.Struct):
     parts: list[bytes]
     shutdown: int
     options: list[Option]
+    name: bytes = b""
 
 
 class InternalSockets(Section):

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
-import socket
+from collections.abc import Mapping
 
-from migrated.linux.socket_options import set_options
+from migrated.linux.socket_options import Option, set_options
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import socket_of
 from migrated.relay.messages import SocketOptions
@@ -16,8 +15,10 @@ from migrated.resources.unix.messages import InternalSockets
 
 
 class ReturningUnix(ReturnSide):
-    def __init__(self, home: Home, back: Return) -> None:
+    def __init__(self, home: Home, back: Return, departed: Mapping[int, list[Option]]) -> None:
+        """`departed`: by relay, the options that its socket had when the tree left."""
         super().__init__(home, back)
+        self._departed = departed
         links = back.captured.links
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
@@ -30,16 +31,8 @@ class ReturningUnix(ReturnSide):
         return [*reasons, f"{waiting} calls wait for it to accept them"] if waiting else reasons
 
     def prepare(self, present: Tables) -> None:
-        self._recreated = RecreatedSockets(self.back.captured.section(InternalSockets).own_sockets, self.home.user)
-
-    def match(self, process: ProcessReturn) -> None:
-        options = self.back.captured.section(SocketOptions).options
-        for file in process.state.files:
-            if (relay := self._relays.get(file.link)) is not None:
-                os.set_blocking(relay.fd, not file.flags & os.O_NONBLOCK)
-                with socket_of(relay.fd) as sock:
-                    # Not SO_PASSCRED: should the return fail, the relay would take credentials for descriptors.
-                    set_options(sock, (one for one in options.get(file.link, ()) if one[1] != socket.SO_PASSCRED))
+        sockets = self.back.captured.section(InternalSockets).own_sockets
+        self._recreated = RecreatedSockets(sockets, self.home.user, self.home.work_dir / "names")
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._recreated is not None
@@ -48,6 +41,11 @@ class ReturningUnix(ReturnSide):
     def requeue(self) -> None:
         if not put_back(self.home.relays.relays, self.back.captured.unread, self.home.work_dir / "names"):
             raise NotInPlace(self.home.pid, ["its unix sockets are sent more than they hold"])
+        # Last, because a relay cannot read a socket that has SO_PASSCRED or SO_PEEK_OFF.
+        for link, options in self.back.captured.section(SocketOptions).options.items():
+            if (relay := self._relays.get(link)) is not None and relay.fd >= 0:
+                with socket_of(relay.fd) as sock:
+                    set_options(sock, options, self._departed.get(relay.number))
 
     def close(self) -> None:
         if self._recreated is not None:

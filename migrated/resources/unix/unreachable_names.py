@@ -11,6 +11,13 @@ from pathlib import Path
 from migrated.linux import syscalls
 
 _ROOT = "root"
+_PATH_BYTES = 107
+"""The longest socket path that the socket module accepts; the kernel accepts one byte more."""
+
+
+def can_bind(name: bytes) -> bool:
+    """Whether `name` is a path that UnreachableNames can bind.  One with ".." would prevent a further move."""
+    return bool(name) and not name.startswith(b"\0") and b".." not in name and len(name) <= _PATH_BYTES
 
 
 class UnreachableNames:
@@ -24,6 +31,13 @@ class UnreachableNames:
     def bind(self, sock: socket.socket, name: bytes) -> None:
         """Bind `sock` to the path `name`.  Blocks only briefly.  Raises OSError."""
         self._thread.submit(self._bind, sock, name).result()
+
+    def give(self, sock: socket.socket, name: bytes) -> None:
+        """Give `sock` an abstract name, or a path that `can_bind`; do nothing for any other.  Raises OSError."""
+        if name.startswith(b"\0"):
+            sock.bind(name)
+        elif can_bind(name):
+            self.bind(sock, name)
 
     def close(self) -> None:
         """Stop the thread and remove the directory."""

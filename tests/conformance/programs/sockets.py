@@ -278,11 +278,8 @@ def passed_to_peer() -> None:
     def mover() -> None:
         right.close()
         for _ in turns():
-            try:
-                socket.send_fds(left, [b"x"], [0])
-                equal(left.recv(10), b"x1")
-            except PermissionError:
-                say("refused while it is away, sendmsg fails with EPERM and nothing is sent")
+            socket.send_fds(left, [b"x"], [0])
+            equal(left.recv(10), b"x1")
             left.send(b"y")
             equal(left.recv(10), b"y0")
 

@@ -8,6 +8,8 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -56,7 +58,9 @@ def test_a_pipe(held: ExitStack, flags: int) -> None:
 def _again(held: ExitStack, *socks: socket.socket) -> list[socket.socket]:
     files = _files(*(sock.fileno() for sock in socks))
     found = read_sockets({os.getpid(): files}, (), unix_sockets())
-    channels = held.enter_context(closing(RecreatedSockets(found, OURS)))
+    channels = held.enter_context(
+        closing(RecreatedSockets(found, OURS, Path(held.enter_context(TemporaryDirectory()), "names")))
+    )
     ends = [channels.end_of(file) for file in files]
     return [held.enter_context(socket.socket(fileno=os.dup(end))) for end in ends if end is not None]
 

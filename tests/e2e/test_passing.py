@@ -1,0 +1,68 @@
+"""Descriptors can be passed wherever a process is, and moves change nothing that its descriptors report."""
+
+from __future__ import annotations
+
+import pytest
+
+from omlab.node import Node
+from omlab.process import NodeProcess
+from tests.e2e.conftest import PYTHON, ask, read_line, start
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+
+
+def _move(home: Node, child: str, to: int | str) -> None:
+    home.run(["migrate", child, str(to)], user="om")
+
+
+def _end(process: NodeProcess) -> None:
+    assert process.stdin is not None
+    process.stdin.close()
+    assert process.wait() == 0
+
+
+@pytest.mark.parametrize(("kind", "word"), [("STREAM", "call"), ("SEQPACKET", "send"), ("DGRAM", "call")])
+def test_a_process_away_comes_home_to_pass_a_descriptor(home: Node, kind: str, word: str) -> None:
+    with start(home, PYTHON, "/tmp/passer.py", kind, user="om") as parent:
+        child = read_line(parent)
+        _move(home, child, 2)
+        assert ask(parent, "inside") == "through"
+        assert ask(parent, "where") == "guest"
+        assert ask(parent, word) == "through"
+        assert ask(parent, "where") == "in place"
+        _end(parent)
+
+
+def test_a_local_guest_passes_descriptors_and_stays_while_it_shares_one(home: Node) -> None:
+    with start(home, PYTHON, "/tmp/passer.py", "STREAM", user="om") as parent:
+        child = read_line(parent)
+        _move(home, child, 2)
+        assert ask(parent, "settle") == "done"
+        assert [ask(parent, word) for word in ("receive", "send", "call")] == ["through"] * 3
+        assert ask(parent, "where") == "guest"
+        assert ask(parent, "lend") == "done"
+        refused = home.run(["migrate", child, "3"], user="om", check=False)
+        assert "another process has it too" in refused.stderr
+        assert ask(parent, "finish") == "through"
+        _move(home, child, 3)
+        assert ask(parent, "send") == "through"
+        _end(parent)
+
+
+def test_moves_keep_flags_options_and_names(home: Node) -> None:
+    with start(home, PYTHON, "/tmp/settings.py", user="om") as parent:
+        child = read_line(parent)
+        for word, place in (
+            ("look", 2),
+            ("set", "home"),
+            ("open", 2),
+            ("open", 3),
+            ("unset", "home"),
+            ("set", 2),
+            ("settle", "home"),
+            ("open", 3),
+        ):
+            assert ask(parent, word) == "[]", f"before the move to {place}"
+            _move(home, child, place)
+        assert ask(parent, "look") == "[]"
+        _end(parent)
