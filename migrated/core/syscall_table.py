@@ -111,7 +111,10 @@ _MADVISE: Final = ByArgument(
     },
     RECALL,
 )
-_MLOCKALL: Final = _if_any(0, _MCL_FUTURE, Recall(Cause.SYSTEM_CALL, "lock its future memory"), ANYWHERE)
+_MLOCK_ONFAULT, _MCL_ONFAULT = 0x1, 0x4
+_LOCK_LATER: Final = Recall(Cause.SYSTEM_CALL, "lock its future memory")
+_MLOCK2: Final = _if_any(2, _MLOCK_ONFAULT, _LOCK_LATER, ANYWHERE)
+_MLOCKALL: Final = _if_any(0, _MCL_FUTURE | _MCL_ONFAULT, _LOCK_LATER, ANYWHERE)
 _PROTECTION_KEY: Final = Recall(Cause.SYSTEM_CALL, "use a memory protection key")
 _PKEY_MPROTECT: Final = ByArgument(3, {(INT,): ANYWHERE}, _PROTECTION_KEY)  # with the key -1 it is mprotect(2)
 
@@ -542,7 +545,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     322: ("execveat", AT_HOME),
     323: ("userfaultfd", RECALL),
     324: ("membarrier", ANYWHERE),
-    325: ("mlock2", ANYWHERE),
+    325: ("mlock2", _MLOCK2),
     326: ("copy_file_range", AT_HOME),
     327: ("preadv2", AT_HOME),
     328: ("pwritev2", AT_HOME),
