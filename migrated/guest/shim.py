@@ -8,7 +8,6 @@ kills it after the grace time or when home has given it up.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import signal
@@ -28,7 +27,7 @@ from migrated.guest.exit_reports import report
 from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_back import GuestCapture
 from migrated.guest.migrate_in import in_background, next_order, send_heartbeats, until_hung_up, while_linked
-from migrated.guest.migrate_on import OnwardMove, freeze_jail
+from migrated.guest.migrate_on import OnwardMove
 from migrated.guest.precopy import GuestPrecopy
 from migrated.guest.reconnect import until_given_up
 from migrated.guest.root import GuestRoot
@@ -44,7 +43,7 @@ from migrated.jail.events import JailEvents
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.jail.jail import Jail
 from migrated.linux.clock import now
-from migrated.memory.receive import Confinement, Memory
+from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.ptrace.vdso import complete_proxy
@@ -112,7 +111,7 @@ class GuestShim:
         self._calls = GuestCalls(self._guest)
         self._pages = pages
         self._rounds = GuestPrecopy(self._guest, self._calls, pages)
-        self._filling: asyncio.Task[None] | None = None
+        self._freeing: asyncio.Task[None] | None = None
         self._captured: GuestCapture | None = None
         self._departing: OnwardMove | None = None
         self._orphaned = self._was_killed = False
@@ -190,27 +189,12 @@ class GuestShim:
             kind.resume()
         await self._at("guest-running")
         await self._link.send(Running())
-        self._filling = asyncio.create_task(self._complete_memory(), name="lazy fill")
+        self._freeing = asyncio.create_task(self._free_pages(), name="free the pages")
         return True
 
-    async def _complete_memory(self) -> None:
-        """Once the body runs: wait until it has all its pages, and free what they came in."""
-        if (fill := self._memory.fill) is not None:
-            await self._at("guest-filling")
-            fill.start_background()
-            try:
-                await asyncio.shield(asyncio.wrap_future(fill.done))
-            except (MosixError, OSError) as error:
-                _log.error("guest.pages_lost", extra={"pid": self._spec.pid, "why": str(error)})
-                self._guest.jail.hold()
-                self._link.close()  # which ends the guest
-                return
+    async def _free_pages(self) -> None:
+        """Once the body runs: free what its pages came in."""
         self._memory.end()
-        self._calls.lacks_pages = False
-        if fill is not None and fill.is_holding:
-            with contextlib.suppress(TimeoutError):  # it has been thawed then
-                await freeze_jail(self._guest.jail, self._calls)  # completely, so that its interrupted calls resume
-            self._thaw_if_leased()
         await asyncio.to_thread(remove_pages, self._images)
 
     async def _at(self, step: str) -> None:
@@ -252,10 +236,7 @@ class GuestShim:
 
     async def _run_criu(self, arrival: Arrival, built: asyncio.Task[None]) -> None:
         guest, jail = self._guest, self._guest.jail
-        await self._memory.before_restore(
-            self._images, PAGES_TIMEOUT_S, Confinement(jail.hold, jail.spec.limits.memory_bytes)
-        )
-        arrival.options["lazy_pages"] = self._memory.fill is not None
+        await self._memory.before_restore(self._images, PAGES_TIMEOUT_S)
         await built
         await self._calls.cover_hpc(jail, Paths(run_dir=Path(self._spec.run_dir)).hpc_dir)
         for kind in guest.kinds:
@@ -274,7 +255,6 @@ class GuestShim:
             relay.begin()
         await asyncio.gather(self._expect("gate"), self._memory.received(arrival.host_pids), arrival.configured)
         await self._memory.at_barrier(arrival.host_pids)
-        self._calls.lacks_pages = self._memory.fill is not None
 
     async def _expect(self, wanted: str) -> None:
         assert self._events is not None
@@ -307,7 +287,7 @@ class GuestShim:
                         return
                     order = asyncio.create_task(dispatcher.order(), name="order")
         finally:
-            tasks |= {task for task in (order, event, self._leaving, self._filling) if task is not None}
+            tasks |= {task for task in (order, event, self._leaving, self._freeing) if task is not None}
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -338,7 +318,7 @@ class GuestShim:
             self._calls.recalls.restart(for_a_move=False)
 
     def _thaw(self) -> None:
-        if self._departing is None and not (self._memory.fill is not None and self._memory.fill.is_holding):
+        if self._departing is None:
             thaw_and_resume(self._guest.jail.pids() if self._guest.jail.is_frozen else (), self._guest.jail)
 
     def _thaw_if_leased(self) -> None:
@@ -359,10 +339,6 @@ class GuestShim:
 
     async def _from_home(self, message: Message) -> bool:
         """Carry out an order from home.  Returns False if the guest is to end."""
-        if isinstance(message, InspectMemory | StartRounds | Capture | SendOn) and self._filling is not None:
-            await asyncio.wait({self._filling})
-            if self._memory.fill is not None:  # it has failed
-                return False
         match message:
             case Signal():
                 if self._descendants.continues_job(message) and self._guest.jail.pids():

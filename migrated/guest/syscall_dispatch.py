@@ -18,14 +18,11 @@ from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.state import GuestState
 from migrated.jail.jail import Jail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
-from migrated.ptrace.fault_in import fault_in
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _SETTLE_S = scaled(5.0)
 _POLL_S = 0.001
-_POINTED_BYTES = 4096
-"""The most that is read or written behind an argument of an intercepted call: PATH_MAX."""
 
 
 class GuestCalls:
@@ -34,8 +31,6 @@ class GuestCalls:
     def __init__(self, guest: GuestState) -> None:
         self._guest = guest
         self._listener = -1
-        self.lacks_pages = False
-        """Whether some of the guest's pages are still supplied on demand."""
         self.recalls = guest.recalls
         self._hpc = GuestHpc(self.recalls.enter_hpc)
 
@@ -102,8 +97,6 @@ class GuestCalls:
             self.close()
 
     def _dispatch(self, call: InterceptedCall) -> None:
-        for word in call.words if self.lacks_pages else ():
-            fault_in(call.tid, word, _POINTED_BYTES)
         try:
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
             if not any(kind.intercept(self._listener, call) for kind in kinds):

@@ -27,7 +27,6 @@ from migrated.images.processes import signal_number
 from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS
 from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout, read_status, vdso_of
-from migrated.ptrace.fault_in import fault_in
 from migrated.ptrace.rseq import address_to_resume
 from omprotocol.timeouts import scaled
 
@@ -233,18 +232,11 @@ class Tracee:
     def read(self, address: int, size: int) -> bytes:
         """Read memory, whatever its protection. Raises OSError where nothing is mapped."""
         with self._address_in_errors(address, size):
-            with contextlib.suppress(OSError):
-                if len(data := os.pread(self._open_memory(), size, address)) == size:
-                    return data
-            fault_in(self.tid, address, size)
             return os.pread(self._open_memory(), size, address)
 
     def write(self, address: int, data: bytes) -> None:
         """Write memory, whatever its protection. Raises OSError, ProcessGone."""
         done = 0
-        with contextlib.suppress(OSError):  # the loop reports it
-            done = os.pwrite(self._open_memory(), data, address)
-        fault_in(self.tid, address + done, len(data) - done)
         while done < len(data):
             with self._address_in_errors(address + done, len(data) - done):
                 count = os.pwrite(self._open_memory(), data[done:], address + done)
