@@ -10,7 +10,7 @@
 #define MARK "0x53456d6f"
 enum { RT_SIGACTION = 13, RT_SIGPROCMASK = 14, GETSID = 124, RT_SIGPENDING = 127, FUTEX = 202 };
 enum { ESRCH = 3, EINTR = 4, EAGAIN = 11, EINVAL = 22, ETIMEDOUT = 110 };
-enum { SIG_SETMASK = 2, SIG_IGN = 1, SA_RESTART = 0x10000000, CANCEL_ASYNCHRONOUS = 1 };
+enum { SIG_SETMASK = 2, SIG_IGN = 1, SA_RESTART = 0x10000000 };
 enum { FUTEX_WAIT_BITSET = 9, FUTEX_CLOCK_REALTIME = 256, CLOCK_REALTIME = 0, CLOCK_MONOTONIC = 1 };
 enum { SEMAPHORE_PID = 0x7f4d4f54 };                         /* see linux/seccomp_notify.py */
 enum { POST, TRYWAIT, GETVALUE, LAST_TRY, WAIT, TIMEDWAIT, CLOCKWAIT }; /* up to WAIT: see messages.py */
@@ -21,7 +21,7 @@ struct semaphore { unsigned value, waiters, mark, unused[5], wakes; };
 #pragma GCC visibility push(hidden)
 extern int *(*const errno_location)(void);
 extern int (*const set_cancel_type)(int, int *);
-extern void (*const test_cancel)(void);
+extern void (*const sleep_code)(void);
 
 static long call(long number, long first, long second, long third, long fourth) {
     register long r10 __asm__("r10") = fourth, r8 __asm__("r8") = 0, r9 __asm__("r9") = -1;
@@ -55,22 +55,50 @@ static long request(volatile struct semaphore *semaphore, int operation, int is_
     return result;
 }
 
+/* The registers that the caller of the library function expects to be kept, at the top of its stack: call_forward. */
+struct caller { unsigned long r15, r14, r13, r12, rbp, rbx, arguments[5], return_address; };
+
+/* A futex wait during which the thread can be cancelled.
+ *
+ * Cancellation unwinds the stack to run destructors, and stops at code without unwind tables, such as ours. So the wait
+ * runs in a copy of `sleep` that lies where the library had sem_trywait, a leaf function. The stack below it looks like
+ * a signal frame, which the unwinder knows by the code at its return address, and which leads straight to the caller.
+ */
+__attribute__((naked, noipa)) static int cancellable(__attribute__((unused)) volatile unsigned *word,
+        __attribute__((unused)) int command, __attribute__((unused)) unsigned seen,
+        __attribute__((unused)) const long *deadline, __attribute__((unused)) const struct caller *caller) {
+    __asm__("push %rbx; push %rbp; push %r12; push %r13; push %r14; push %r15; sub $184, %rsp\n"
+            "mov %rdi, %rbp; mov %esi, %r12d; mov %edx, %r13d; mov %rcx, %r14\n"
+            /* The return address, and a ucontext_t with r12 to r15, rbp, rbx, rsp and rip. */
+            "lea 2f(%rip), %rax; mov %rax, (%rsp)\n"
+            "push 24(%r8); pop 80(%rsp); push 16(%r8); pop 88(%rsp); push 8(%r8); pop 96(%rsp); push (%r8); pop 104(%rsp)\n"
+            "push 32(%r8); pop 128(%rsp); push 40(%r8); pop 136(%rsp); lea 88(%r8), %rax; mov %rax, 168(%rsp)\n"
+            "mov sleep_code(%rip), %rax; mov %rax, 176(%rsp)\n"
+            "mov set_cancel_type(%rip), %rbx; lea 1f(%rip), %r15; mov $1, %edi; lea 8(%rsp), %rsi; jmp *%rax\n"
+            "1: mov %ebp, %eax; add $184, %rsp; pop %r15; pop %r14; pop %r13; pop %r12; pop %rbp; pop %rbx; ret\n"
+            "2: mov $15, %rax; syscall");
+}
+
+/* Makes cancellation asynchronous, which acts on a pending one; waits; and sets the type of cancellation back. */
+__asm__(".globl sleep, sleep_end; sleep:\n"
+        "call *%rbx; mov %rbp, %rdi; mov %r12d, %esi; mov %r13d, %edx; mov %r14, %r10; or $-1, %r9d\n"
+        "mov $202, %eax; syscall; xchg %eax, %ebp; mov 8(%rsp), %edi; xor %esi, %esi; call *%rbx; jmp *%r15\n"
+        "sleep_end:");
+
 /* Returns EINTR or ETIMEDOUT if the wait ends for that reason, else 0. */
-static int wait_for_wake(volatile struct semaphore *semaphore, unsigned seen, int clock, const long *deadline) {
-    int type, command = FUTEX_WAIT_BITSET | (clock == CLOCK_REALTIME ? FUTEX_CLOCK_REALTIME : 0);
+static int wait_for_wake(volatile struct semaphore *semaphore, unsigned seen, int clock, const long *deadline, const struct caller *caller) {
+    int command = FUTEX_WAIT_BITSET | (clock == CLOCK_REALTIME ? FUTEX_CLOCK_REALTIME : 0);
     if (deadline && deadline[0] < 0) return ETIMEDOUT;
-    set_cancel_type(CANCEL_ASYNCHRONOUS, &type);
-    long result = call(FUTEX, (long)&semaphore->wakes, command, seen, (long)deadline);
-    set_cancel_type(type, &type);
+    int result = cancellable(&semaphore->wakes, command, seen, deadline, caller);
     return result == -EINTR || result == -ETIMEDOUT ? -result : 0;
 }
 
 /* Returns the result of the library function, or AGAIN. */
-__attribute__((used)) static int forward(volatile struct semaphore *semaphore, long second, long third, int operation) {
+__attribute__((used)) static int forward(volatile struct semaphore *semaphore, long second, long third, int operation, const struct caller *caller) {
     int clock = operation == CLOCKWAIT ? (int)second : CLOCK_REALTIME, ended = 0;
     const long *deadline = (long *)(operation == CLOCKWAIT ? third : operation == TIMEDWAIT ? second : 0);
     if ((unsigned)clock > CLOCK_MONOTONIC || (deadline && (unsigned long)deadline[1] > 999999999)) return fail(EINVAL);
-    if (operation >= WAIT) test_cancel(), operation = WAIT;
+    if (operation >= WAIT) cancellable(0, FUTEX_WAIT_BITSET, 0, 0, caller), operation = WAIT; /* fails at once */
     for (;;) {
         unsigned seen = semaphore->wakes;
         int asked = ended ? LAST_TRY : operation;
@@ -82,7 +110,7 @@ __attribute__((used)) static int forward(volatile struct semaphore *semaphore, l
         if (result == -ESRCH) return ended ? fail(ended) : AGAIN;
         if (result != -EAGAIN || asked == TRYWAIT || asked == LAST_TRY) return fail(ended ? ended : -result);
         if (operation == POST) call(FUTEX, (long)&semaphore->wakes, FUTEX_WAIT_BITSET, seen, 0);
-        else if (!ended) ended = wait_for_wake(semaphore, seen, clock, deadline);
+        else if (!ended) ended = wait_for_wake(semaphore, seen, clock, deadline, caller);
     }
 }
 
@@ -100,8 +128,9 @@ __attribute__((used)) static int local_getvalue(volatile struct semaphore *semap
 
 /* Only jumps lead on to the library: a thread that is cancelled there must find no frame of ours on its stack. */
 __attribute__((naked, used)) static void call_forward(void) {
-    __asm__("push %rax; push %rdi; push %rsi; push %rdx; push %rcx; call forward\n"
-            "pop %rcx; pop %rdx; pop %rsi; pop %rdi; pop %r11; cmp $1, %eax; jne 1f; jmp *%r11; 1: ret");
+    __asm__("push %rax; push %rdi; push %rsi; push %rdx; push %rcx\n"
+            "push %rbx; push %rbp; push %r12; push %r13; push %r14; push %r15; mov %rsp, %r8; call forward\n"
+            "add $48, %rsp; pop %rcx; pop %rdx; pop %rsi; pop %rdi; pop %r11; cmp $1, %eax; jne 1f; jmp *%r11; 1: ret");
 }
 
 #define ENTRY(name, operation, otherwise)                                                                              \

@@ -3,7 +3,7 @@ SECTIONS
 {
 	errno_location = 8;
 	set_cancel_type = 16;
-	test_cancel = 24;
+	sleep_code = 24;
 	library_post = 64;
 	library_wait = 128;
 	library_timedwait = 192;

@@ -21,8 +21,10 @@ from migrated.resources.semaphores.library import find_functions, library_code
 from migrated.resources.semaphores.prologue import relocate
 
 NO_LIBRARY: Final = "it shares POSIX semaphores, and is not linked dynamically with glibc 2.34 or later"
-_MARK: Final = b"\x0f\x0bomSEM1"  # the digit is the version of the requests and of a substitute's layout
-_CALLED: Final = ("__errno_location", "pthread_setcanceltype", "pthread_testcancel")
+_MARK: Final = b"\x0f\x0bomSEM2"  # the digit is the version of the page
+_REWOUND: Final = {_MARK: forward.REWOUND_OFFSET, b"\x0f\x0bomSEM1": 0x59C}
+"""Where `rewound` is in each version.  A process keeps the page that it got from an earlier release."""
+_CALLED: Final = ("__errno_location", "pthread_setcanceltype")
 _CONTINUED: Final = {
     "sem_post": forward.POST_OFFSET,
     "sem_wait": forward.WAIT_OFFSET,
@@ -32,6 +34,9 @@ _CONTINUED: Final = {
 """The functions that go on in the library for a real semaphore, in the order of their trampolines in forward.ld."""
 _REPLACED: Final = {"sem_trywait": forward.TRYWAIT_OFFSET, "sem_getvalue": forward.GETVALUE_OFFSET}
 _SLOT_BYTES: Final = 64
+_CODE_OFFSET: Final = (1 + len(_CONTINUED)) * _SLOT_BYTES
+_SLEEP: Final = forward.CODE[forward.SLEEP_OFFSET - _CODE_OFFSET : forward.SLEEP_END_OFFSET - _CODE_OFFSET]
+_ENDBR64, _LOAD_VALUE = b"\xf3\x0f\x1e\xfa", b"\x48\x8b\x07"  # the latter is mov (%rdi), %rax
 
 
 def hook_process(threads: Sequence[Tracee], semaphores: Collection[int]) -> None:
@@ -44,10 +49,11 @@ def hook_process(threads: Sequence[Tracee], semaphores: Collection[int]) -> None
     mappings = read_layout(main.tid)
     if (code := library_code(mappings)) is None:
         raise ValueError(NO_LIBRARY)
-    page = find_page(mappings, main.read, _MARK) or _install(threads, mappings, code)
+    pages = (find_page(mappings, main.read, mark) for mark in _REWOUND)
+    page = next(filter(None, pages), 0) or _install(threads, mappings, code)
     hazards = Hazards(mappings, [range(code.start, code.end), range(page, page + PAGE_BYTES)], semaphores)
     for thread in threads:
-        leave_library(thread, hazards, page + forward.REWOUND_OFFSET)
+        leave_library(thread, hazards, page + _REWOUND[main.read(page, len(_MARK))])
 
 
 def _install(threads: Sequence[Tracee], mappings: list[Mapping], code: Mapping) -> int:
@@ -69,7 +75,9 @@ def _plan(
     """The contents of the `page`, the jumps to it by address, and the addresses at which no thread may continue."""
     try:
         found = find_functions(main.read, mappings, code, (*_CALLED, *_CONTINUED, *_REPLACED))
-        content = struct.pack("=8x3Q", *(found[name].start for name in _CALLED)).ljust(_SLOT_BYTES, b"\0")
+        room = _room_for_sleep(main, found["sem_trywait"])
+        called = (*(found[name].start for name in _CALLED), room or page + forward.SLEEP_OFFSET)
+        content = struct.pack("=8x3Q", *called).ljust(_SLOT_BYTES, b"\0")
         replaced = [found[name][1:] for name in _REPLACED]
         for name in _CONTINUED:
             function = found[name]
@@ -81,4 +89,13 @@ def _plan(
     except ValueError as error:
         raise ValueError(f"it shares POSIX semaphores, and its C library cannot be redirected ({error})") from error
     entries = {found[name].start: page + offset for name, offset in (_CONTINUED | _REPLACED).items()}
-    return content + forward.CODE, {at: relative(JUMP, at, target) for at, target in entries.items()}, replaced
+    patches = {at: relative(JUMP, at, target) for at, target in entries.items()}
+    if room:
+        patches[found["sem_trywait"].start] += _SLEEP
+    return content + forward.CODE, patches, replaced
+
+
+def _room_for_sleep(main: Tracee, function: range) -> int:
+    """The address after the function's jump if `sleep` of forward.c fits there and the function has no frame, or 0."""
+    has_frame = not main.read(function.start, len(function)).removeprefix(_ENDBR64).startswith(_LOAD_VALUE)
+    return 0 if has_frame or len(function) < JUMP_BYTES + len(_SLEEP) else function.start + JUMP_BYTES
