@@ -22,7 +22,7 @@ from migrated.linux.kernel_features import Feature
 from migrated.probe.file_users import FileKey, descends_from, holders_of
 from migrated.probe.maps import read_stat, read_status, read_threads
 from migrated.probe.status import read_syscall
-from migrated.ptrace.seize import is_other_home_shim, release_all, seize_thread
+from migrated.ptrace.seize import is_other_shim, release_all, seize_thread
 from migrated.ptrace.short_transfers import repair_threads
 from migrated.ptrace.tracee import Tracee
 from omprotocol.timeouts import scaled
@@ -71,10 +71,10 @@ def _stop_holders(files: Collection[FileKey], held: dict[int, dict[int, Tracee]]
 
 
 def _threads(pid: int) -> list[int]:
-    """The living threads of a competitor.  Another home shim takes no lock that it has not had."""
+    """The living threads of a competitor.  Another shim takes no lock that it has not had."""
     with contextlib.suppress(ProcessGone):
         is_own = descends_from(pid, [os.getpid()]) or int(read_status(pid)["TracerPid"]) == os.getpid()
-        return [] if is_own or is_other_home_shim(pid) else read_threads(pid)
+        return [] if is_own or is_other_shim(pid) else read_threads(pid)
     return []
 
 

@@ -21,8 +21,9 @@ from omprotocol.timeouts import scaled
 # A thread that was asked to stop can be detached only once it has stopped.
 _LATE_STOP_S = scaled(2.0)
 _OTHER_SHIM_S = scaled(3.0)
-"""How long to wait for a thread that another home shim traces, as it does while it hands over a lock."""
+"""How long to wait for a thread that another shim traces, as it does while it hands over a lock."""
 _PAUSE_S = 0.002
+_SHIMS = (f"{PREFIX}home", f"{PREFIX}guest")
 
 
 class Freezable(Protocol):
@@ -104,18 +105,18 @@ def seize_thread(tid: int, *, die_with_us: bool = False) -> Tracee:
             if read_stat(tid)[0] in "ZX":
                 raise ProcessGone(tid) from None
             tracer = int(read_status(tid)["TracerPid"])
-            is_brief = is_other_home_shim(tracer) if tracer else was_traced  # a tracer may have let go just now
+            is_brief = is_other_shim(tracer) if tracer else was_traced  # a tracer may have let go just now
             if not is_brief or time.monotonic() > deadline:
                 raise
             was_traced = bool(tracer)
         time.sleep(_PAUSE_S)
 
 
-def is_other_home_shim(tid: int) -> bool:
-    """Whether this is a thread of a home shim, and not the calling thread."""
+def is_other_shim(tid: int) -> bool:
+    """Whether this is a thread of a shim, and not the calling thread."""
     with contextlib.suppress(ProcessGone):
         status = read_status(tid)
-        return status["Name"] == f"{PREFIX}home" and status["Uid"].split()[0] == "0" and tid != get_native_id()
+        return status["Name"] in _SHIMS and status["Uid"].split()[0] == "0" and tid != get_native_id()
     return False
 
 

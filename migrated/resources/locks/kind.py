@@ -6,14 +6,21 @@ The deputies keep the locks that the tree had at home.  Those that it takes whil
 from __future__ import annotations
 
 import asyncio
+import logging
+import os
 import socket
 import time
 
-from migrated.deputy.file_locks import read_file_locks
+from msgspec.structs import replace
+
+from migrated.core.errors import ProcessGone
+from migrated.core.file_locks import NONE, POSIX, READ, FileLock
+from migrated.deputy.file_locks import change_lock, read_file_locks
 from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.images.file_locks import has_file_locks, with_file_locks
 from migrated.images.open_files import DumpedFile, opened_files
+from migrated.images.seccomp import NAME as OWN_FILTERS
 from migrated.inplace.shared_descriptions import with_first_holder
 from migrated.resources.interface import (
     FileServerArguments,
@@ -28,10 +35,13 @@ from migrated.resources.interface import (
     ReturnSide,
     Session,
 )
+from migrated.resources.locks.local_guest import LocalGuestLocks
+from migrated.resources.locks.messages import LocksAtHome
 from migrated.resources.locks.session_locks import Phase, SessionLocks
-from migrated.wire.messages import BodyEnded
+from migrated.wire.messages import BodyEnded, Prepare
 from omprotocol.timeouts import scaled
 
+_log = logging.getLogger(__name__)
 _POLL_S = 0.005
 _RELEASE_TIMEOUT_S = scaled(2.0)
 
@@ -53,6 +63,9 @@ class HomeFileLocks(HomeSide):
         super().__init__(home)
         self.sessions: dict[Session | None, SessionLocks] = {}
         """The lock state of each session that has a file server."""
+        self._for_local_guest: list[TakenLock] = []
+        self._superseded: list[FileLock] = []
+        """The deputies' read locks that an arriving local guest takes too."""
 
     def open_session(self, session: Session) -> list[socket.socket]:
         if not session.has_file_server:
@@ -64,7 +77,10 @@ class HomeFileLocks(HomeSide):
         return {"locks": self.sessions[session].for_server()}
 
     def edit_images(self, images: Images, move: Move) -> Images:
-        """Add the deputies' locks and those taken while away.  A local guest can take over neither."""
+        """Add the deputies' locks and those taken while away.
+
+        A local guest that holds a lock cannot leave again, so it is given locks only in a recall.
+        """
         if move.source is None:
             return images
         locks = [lock for pid in self.home.deputies for lock in read_file_locks(pid)]
@@ -73,6 +89,9 @@ class HomeFileLocks(HomeSide):
         else:
             taken = self.sessions[move.source].take_from(move.source.file_server.pid, opened_files(images))
         target = self.sessions.get(move.target)
+        if target is None and taken is not None and self.home.is_recalled and _fit_local_guest(locks, taken, images):
+            self._for_local_guest, self._superseded = taken, locks
+            return with_file_locks(images, locks)
         if taken is None or (target is None and (locks or taken)):
             close_taken_locks(taken or [])
             raise HoldsLock(self, move.source.node)
@@ -80,11 +99,21 @@ class HomeFileLocks(HomeSide):
             target.bring(taken)
         return with_file_locks(images, [*locks, *(one.lock for one in taken)])
 
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if self._for_local_guest:
+            prepare.add(LocksAtHome(os.getpid(), [(one.lock, one.fd) for one in self._for_local_guest]))
+
     def committed(self, move: Move) -> None:
         self.enter(move.target, Phase.HELD_UP if move.source is None else Phase.RUNNING)
 
     def taken_over(self, move: Move) -> None:
         self.enter(move.source, Phase.OVER)
+        for lock in self._superseded:
+            try:
+                change_lock(self.home.deputies[lock.pid], replace(lock, type=NONE))
+            except (OSError, ProcessGone) as error:
+                _log.warning("home.lock_not_released", extra={"pid": lock.pid, "why": str(error)})
+        self._end_handover()
 
     def resume(self) -> None:
         for locks in self.sessions.values():
@@ -94,6 +123,11 @@ class HomeFileLocks(HomeSide):
     def close_session(self, session: Session) -> None:
         if (locks := self.sessions.pop(session, None)) is not None:
             locks.close()
+        self._end_handover()
+
+    def _end_handover(self) -> None:
+        close_taken_locks(self._for_local_guest)
+        self._for_local_guest, self._superseded = [], []
 
     def returning(self, back: Return) -> ReturnSide:
         return _Returning(self, back)
@@ -125,6 +159,15 @@ class HomeFileLocks(HomeSide):
                 return False
             await asyncio.sleep(_POLL_S)
         return True
+
+
+def _fit_local_guest(of_deputies: list[FileLock], taken: list[TakenLock], images: Images) -> bool:
+    """Whether a local guest can get these locks with no gap.  A seccomp filter might forbid the injected calls."""
+    return (
+        all((lock.kind, lock.type) == (POSIX, READ) for lock in of_deputies)
+        and all(one.lock.kind == POSIX and (one.fits_process or can_stop_competitors()) for one in taken)
+        and OWN_FILTERS not in images
+    )
 
 
 class _Returning(ReturnSide):
@@ -167,4 +210,4 @@ class _Returning(ReturnSide):
         close_taken_locks(self._taken)
 
 
-LOCKS = Resource("locks", home=HomeFileLocks)
+LOCKS = Resource("locks", home=HomeFileLocks, guest=LocalGuestLocks)
