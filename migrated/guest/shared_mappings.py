@@ -13,7 +13,7 @@ from migrated.guest.recall_request import recall_request
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.fds import open_flags
-from migrated.probe.file_users import is_installed, shared_for_writing
+from migrated.probe.file_users import is_below_mfs, is_installed, shared_for_writing
 from migrated.wire.recall_messages import RecallWanted
 
 
@@ -40,7 +40,9 @@ def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
 
 def _mapping(tid: int, cause: Cause, link: str, *, is_writable: bool) -> RecallWanted | None:
     status, name = stat_cached(link), os.readlink(link)
-    is_homes = stat.S_ISREG(status.st_mode) and status.st_dev == stat_cached(f"/proc/{tid}/root").st_dev
-    if not is_homes or (not is_writable and is_installed(name, status)):
+    if not stat.S_ISREG(status.st_mode) or (not is_writable and is_installed(name, status)):
         return None
-    return recall_request(tid, cause, name, status.st_ino, is_writable=is_writable)
+    if status.st_dev == stat_cached(f"/proc/{tid}/root").st_dev:
+        return recall_request(tid, cause, name, status.st_ino, is_writable=is_writable)
+    # Without an inode, home cannot allow the mapping.  Its users at home have another cache of /mfs than this node.
+    return recall_request(tid, cause, name, is_writable=is_writable) if is_below_mfs(tid, status.st_dev) else None

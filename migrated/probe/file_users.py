@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from migrated.linux.cached_stat import FileStatus, stat_cached
+from migrated.linux.procfs import read_mounts
 from migrated.probe.maps import MapsLine, maps_lines
 from migrated.probe.status import ProcessVanished, parent_of
 
@@ -35,11 +36,18 @@ def is_installed(name: str, status: FileStatus) -> bool:
     return name.startswith("/usr/") and status.st_uid == 0 and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
 
 
+def is_below_mfs(pid: int, device: int) -> bool:
+    """Whether the device is that of /mfs, as the process has it mounted; False if it has ended."""
+    with contextlib.suppress(OSError):
+        return any((mount.device, mount.kind) == (device, "fuse.mfs") for mount in read_mounts(pid))
+    return False
+
+
 def mapped_files(pids: Iterable[int]) -> dict[FileKey, MappedFile]:
     """The regular files that these processes have mapped shared, except for installed ones that they can only read."""
     found: dict[FileKey, MappedFile] = {}
     for pid in pids:
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # ended, or closed to root
             for line in maps_lines(pid, "s "):
                 if line.is_shared and line.name.startswith("/") and not line.name.startswith(_NO_FILES):
                     _add_mapped(found, f"/proc/{pid}/map_files/{line.map_file}", line)

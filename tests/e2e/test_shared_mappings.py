@@ -68,6 +68,21 @@ def test_a_reader_moves_only_while_nobody_may_write(home: Node, new: Start) -> N
     assert ask(reader, "memory[:1]") == "b'w'"
 
 
+def test_one_that_only_reads_the_file_of_a_mapping_writer_does_so_at_home(home: Node, new: Start) -> None:
+    reader, writer = new(2), new()
+    ask(writer, "(memory := mapped('/tmp/mapped-counter')).write(b'1')")
+    assert ask(reader, "os.pread(fd := opened('/tmp/mapped-counter', os.O_RDONLY), 1, 0)") == "b'1'"
+    home.wait_for(lambda: where(home, reader) == 0, "the reader at home")
+    assert "/tmp/mapped-counter, which a process that stays has mapped" in refusal(home, reader)
+
+
+def test_a_file_below_mfs_is_mapped_at_home(home: Node, new: Start) -> None:
+    mapper = new(2)
+    ask(mapper, "(memory := mapped('/mfs/3/tmp/mapped-elsewhere'))")
+    home.wait_for(lambda: where(home, mapper) == 0, "the mapper at home")
+    assert "a file of another node" in refusal(home, mapper)
+
+
 def test_a_file_that_it_has_finished_brings_nobody_home(home: Node, new: Start) -> None:
     linker = new(2)
     ask(linker, "(memory := mapped('/tmp/mapped-output')).write(b'linked'), memory.close()")
@@ -98,8 +113,11 @@ def test_an_opener_goes_on_when_the_shim_dies(home: Node, new: Start) -> None:
         assert read_line(other) == "True"
 
 
-def test_a_lock_on_one_byte_is_never_free_in_a_recall(home: Node, new: Start) -> None:
+@pytest.mark.parametrize("is_local_guest", [False, True])
+def test_a_lock_on_one_byte_is_never_free_in_a_recall(new: Start, is_local_guest: bool) -> None:
     job, other = new(2), new()
+    if is_local_guest:
+        ask(job, "(kept := become_local_guest())")
     ask(other, "(memory := mmap.mmap(fd := opened('/tmp/mapped-locked'), 0))")
     assert ask(job, "lock_byte(fd := opened('/tmp/mapped-locked'))") == "None"
     assert ask(other, "compete(fd)") == "competing"
@@ -125,6 +143,15 @@ def test_the_first_post_reaches_a_semaphore_that_has_moved(home: Node, new: Star
     assert ask(waiter, "take(unit)") == "waiting"
     assert ask(poster, "libc.sem_post(semaphore('/mapped')), libc.sem_unlink(b'/mapped')") == "(0, 0)"
     assert read_line(waiter) == "0"
+
+
+def test_a_semaphore_of_home_is_cancelled_and_opened_again_as_at_home(home: Node, new: Start) -> None:
+    ask(owner := new(), "(unit := semaphore('/cancelled'))")
+    home.run(["gcc", "-O2", "-fexceptions", "-pthread", "-o", "/tmp/cancelled", "/tmp/cancelled.c"])
+    with start(home, "/tmp/cancelled", "/cancelled", user="om") as waiter:
+        migrate(home, waiter, 2)
+        assert ask(waiter, "") == "2 destructors, same address"
+    assert ask(owner, "libc.sem_unlink(b'/cancelled')") == "0"
 
 
 def test_workers_on_three_nodes_lose_no_row_of_a_write_ahead_log(new: Start) -> None:

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import time
 from collections.abc import Collection
 from typing import Final
 
 from migrated.core.recall import Cause
 from migrated.linux.clock import now
-from migrated.probe.file_users import FileKey, has_other_user, mapped_files, open_files, opened_by
+from migrated.probe.file_users import FileKey, has_other_user, is_below_mfs, mapped_files, open_files, opened_by
 from migrated.resources.interface import CannotMove, Home, HomeSide, Images, Move, Return, ReturnSide, Session
 from migrated.resources.mappings.open_watch import OpenWatch, WatchedFile
+from migrated.resources.mappings.outside_writers import data_files, written_outside
 from migrated.wire.messages import BodyEnded, Message
 from migrated.wire.recall_messages import FreezePending, RecallWanted
 
@@ -25,6 +28,10 @@ _CLOSING_S: Final = 0.03
 _FREEZING_S: Final = 1.0
 """How long FreezePending is believed."""
 _SWEEP_S: Final = 2.0
+_SEARCH_S, _SEARCH_SHARE = 1.0, 0.005
+"""The shortest pause between two searches for writers, and the share of a processor that they may take."""
+BELOW_MFS: Final = "it has a file of another node mapped shared"
+"""Each node has its own cache of /mfs, and nothing watches the other users there."""
 
 
 class HomeMappings(HomeSide):
@@ -41,12 +48,22 @@ class HomeMappings(HomeSide):
         self._asked: Session | None = None
         """The session from which a recall has been requested."""
         self._swept_at = 0.0
+        self._search: asyncio.Task[None] | None = None
+        self._written_outside = ""
+        """A file that the body reads, and another process has mapped writable."""
+
+    async def before_freeze(self) -> None:
+        pids = set(self.home.pids) | {one.facts.pid for one in self.home.tree.all_processes}
+        if name := await asyncio.to_thread(lambda: written_outside(data_files(pids), pids)):
+            raise CannotMove(self.home.pid, [f"it reads {name}, which a process that stays has mapped writable"])
 
     def edit_images(self, images: Images, move: Move) -> Images:
         """The tree is frozen.  If it has had home's own pages until now, note from here on who opens its files."""
         if move.target.has_file_server and (move.source is None or not move.source.has_file_server):
             self._departing = move.target
             for file, one in mapped_files(self.home.pids if move.source is None else self.home.local_pids()).items():
+                if is_below_mfs(os.getpid(), file[0]):
+                    raise CannotMove(self.home.pid, [BELOW_MFS])
                 try:
                     self._watching().add(file, one.link, one.name, is_writable=one.is_writable)
                 except OSError as error:
@@ -70,6 +87,9 @@ class HomeMappings(HomeSide):
 
     def taken_over(self, move: Move) -> None:
         self._departing, self._session = None, move.target
+        self._stop_search()
+        if move.target.file_server is not None:
+            self._search = asyncio.create_task(self._search_writers(move.target.file_server.pid), name="writers")
         if not move.target.has_file_server:
             self.close()
 
@@ -102,7 +122,7 @@ class HomeMappings(HomeSide):
             return True
         await asyncio.sleep(_CLOSING_S)
         self._sweep()
-        if any(one.is_wanted for one in self._files.values()):
+        if self._written_outside or any(one.is_wanted for one in self._files.values()):
             return False
         self._asked = None
         return True
@@ -110,6 +130,7 @@ class HomeMappings(HomeSide):
     def recall_failed(self, wanted: RecallWanted) -> None:
         if wanted.cause is Cause.MAPPED:
             self._asked = None
+            self._stop_search()
             for file in self._files:
                 self._watching().end_waits(file)
 
@@ -125,6 +146,7 @@ class HomeMappings(HomeSide):
 
     def close(self) -> None:
         self._departing, self._unwatched = None, {}
+        self._stop_search()
         if self.watch is not None:
             self.watch.close()
             self.watch = None
@@ -153,7 +175,22 @@ class HomeMappings(HomeSide):
             return False
         self._watching().begin_waits(file)
         watched.is_checked = not await asyncio.to_thread(_is_shared, file, watched, self.home.own_pids())
+        if not watched.is_checked and known is None and file in self._files:  # nothing is mapped, so nobody need wait
+            self._watching().remove(file)
         return watched.is_checked
+
+    async def _search_writers(self, server: int) -> None:
+        """No event announces a mapping made at home, so look for one from time to time."""
+        took_s = 0.0
+        while True:
+            await asyncio.sleep(max(_SEARCH_S, took_s / _SEARCH_SHARE))
+            self._written_outside, took_s = await asyncio.to_thread(_timed_search, server, self.home.own_pids())
+            self._ask_for_recall()
+
+    def _stop_search(self) -> None:
+        if self._search is not None:
+            self._search.cancel()
+        self._search, self._written_outside = None, ""
 
     def _sweep(self) -> None:
         """Stop watching the files that the body has neither open nor mapped any more."""
@@ -167,6 +204,7 @@ class HomeMappings(HomeSide):
 
     def _ask_for_recall(self) -> None:
         session, wanted = self._session, [one.name for one in self._files.values() if one.is_wanted]
+        wanted += filter(None, [self._written_outside])
         if wanted and session is not None and session is not self._asked and self._departing is None:
             self._asked = session
             request = RecallWanted(Cause.MAPPED, self.home.pid, name=wanted[0])
@@ -175,6 +213,11 @@ class HomeMappings(HomeSide):
 
 def _is_shared(file: FileKey, watched: WatchedFile, own: Collection[int]) -> bool:
     return has_other_user(file, own, only_writers=not watched.is_writable) or watched.is_wanted
+
+
+def _timed_search(server: int, own: Collection[int]) -> tuple[str, float]:
+    began = time.thread_time()
+    return written_outside(data_files([server]), own), time.thread_time() - began
 
 
 def _opened_in(session: Session) -> Collection[FileKey]:

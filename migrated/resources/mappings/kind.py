@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
-from migrated.probe.file_users import has_other_user, mapped_files
+from migrated.probe.file_users import has_other_user, is_below_mfs, mapped_files
 from migrated.probe.tree import Survey
 from migrated.resources.interface import Check, Resource
-from migrated.resources.mappings.home_side import HomeMappings
+from migrated.resources.mappings.home_side import BELOW_MFS, HomeMappings
 
 
 class MappingsCheck(Check):
@@ -19,6 +19,8 @@ class MappingsCheck(Check):
         mapped = {file: one for file, one in mapped_files(self.pids).items() if not one.is_semaphore}
         if any(has_other_user(file, self.pids, only_writers=not one.is_writable) for file, one in mapped.items()):
             return ["monkey"]
+        if any(is_below_mfs(tree[0].facts.pid, device) for device, _ in mapped):
+            return [BELOW_MFS]
         if mapped and not kernel_features.has(Feature.OPEN_PERMISSION):
             return ["it has a file mapped shared, and this kernel has no fanotify permission events"]
         return []

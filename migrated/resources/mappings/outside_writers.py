@@ -1,0 +1,36 @@
+"""Finds the files that a tree reads with read(2) while another process writes to them through a mapping.
+
+No event tells a host of such writes, so its cache would keep the old contents.  Only reads /proc.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Collection, Iterable, Mapping
+
+from migrated.linux.cached_stat import stat_cached
+from migrated.probe.file_users import FileKey, descends_from, is_installed, mapped_files, open_files
+
+
+def data_files(pids: Iterable[int]) -> dict[FileKey, str]:
+    """The files that these processes have open for reading, other than libraries and installed ones, with names."""
+    found = {}
+    for file, link in (item for pid in pids for item in open_files(pid).items()):
+        with contextlib.suppress(OSError):  # closed meanwhile
+            name = os.fsencode(os.readlink(link)).decode(errors="replace")
+            is_data = not (name.endswith(".so") or ".so." in name or is_installed(name, stat_cached(link)))
+            if is_data and os.lstat(link).st_mode & stat.S_IRUSR:
+                found[file] = name
+    return found
+
+
+def written_outside(files: Mapping[FileKey, str], own: Collection[int]) -> str:
+    """The name of one of the files that a process outside `own` has mapped shared and writable; empty if none."""
+    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()) if files else ():
+        with contextlib.suppress(OSError):  # it maps a file of a file system that is gone
+            for file, mapped in mapped_files([pid]).items():
+                if file in files and mapped.is_writable and not descends_from(pid, own):
+                    return files[file]
+    return ""
