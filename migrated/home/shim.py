@@ -274,7 +274,9 @@ class HomeShim:
                 return await self._rejoin(progress)
             return await self._in_place(progress, with_new_children=False)
         except NotInPlace as reasons:
-            if self._shim.record.node == here.node:
+            session = self._shim.session
+            needs_own_files = self._shim.is_recalled and session is not None and session.has_file_server
+            if self._shim.record.node == here.node and not needs_own_files:
                 # Already a local guest.
                 return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))
             _log.info("home.behind_the_deputy", extra={"pid": self._shim.pid, "why": reasons.message})

@@ -178,6 +178,10 @@ class Home(Protocol):
         """Whether the body runs, and no move is in progress."""
 
     @property
+    def is_recalled(self) -> bool:
+        """Whether the move in progress is a recall."""
+
+    @property
     def relays(self) -> HomeRelays:
         """The descriptors that stay at home and are relayed."""
 
