@@ -1,7 +1,7 @@
 """Finds the places where a process's C library makes the system calls that are hooked.
 
 A site is `mov eax, NUMBER`, up to three instructions that only load other registers, and `syscall`.  A call that is
-made in any other way is not found.
+made in any other way is not found, except for statx(2) through glibc's syscall(2), which is how Node.js makes it.
 Source: Intel's Software Developer's Manual, volume 2, chapter 2.
 """
 
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from migrated.core.syscall_rules import ByOption, is_intercepted, verdicts
 from migrated.core.syscall_table import TABLE
 from migrated.core.x86 import PAGE_BYTES
-from migrated.linux.seccomp_notify import STATS
+from migrated.linux.seccomp_notify import STATS, STATX
 from migrated.probe.maps import Mapping, read_layout
 
 Read = Callable[[int, int], bytes]
@@ -56,6 +56,9 @@ _LOAD: Final = b"|".join(
 _CALL: Final = rb"\xb8(?<![\x41\x49]\xb8)(.[\0\1])\0\0(?:" + _LOAD + rb"){0,3}\x0f\x05"
 _CHECK: Final = rb"\x48?\x3d[\0\1]\xf0\xff\xff"  # cmp rax or eax, -4096 or -4095
 _SITE: Final = re.compile(b"(%b)(%b|)" % (_CALL, _CHECK), re.DOTALL)
+ANY_CALL: Final = bytes.fromhex("4c8b4c24080f05")
+"""mov r9, [rsp+8]; syscall: the end of glibc's syscall(2)."""
+_BEFORE_ANY_CALL: Final = bytes.fromhex("4889f84889f74889d64889ca4d89c24d89c8")
 
 
 class Site(NamedTuple):
@@ -107,8 +110,10 @@ def find_sites(code: Mapping, read: Read) -> tuple[Excerpt, ...]:
 def search(text: bytes) -> tuple[Excerpt, ...]:
     """The parts of the machine code `text` that have sites."""
     groups: list[list[Site]] = []
-    for match in _SITE.finditer(text):
-        site = Site(match.start(), int.from_bytes(match[2], "little"), match[1], match[3])
+    found = [Site(one.start(), int.from_bytes(one[2], "little"), one[1], one[3]) for one in _SITE.finditer(text)]
+    if (at := text.find(_BEFORE_ANY_CALL + ANY_CALL)) >= 0:
+        found.append(Site(at + len(_BEFORE_ANY_CALL), STATX, ANY_CALL, b""))
+    for site in sorted(found):
         if site.number in STATS or site.number in NEVER_INTERRUPTED or (site.number in MAY_BLOCK and site.check):
             if not groups or site.address - groups[-1][-1].address > PAGE_BYTES:
                 groups.append([])

@@ -19,7 +19,7 @@ from migrated.probe.maps import read_layout
 from migrated.probe.mounts import compares_devices
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
-from migrated.resources.identity.identities import HomeCopies, pair_with_home
+from migrated.resources.identity.identities import HomeCopies, copied_devices, pair_with_home
 from migrated.resources.identity.messages import HomeNumbers, SeenDevices
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
 from migrated.resources.identity.stat_emulation import StatEmulator
@@ -37,6 +37,7 @@ class GuestIdentity(GuestSide):
         self._translates = False
         self._identities = Identities()
         self._copies: HomeCopies | None = None
+        self._prompt: frozenset[int] = frozenset()
         self._untagged: KnownDevices | None = None
         """What the tree must go on seeing in place of `_identities`, after a shim that knows no tags."""
         self._knows_tags = False
@@ -66,6 +67,8 @@ class GuestIdentity(GuestSide):
         self._identities = pair_with_home(home, self.guest.jail, Path(self.guest.spec.run_dir))
         if self._identities.asks:
             self._copies = HomeCopies(self.guest.jail)
+        else:
+            self._prompt = copied_devices(self.guest.jail)
 
     async def before_restore(self, arrival: Arrival) -> None:
         if self._translates and os.path.exists(os.path.join(arrival.images_dir, GUESTS_FILTERS)):
@@ -78,8 +81,7 @@ class GuestIdentity(GuestSide):
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
         if self._translates:
-            local = {row.device for row in self._identities.rows if not row.inode} - {self._identities.served}
-            self._emulator = StatEmulator(self._root, self._translate, frozenset(local))
+            self._emulator = StatEmulator(self._root, self._translate, self._prompt)
         for pid, (main, *_) in held.items() if self._knows_tags else ():
             try:
                 mappings = read_layout(pid)

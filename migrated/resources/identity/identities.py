@@ -19,9 +19,9 @@ from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.libc import libc
 from migrated.mfs.dfsa.identical import identical, inode_fingerprints
+from migrated.mfs.dfsa.mount_point import mounted_here
 from migrated.resources.identity.messages import HomeNumbers
 
-_FILE_SYSTEMS: Final = ("/", "/proc", "/sys", "/dev/pts")
 _DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty", "ptmx", "fd", "stdin", "stdout", "stderr")
 _FILES: Final = ("/dev", *(f"/dev/{name}" for name in _DEVICES))
 _CLONE_FS, _CLONE_NEWNS = 0x200, 0x20000
@@ -34,23 +34,28 @@ _ONLY_HERE: Final = 1 << 62
 def describe_home(run_dir: Path) -> HomeNumbers:
     """At home: the numbers that a guest shim needs."""
     numbered = inode_fingerprints(run_dir)
-    return HomeNumbers(_identities("", (*_FILE_SYSTEMS, *_FILES, *numbered)), numbered)
+    return HomeNumbers(_identities("", (*_file_systems(mounted_here(run_dir)), *_FILES, *numbered)), numbered)
 
 
 def pair_with_home(home: HomeNumbers, jail: Jail, run_dir: Path) -> Identities:
     """The translation for a jail whose root is MFS.  May block on home."""
     cloned = set(identical(home.inode_fingerprints, inode_fingerprints(run_dir)))
-    copies = set(jail.spec.dfsa)
-    here = _identities(f"/proc/{jail.init_pid}/root", (*_FILE_SYSTEMS, *_FILES, *copies))
+    copies, mounts = set(jail.spec.dfsa), _file_systems(jail.spec.mfs)
+    here = _identities(f"/proc/{jail.init_pid}/root", (*mounts, *_FILES, *copies))
     pairs = {path: (found, home.places[path]) for path, found in here.items() if path in home.places}
     # A tree with home's inode numbers needs only another device number, if it is the same for all trees on its device.
     wanted = {(here[path][0], pairs[path][1][0] if path in cloned and path in pairs else 0) for path in copies}
     trees = [Row(ours, 0, homes, 0) for ours, homes in wanted if homes and sum(one == ours for one, _ in wanted) == 1]
-    systems = [Row(ours[0], 0, homes[0], 0) for path, (ours, homes) in pairs.items() if path in _FILE_SYSTEMS]
+    systems = [Row(ours[0], 0, homes[0], 0) for path, (ours, homes) in pairs.items() if path in mounts]
     files = [Row(*ours, *homes) for path, (ours, homes) in pairs.items() if path in _FILES]
     asks = len(trees) < len(wanted)
     nameless = [Row(device, 0, device, 0) for device in _nameless_devices()] if asks else []
     return Identities(here["/"][0], (*systems[:1], *trees, *nameless, *systems[1:], *files), asks)
+
+
+def copied_devices(jail: Jail) -> frozenset[int]:
+    """The devices of the directories that a jail has from its host (DFSA)."""
+    return frozenset(device for device, _ in _identities(f"/proc/{jail.init_pid}/root", jail.spec.dfsa).values())
 
 
 class HomeCopies:
@@ -95,10 +100,15 @@ def _uncovered_root(pid: int) -> int:
     return fd
 
 
+def _file_systems(cluster_files: str | None) -> tuple[str, ...]:
+    """The mount points whose files keep their inode numbers, if any can.  The root comes first."""
+    return "/", "/proc", "/sys", "/dev/pts", *filter(None, [cluster_files])
+
+
 def _identities(root: str, paths: Iterable[str]) -> dict[str, Identity]:
     found = {}
     for path in paths:
-        with contextlib.suppress(FileNotFoundError):
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
             status = os.lstat(root + path) if path in _FILES else stat_cached(root + path)
             found[path] = status.st_dev, status.st_ino
     return found

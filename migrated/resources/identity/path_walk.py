@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import os
 import stat
 from typing import Final
@@ -41,6 +42,7 @@ def open_path(tid: int, start: int, path: bytes, proc_device: int, *, follows: b
     user = Credentials(int(status["Uid"].split()[3]), int(status["Gid"].split()[3]), groups)
     process, thread = own_id(status, "NStgid"), own_id(status, "NSpid")
     own_names = {b"self": b"%d" % process, b"thread-self": b"%d/task/%d" % (process, thread)}
+    status_of = functools.cache(_status)  # no descriptor is closed during the walk
     with contextlib.ExitStack() as opened:
 
         def enter(name: bytes, directory: int | None, flags: int = 0) -> int:
@@ -55,16 +57,16 @@ def open_path(tid: int, start: int, path: bytes, proc_device: int, *, follows: b
         here, left, links = root if path.startswith(b"/") else start, _names(path), 0
         with acting_as(user):
             while left:
-                name, is_in_proc = left.pop(), _status(here)[0] == proc_device
+                name, is_in_proc = left.pop(), status_of(here)[0] == proc_device
                 if is_in_proc and name in own_names:
                     if left or follows:
                         left += _names(own_names[name])
                         continue
-                elif name == b".." and _status(here) == _status(root):
+                elif name == b".." and status_of(here) == status_of(root):
                     name = b"."
                 try:
                     found = enter(name, here, os.O_NOFOLLOW)
-                    if not (stat.S_ISLNK(_status(found)[2]) and (left or follows)):
+                    if not (stat.S_ISLNK(status_of(found)[2]) and (left or follows)):
                         here = found
                     elif (links := links + 1) > _LINKS_MAX:
                         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))

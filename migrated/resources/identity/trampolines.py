@@ -12,10 +12,11 @@ from typing import Final
 from migrated.linux.seccomp_notify import STATS
 from migrated.ptrace.code_pages import CALL, JUMP, JUMP_BYTES, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
-from migrated.resources.identity.call_sites import MAY_BLOCK, Site
+from migrated.resources.identity.call_sites import ANY_CALL, MAY_BLOCK, Site
 from migrated.resources.identity.translate import INTERRUPTED_OFFSET, STAT_CALL_OFFSET
 
 _IS_EINTR: Final = bytes.fromhex("4883f8fc")  # cmp rax, -EINTR
+_IS_NUMBER: Final = b"\x48\x3d"  # cmp rax, a constant of 32 bits
 _IF_NOT, _SHORT_IF_NOT, _SHORT_JUMP = b"\x0f\x85", 0x75, 0xEB
 _SHORT: Final = struct.Struct("=Bb")
 
@@ -27,7 +28,11 @@ def trampoline(site: Site, at: int) -> tuple[int, bytes]:
     """
     behind, load_number = site.address + len(site.call), site.call[:JUMP_BYTES]
     if site.number in STATS:
-        code = _with_call(site.call.removesuffix(SYSCALL_INSTRUCTION), at, STAT_CALL_OFFSET)
+        code = site.call.removesuffix(SYSCALL_INSTRUCTION)
+        if site.call == ANY_CALL:
+            code += struct.pack("=2sI", _IS_NUMBER, site.number)
+            code += relative(_IF_NOT, at + len(code), behind - len(SYSCALL_INSTRUCTION))
+        code = _with_call(code, at, STAT_CALL_OFFSET)
         return site.address, code + relative(JUMP, at + len(code), behind)
     if not site.check:
         code = site.call + _IS_EINTR

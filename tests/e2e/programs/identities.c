@@ -27,18 +27,26 @@ static void show(long result) {
     if (!result && S_ISREG(status.st_mode) && !status.st_size && status.st_mtime < 1000) printf("%ld ", status.st_atime);
 }
 
+/* A call that bypasses the hooks, as all calls of a Go program do. */
+__attribute__((noipa)) static long raw(long number, long first, long second, long third, long fourth, long fifth) {
+    register long r10 __asm__("r10") = fourth, r8 __asm__("r8") = fifth;
+    __asm__ volatile("syscall" : "+a"(number) : "D"(first), "S"(second), "d"(third), "r"(r10), "r"(r8) : "rcx", "r11", "memory");
+    return number;
+}
+
 static void look(const char *path) {
     char link[32];
     int fd = open(path, O_PATH);
     snprintf(link, sizeof link, "/dev/fd/%d", fd);
     show(stat(path, &status)), show(lstat(path, &status)), show(fstat(fd, &status));
-    /* These bypass the hooks, as all calls of a Go program do. */
     show(syscall(SYS_stat, path, &status)), show(syscall(SYS_lstat, path, &status));
     show(syscall(SYS_fstat, fd, &status)), show(syscall(SYS_newfstatat, AT_FDCWD, link, &status, 0));
 #ifdef __GLIBC__
-    for (int is_raw = 0; is_raw < 2; is_raw++) {
+    for (int way = 0; way < 3; way++) {
         struct statx more;
-        if (is_raw ? syscall(SYS_statx, AT_FDCWD, path, 0, STATX_INO, &more) : statx(AT_FDCWD, path, 0, STATX_INO, &more)) continue;
+        if (way == 0 && statx(AT_FDCWD, path, 0, STATX_INO, &more)) continue;
+        if (way == 1 && syscall(SYS_statx, AT_FDCWD, path, 0, STATX_INO, &more)) continue;
+        if (way == 2 && raw(SYS_statx, AT_FDCWD, (long)path, 0, STATX_INO, (long)&more)) continue;
         printf("%x:%x:%llx:%d ", more.stx_dev_major, more.stx_dev_minor, more.stx_ino, more.stx_atime.tv_sec > 1L << 34);
     }
 #endif
