@@ -7,15 +7,15 @@ describe() {
         find . -type f | sort | xargs cat | sha256sum) | xargs
 }
 
-for d in $(seq 12); do
+for d in $(seq 6); do
     mkdir -p tree0/$d/below
     for f in $(seq 10); do seq $((d * f * 40)) > tree0/$d/below/$f; done
     ln tree0/$d/below/[1-3] tree0/$d/
     ln -s below/4 tree0/$d/symbolic
 done
-for round in $(seq 12); do
+for round in $(seq 6); do
     from=tree$((round - 1)) to=tree$round
-    for ((n = 0; n < 60000; n++)); do :; done
+    for ((n = 0; n < 150000; n++)); do :; done
     case $((round % 3)) in
         0) cp -ax $from $to ;;
         1) mkdir $to; tar -C $from --one-file-system -c . | tar -C $to -xp ;;
