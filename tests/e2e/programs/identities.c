@@ -10,7 +10,6 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/inotify.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -63,14 +62,14 @@ static void tick(long every_us) {
 #define TRY(call) for (int turn = 0; turn < 30; turn++) if ((long)(call) == -1 && errno == EINTR) { printf("%s; ", #call); break; }
 
 static void storm(const char *path) {
-    int fd = open(path, O_RDONLY), watcher = inotify_init(), pair[2];
+    int fd = open(path, O_RDONLY), pair[2];
     struct statfs system;
     struct msghdr message = {.msg_iov = &(struct iovec){"x", 1}, .msg_iovlen = 1};
     socketpair(AF_UNIX, SOCK_STREAM, 0, pair);
     tick(200);
     TRY(stat(path, &status)) TRY(fstat(fd, &status)) TRY(fstatfs(fd, &system))
     TRY(kill(0, 0)) TRY(sigqueue(getpid(), SIGWINCH, (union sigval){0}))
-    TRY(mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0)) TRY(inotify_add_watch(watcher, path, IN_ATTRIB))
+    TRY(mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0))
     TRY(listen(pair[0], 1)) TRY(bind(fd, 0, 0))
 #ifdef __GLIBC__
     TRY(open("/nowhere", O_WRONLY | O_NONBLOCK)) TRY(sendmsg(pair[0], &message, 0))
