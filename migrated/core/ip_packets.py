@@ -87,6 +87,11 @@ def payload(packet: Packet, frame: bytes) -> bytes:
     return frame[packet.start + 8 :]
 
 
+def only_acknowledges(packet: Packet, frame: bytes) -> bool:
+    """Whether a TCP segment has neither data nor SYN, FIN or RST, as a window probe."""
+    return not packet.flags & (SYN | FIN | RST) and len(frame) <= packet.start + (frame[packet.start + 12] >> 4) * 4
+
+
 def datagram(source: Address, target: Address, data: bytes) -> bytes:
     """Build the frame of a UDP datagram.  Raises ValueError if the hosts differ in address family."""
     header = struct.pack("!HHHH", source[1], target[1], 8 + len(data), 0)

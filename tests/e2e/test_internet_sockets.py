@@ -60,8 +60,10 @@ def test_data_sent_to_itself_can_be_read_at_once(home: Node, job: NodeProcess) -
     ask(job, "pairs = [connected_pair(host) for host in ('127.0.0.1', '::1')]; 0")
     late = "[late_bytes(*ends) for pair in pairs for ends in (pair, pair[::-1])]"
     assert ask(job, late) == "[0, 0, 0, 0]"
+    ask(job, "closed, left = connected_pair('127.0.0.1'); closed.close()")
     migrate(home, job, 3)
     assert ask(job, late) == "[0, 0, 0, 0]"
+    assert ask(job, "left.recv(1), left.send(b'the first write to a closed peer succeeds') > 0") == "(b'', True)"
 
 
 def test_listening_fails_if_home_has_given_the_port_away(home: Node, job: NodeProcess) -> None:

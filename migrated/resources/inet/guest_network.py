@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 
 from migrated.core.addresses import Addresses, BoundSocket
-from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_loopback_6, parse, target_of
+from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_loopback_6, only_acknowledges, parse, target_of
 from migrated.probe.inet_diag import LISTENS, InetSocket, inet_sockets
 from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.socket_state import CONNECTING
@@ -101,7 +101,8 @@ class GuestNetwork:
 
     def add_shortcuts(self) -> None:
         """Let the kernel deliver the segments of the body's latest connections with itself."""
-        for direction in self.inside[-DIRECTIONS_MAX:]:
+        present = _directions(self._sockets(connections=True)) if self._inside else set()
+        for direction in [one for one in self._inside if {one, _reverse(one)} <= present][-DIRECTIONS_MAX:]:
             self._shortcuts.add(direction)
 
     def stop(self) -> None:
@@ -311,7 +312,7 @@ class GuestNetwork:
                 self.frame(frame)  # home handles only TCP and UDP; other protocols work within the body
             return True
         if self._is_own(packet.target) and self._stays_inside(packet):
-            self.frame(frame)
+            self._turn_around(packet, frame)
             return True
         if packet.opens if packet.protocol == TCP else not self._is_bound(packet.source_port):
             self.report_ports()  # home may still hold the port of a socket that the body has just closed
@@ -322,6 +323,17 @@ class GuestNetwork:
         finally:
             self._is_sending = False
         return True
+
+    def _turn_around(self, packet: Packet, frame: bytes) -> None:
+        """Deliver a packet that the body has sent to itself, and that has found no shortcut."""
+        if packet.protocol == TCP and not packet.opens and self._is_forwarding:
+            there = (packet.source, packet.source_port, packet.target, packet.target_port)
+            present = _directions(self._sockets(connections=True))
+            if {there, _reverse(there)} <= present:
+                self._set_inside(packet, is_inside=True)  # its shortcut has made room for a later one
+            elif _reverse(there) not in present and only_acknowledges(packet, frame):
+                return  # an end that was closed before a move has not moved; it would have reset only for data
+        self.frame(frame)
 
     def _is_own(self, host: bytes) -> bool:
         return host in self._own or (len(host) == 4 and host[0] == 127)
@@ -336,14 +348,12 @@ class GuestNetwork:
             return self._has_receiver(packet)
         if packet.opens:
             self._set_inside(packet, is_inside=self._has_receiver(packet))
-        elif there in self._inside and self._is_forwarding:
-            self._set_inside(packet, is_inside=True)  # its shortcut has made room for a later one
         return there in self._inside
 
     def _set_inside(self, packet: Packet, *, is_inside: bool) -> None:
         """Record whether both ends of the packet's connection are the body's."""
         there = (packet.source, packet.source_port, packet.target, packet.target_port)
-        for direction in (there, (*there[2:], *there[:2])):
+        for direction in (there, _reverse(there)):
             self._inside.pop(direction, None)
             if is_inside:
                 self._inside[direction] = None
@@ -359,6 +369,16 @@ class GuestNetwork:
         host, port = packet.destination
         there = {(packet.protocol, at, port) for at in (host, *_ANY)} - self._shared
         return any((found.protocol, *normalize_address(found.local)) in there for found in self._sockets())
+
+
+def _reverse(direction: Direction) -> Direction:
+    return *direction[2:], *direction[:2]
+
+
+def _directions(sockets: list[InetSocket]) -> set[Direction]:
+    """The direction in which each TCP socket sends."""
+    ends = ((normalize_address(one.local), normalize_address(one.remote)) for one in sockets if one.protocol == TCP)
+    return {(ip_address(near[0]).packed, near[1], ip_address(far[0]).packed, far[1]) for near, far in ends}
 
 
 def _internal(sockets: list[InetSocket]) -> set[InetSocket]:
