@@ -78,6 +78,8 @@ def set_remaining_timeouts(images_dir: str, waits: Iterable[Wait]) -> None:
                 _restart(regs, wait.call)
             if _restarting_call(core) == wait.call:
                 setattr(regs, _REGISTER_FIELDS[wait.register], wait.value)
+                if wait.rsi is not None:
+                    regs.si = wait.rsi
 
 
 def complete_connects(images_dir: str, threads: Iterable[int]) -> None:

@@ -5,12 +5,16 @@ time waited so far is the difference between two readings of the clock of the th
 ran, and now.  Stopping a thread makes it run, so `read_waits` must be called before the stop.  After the stop,
 `write_time_left` stores the remaining time in unused stack memory, where the restored copy will find it. The thread
 itself is not changed.
+
+Such a timeout therefore pauses during a move, while the clock goes on.  A wait until an absolute time could then end
+before another thread's earlier timeout, so it is made relative too.
 Source: /proc/PID/sched (se.exec_start), /proc/PID/syscall; the red zone of the System V ABI for x86-64.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import struct
 import time
@@ -18,7 +22,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
 from migrated.linux.procfs import innermost_id, read_stat_line
-from migrated.probe.status import ProcessVanished, read_syscall
+from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
 
 Register = Literal["rdi", "rdx", "r10"]
 RESTARTED: Final = 219
@@ -32,11 +36,15 @@ _REMAINDERS: Final = {35: "rsi", 230: "r10"}
 _RESTARTABLE: Final = (7, 35, 202, 230)
 _ARGUMENTS: Final = ("rdi", "rsi", "rdx", "r10", "r8", "r9")
 _TIMER_ABSTIME, _FUTEX_COMMAND = 1, 0x7F
+_NANOSLEEP, _FUTEX, _FUTEX_WAIT_BITSET, _FUTEX_PRIVATE, _ANY_BITS = 230, 202, 9, 128, 0xFFFF_FFFF
+_SELECTS: Final = {23: 4, 270: 4, 271: 2}
+"""select, pselect6, ppoll: the argument that points to the timeout, which the kernel updates itself."""
 _TIMESPEC: Final = struct.Struct("=qq")
 _BELOW_STACK: Final = 128 + 64  # the red zone, and room for a timespec
 _CODE_BYTES: Final = 48
 _SECOND: Final = 10**9
 _TRIES: Final = 10
+_UNREADABLE: Final = (OSError, ValueError, IndexError, struct.error, ProcessVanished)
 _PROCESSOR: Final = 36  # field 39 of proc_pid_stat(5), counted from the state
 
 
@@ -47,6 +55,7 @@ class Wait(NamedTuple):
     `left_ns`: the remaining time to write at address `value`; None if `value` is itself the timeout.
     `place`: the call's arguments, stack pointer and instruction pointer, as in proc_pid_syscall(5).
     `asked_ns`: the full timeout.  `over_ns`: the deadline on the monotonic clock; None if there is none.
+    `rsi`: for a wait until an absolute time, the value of that register which makes the call's timeout relative.
     """
 
     pid: int
@@ -59,6 +68,7 @@ class Wait(NamedTuple):
     place: tuple[str, ...]
     asked_ns: int
     over_ns: int | None
+    rsi: int | None = None
 
     @property
     def is_still_waiting(self) -> bool:
@@ -89,18 +99,20 @@ class Wait(NamedTuple):
 
 
 def read_waits(pids: Iterable[int]) -> list[Wait]:
-    """Find the threads of these processes that wait with a relative timeout.  Never blocks.
+    """Find the threads of these processes that wait with a timeout that is to pause.  Never blocks.
 
     Threads whose state cannot be read are skipped.
     """
     clocks: dict[int, int | None] = {}
     found = []
+    threads = []
     for pid in pids:
         with contextlib.suppress(OSError, ProcessVanished):
             for name in os.listdir(f"/proc/{pid}/task"):
-                with contextlib.suppress(OSError, ValueError, IndexError, struct.error):
+                threads.append((pid, int(name)))
+                with contextlib.suppress(*_UNREADABLE):
                     found += _read_undisturbed(pid, int(name), clocks)
-    return found
+    return _with_later_deadlines(found, threads) if len(threads) > 1 else found
 
 
 def write_time_left(waits: Iterable[Wait]) -> list[Wait]:
@@ -113,6 +125,51 @@ def write_time_left(waits: Iterable[Wait]) -> list[Wait]:
             wait.write_time()
             done.append(wait)
     return done
+
+
+def _with_later_deadlines(relative: list[Wait], threads: list[tuple[int, int]]) -> list[Wait]:
+    """Add to the `relative` waits those until an absolute time that could otherwise overtake one of them."""
+    first_ns = min((wait.over_ns for wait in relative if wait.over_ns is not None), default=math.inf)
+    calls = {wait.tid: wait.call for wait in relative}
+    absolute = []
+    for pid, tid in threads:
+        with contextlib.suppress(*_UNREADABLE):
+            state = read_syscall(f"{pid}/task/{tid}")
+            if not state.is_in_call:
+                continue
+            if state.number in _SELECTS and state.arguments[_SELECTS[state.number]]:
+                first_ns = 0  # its remaining time is not known
+            absolute += _read_deadline(pid, tid, calls.get(tid, state.number), state)
+    later = [wait for wait in absolute if wait.over_ns is not None and wait.over_ns > first_ns]
+    return list({wait.tid: wait for wait in (*relative, *later)}.values())
+
+
+def _read_deadline(pid: int, tid: int, call: int, state: SyscallState) -> list[Wait]:
+    """The thread's wait until a time of CLOCK_MONOTONIC, if that is what it does, as a relative one."""
+    first, second, *_, last = (value & 0xFFFF_FFFF for value in state.arguments)
+    if call == _NANOSLEEP and (first, second) == (time.CLOCK_MONOTONIC, _TIMER_ABSTIME):
+        rsi = 0
+    elif call == _FUTEX and (second & ~_FUTEX_PRIVATE, last) == (_FUTEX_WAIT_BITSET, _ANY_BITS):
+        rsi = second & _FUTEX_PRIVATE  # FUTEX_WAIT
+    else:
+        return []
+    register = _TIMESPECS[call]
+    if not (address := state.arguments[_ARGUMENTS.index(register)]):
+        return []
+    until_ns = _time_ns(pid, address)
+    over_ns = until_ns - _clock_offset_ns(pid) + _clock_offset_ns(os.getpid())
+    left_ns, scratch = max(0, over_ns - time.monotonic_ns()), (state.stack_pointer - _BELOW_STACK) & ~15
+    own_tid = innermost_id(f"{pid}/task/{tid}")
+    return [Wait(pid, own_tid, call, register, scratch, left_ns, tid, state.registers, until_ns, over_ns, rsi)]
+
+
+def _clock_offset_ns(pid: int) -> int:
+    """How far CLOCK_MONOTONIC is ahead in the time namespace of the process."""
+    try:
+        _, seconds, rest = _read(f"/proc/{pid}/timens_offsets").split()[:3]
+    except FileNotFoundError:  # a kernel without time namespaces
+        return 0
+    return int(seconds) * _SECOND + int(rest)
 
 
 def _read_undisturbed(pid: int, tid: int, clocks: dict[int, int | None]) -> list[Wait]:

@@ -39,4 +39,6 @@ def with_time_left(registers: bytes, wait: Wait) -> bytes:
         return registers
     changed.orig_rax = wait.call
     setattr(changed, wait.register, wait.value)
+    if wait.rsi is not None:
+        changed.rsi = wait.rsi
     return bytes(changed)

@@ -39,3 +39,5 @@ def resume_interrupted_call(tracee: Tracee, waits: Iterable[Wait]) -> None:
         wait.write_time()
         registers.orig_rax, registers.rax = wait.call, _UNLESS_HANDLED
         setattr(registers, wait.register, wait.value)
+        if wait.rsi is not None:
+            registers.rsi = wait.rsi
