@@ -11,7 +11,10 @@ from pathlib import PurePath
 
 import msgspec
 
+from migrated.linux.queues import unsent_bytes
 from migrated.probe.fds import Descriptor, socket_links
+from migrated.probe.fds_in_flight import sockets_with_descriptors
+from migrated.probe.other_holders import descriptors_elsewhere
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
 
@@ -79,6 +82,22 @@ def lost_name_reasons(pid: int) -> list[str]:
                 path = os.readlink(f"/proc/self/fd/{file}").removesuffix(" (deleted)")
                 if not path.endswith(f"/{PurePath(name)}"):
                     return [f"descriptor {number} is a unix socket that was renamed, or bound by way of .. or a link"]
+    return []
+
+
+def sent_reasons(pid: int, entry: Descriptor, known: dict[int, UnixSocket]) -> list[str]:
+    """A reason to refuse an external socket whose peer has not received the descriptors that were sent to it.
+
+    No descriptor table shows them, so a pipe or a deleted file among them would be taken for internal.
+    """
+    with contextlib.suppress(OSError), copy_socket(pid, entry.fd) as sock:  # closed meanwhile, or not connected
+        if known[entry.inode].listens or not unsent_bytes(sock.fileno()):
+            return []
+        name, peer = os.fsencode(sock.getpeername()), known[entry.inode].peer
+        peers = [peer] if peer else [one.inode for one in known.values() if one.listens and one.name == name]
+        for _, (holder, fd) in descriptors_elsewhere(set(), {f"socket:[{inode}]" for inode in peers}):
+            if fd in sockets_with_descriptors(holder):
+                return ["a descriptor that it has sent is not received yet"]
     return []
 
 

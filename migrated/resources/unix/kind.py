@@ -13,6 +13,7 @@ from migrated.resources.unix.classify import (
     known_sockets,
     lost_name_reasons,
     name_reasons,
+    sent_reasons,
     with_external_sockets,
 )
 from migrated.resources.unix.details import has_abstract_name, relay_reasons
@@ -38,7 +39,7 @@ class UnixCheck(Check):
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
         if entry.kind == "unix":
-            return unix_reasons(pid, entry.fd) + relay_reasons(pid, entry.fd)
+            return unix_reasons(pid, entry.fd) + relay_reasons(pid, entry.fd) + sent_reasons(pid, entry, self._known)
         if entry.kind != "socket" or entry.inode not in self._pairs:
             return None
         is_abstract = has_abstract_name(pid, entry.fd)
