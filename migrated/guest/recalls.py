@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 import os
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -31,6 +32,7 @@ from migrated.wire.messages import Message
 from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
 _LONG_FREEZE_S: Final = 0.25
+_REPORT_COUNTS_S: Final = 5.0
 
 
 class GuestRecalls:
@@ -47,6 +49,7 @@ class GuestRecalls:
         self._has_remote_files = False
         self._home_revision = 0
         self._freezing_since = self._freezing_at = 0.0
+        self._reported_at = -math.inf
         self._held: dict[RecallWanted, Callable[[int], None]] = {}
         """For each held call, a function that ends it with an errno, or lets it run if given 0."""
         self._asked: set[RecallWanted] = set()
@@ -59,6 +62,11 @@ class GuestRecalls:
     def is_busy(self) -> bool:
         """Whether a call is still being examined."""
         return bool(self._examined)
+
+    @property
+    def should_stay_frozen(self) -> bool:
+        """Whether home knows of the last freeze, and may have let the tree open a file that it must not use here."""
+        return now() < self._reported_at + _REPORT_COUNTS_S
 
     def begin(
         self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool, home_revision: int
@@ -135,7 +143,7 @@ class GuestRecalls:
         if self._freezing_at > previous + _LONG_FREEZE_S / 2:
             self._freezing_since = self._freezing_at
         elif self._freezing_at > self._freezing_since + _LONG_FREEZE_S:
-            self._freezing_since = self._freezing_at
+            self._freezing_since = self._reported_at = self._freezing_at
             self._post(FreezePending())
 
     def _examine(self, listener: int, call: InterceptedCall, loop: asyncio.AbstractEventLoop) -> None:
