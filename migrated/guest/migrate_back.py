@@ -75,7 +75,7 @@ class GuestCapture:
         await until_signals_delivered(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
         waits = await freeze_settled(jail, body, calls)
         for _ in range(_CALL_TRIES):
-            if not guest.is_unsettled(jail.pids()):
+            if calls.recalls.should_stay_frozen or not guest.is_unsettled(jail.pids()):
                 break
             thaw_and_resume(jail.pids(), jail, waits)
             await until_settled(guest.is_unsettled, jail.pids())

@@ -208,7 +208,8 @@ async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]
             await freeze_jail(jail, calls)
             waits = write_time_left(waits)
             why = _why_not_now(jail.pids(), body)
-            if not why and not (attempt < COMPARING_TRIES and may_compare_files(jail.pids())):
+            may_wait = attempt < COMPARING_TRIES and not calls.recalls.should_stay_frozen
+            if not why and not (may_wait and may_compare_files(jail.pids())):
                 if finish_transfers([body, *(pid for pid in jail.pids() if pid != body)], jail):
                     await freeze_jail(jail, calls)
                 return waits
