@@ -1,11 +1,9 @@
 """A call that the table of system calls does not allow away runs at home, and gives the result that it has there."""
 
-import json
-
 import pytest
 
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.e2e.test_recall import where
+from tests.e2e.test_recall import where, why_it_came
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 CALLS = {
@@ -13,6 +11,7 @@ CALLS = {
     "use a memory protection key": "checked(libc.syscall(330, 0, 1))",
     "use a kernel keyring": "checked(libc.syscall(250, 0, -4, 1))",
     "use Landlock": "checked(libc.syscall(444, 0, 0, 1))",
+    "use an OFD lock": "checked(libc.fcntl(os.open('/tmp/recalled.py', 0), 37, bytes(32)))",
     "call system call 999": "checked(libc.syscall(999))",
     "call getpgid on a process outside its tree": "os.getpgid(1)",
     "create a socket other than TCP, UDP or unix": "socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)",
@@ -32,9 +31,7 @@ def test_the_call_runs_at_home(home, process, action):
     expected = home.run([PYTHON, "/tmp/recalled.py"], user="om", data=f"{CALLS[action]}\n".encode()).stdout.split()[1]
     migrate(home, process, 2)
     assert ask(process, CALLS[action]) == expected
-    assert where(home, process) == 0
-    said = json.loads(home.run(["mosctl", "explain", str(process.pid), "--json"]).stdout)["data"]["text"]
-    assert f"because it was about to {action}." in " ".join(said)
+    assert f"because it was about to {action}." in why_it_came(home, process)
 
 
 def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, process):

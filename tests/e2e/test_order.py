@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
     ("deed", "channel"),
     [
         ("flock", "socket"),
-        ("OFD lock", "signal"),
+        ("flock", "signal"),
         ("lockf for reading", "socket"),
         ("close inherited", "file"),
         ("write program", "socket"),

@@ -132,7 +132,7 @@ class HomeMappings(HomeSide):
             self._asked = None
             self._stop_search()
             for file in self._files:
-                self._watching().end_waits(file)
+                self._watching().fail_waits(file)
 
     def returning(self, back: Return) -> ReturnSide:
         return _Returning(self, back)

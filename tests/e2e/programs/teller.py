@@ -9,14 +9,12 @@ import os
 import shutil
 import signal
 import socket
-import struct
 import subprocess
 import sys
 import tempfile
 
 ROUNDS = 60
 DEED, CHANNEL = sys.argv[1:]
-WHOLE_FILE = struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 0, 0)
 kept = []
 
 
@@ -36,10 +34,7 @@ def do(turn):
             fcntl.lockf(file, fcntl.LOCK_SH)
     else:
         with open("file", "r+") as file:
-            if DEED == "flock":
-                fcntl.flock(file, fcntl.LOCK_EX)
-            else:
-                fcntl.fcntl(file, fcntl.F_OFD_SETLKW, WHOLE_FILE)
+            fcntl.flock(file, fcntl.LOCK_EX)
 
 
 def check(turn):
