@@ -220,8 +220,10 @@ def test_a_process_keeps_a_file_that_an_upgrade_replaces(alike, is_opened_away):
         if is_opened_away:
             ask(process, opening)
         says(home, "printf newer > /srv/same/new; mv /srv/same/new /srv/same/text")
+        # The daemon may be bringing it home at the same time.
+        ask_home = partial(home.run, ["migrate", str(process.pid), "home"], check=False)
         if is_opened_away:  # home no longer has that file
-            home.wait_for(lambda: "another file for /srv/same/text" in home.log(), "the refusal")
+            home.wait_for(lambda: "another file for /srv/same/text" in ask_home().stderr, "the refusal")
         else:
-            home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{process.pid}").exists(), "its return")
+            home.wait_for(lambda: ask_home().returncode == 0, "its return")
         assert ask(process, "memory[:], file.read()") == "(b'alike', 'alike')"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import select
 from collections.abc import Iterator
 
 import pytest
 
+from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.inotify_marks import inotify_descriptors
 from omlab.node import Node
 from omlab.process import NodeProcess
@@ -63,6 +65,12 @@ def refusal(home: Node, process: NodeProcess, to: int) -> str:
     return done.stderr
 
 
+def queued_at_home(watcher: NodeProcess) -> bool:
+    (number,) = inotify_descriptors(watcher.host_pid)
+    with open(copy_descriptor(watcher.host_pid, number), "rb") as instance:
+        return bool(select.select([instance], [], [], 0)[0])
+
+
 def test_a_watch_added_away_reports_the_events_of_later_moves(home: Node, directory: str) -> None:
     with watcher_of(home, directory, DELETE) as watcher:
         migrate(home, watcher, 2)
@@ -95,6 +103,7 @@ def test_an_event_that_cannot_be_replayed_is_read_at_home(
         migrate(home, watcher, 2)
         home.run(["sh", "-c", "touch $0/file; rm $0/file", directory])
         assert ask(watcher, "events(fd, 1)") == str([(CREATE, "file")])
+        home.wait_for(lambda: not queued_at_home(watcher), "the deputy's copy of that event to be discarded")
         home.run(["sh", "-c", command, directory])
         assert ask(watcher, f"events(fd, {len(expected)})") == str([(mask, "") for mask in expected])
 
