@@ -35,7 +35,7 @@ def test_the_call_runs_at_home(home, process, action):
 
 
 def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, process):
-    ask(process, "(own := checked(libc.semget(0, 1, 0o600)))")
+    ask(process, "checked(libc.semctl(own := libc.semget(0, 1, 0o600), 0, 16, 1))")  # SETVAL: it is the last user
     migrate(home, process, 2)
     assert ask(process, "os.getpgid(os.getpid()) == os.getpgid(0), checked(libc.semctl(own, 0, 0))") == "(True, 0)"
     assert ask(process, "failed_execs(100)") == "0"
