@@ -23,6 +23,7 @@ from migrated.deputy.create import Deputy
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import ProcessLock
 from migrated.deputy.remote_calls import reap_child
+from migrated.home.tree_locks import TreeLocks
 from migrated.images.processes import pending_signals, signal_number
 from migrated.probe.status import ProcessVanished, read_facts, state_of
 from migrated.probe.tree import Survey
@@ -76,10 +77,10 @@ class Descendants:
         self._before_continue: Callable[[bool], int] = lambda _: 0
 
     @classmethod
-    def take(cls, found: Survey, away_dir: Path) -> Descendants:
-        """Take the process locks of a frozen tree's descendants, and start tracking them.
+    def take(cls, found: Survey, locks: TreeLocks) -> Descendants:
+        """Take over the process locks of a frozen tree's descendants, and start tracking them.
 
-        Raises ProcessLocked if one is already away, and ProcessLookupError if one is gone.
+        Raises ProcessLookupError if one is gone.
         """
         taken = cls()
         taken._root = found.facts.pid
@@ -87,9 +88,7 @@ class Descendants:
         try:
             for one in found.members:
                 pid = one.facts.pid
-                lock = ProcessLock.take(away_dir / str(pid), pid)
-                taken.members[pid] = Descendant(one, -1, lock)
-                taken.members[pid].pidfd = os.pidfd_open(pid)
+                taken.members[pid] = Descendant(one, os.pidfd_open(pid), locks.hand_over(pid))
             taken.zombies = {pid: read_facts(pid).ppid for pid in found.zombies}
         except BaseException:
             taken.close()

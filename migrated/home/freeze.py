@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from migrated.home.tree_locks import TreeLocks
 from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.relatives import is_exiting
 from migrated.probe.status import descendants
@@ -20,15 +21,20 @@ _FREEZE_TRIES = 100
 _ENDING = "one of its processes is about to end"
 
 
-async def freeze_settled(pid: int, freezer: Freezer) -> list[Wait]:
+async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[Wait]:
     """Freeze the tree outside any transient state, and return the timed waits that this interrupted.
 
-    Raises CannotMove if a transient state persists.
+    Raises CannotMove if a transient state persists, or another shim has one of the processes.
     """
+
+    def locked_descendants() -> list[int]:
+        locks.hold(found := descendants(pid))
+        return found
+
     soon_s = time.monotonic() + SETTLING_S
     for attempt in range(_FREEZE_TRIES):
         waits = read_waits([pid, *descendants(pid)])
-        freezer.freeze_tree(lambda: descendants(pid), FREEZE_TIMEOUT_S)
+        freezer.freeze_tree(locked_descendants, FREEZE_TIMEOUT_S)
         waits = write_time_left(waits)
         tree_pids = [pid, *descendants(pid)]
         if finish_transfers(tree_pids, freezer):

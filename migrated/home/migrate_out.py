@@ -23,7 +23,6 @@ from migrated.criu.prefork import PreforkedHelper
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import make_deputies
 from migrated.deputy.pending_signals import PendingFilter
-from migrated.deputy.process_lock import ProcessLocked
 from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatch, Dispatcher
 from migrated.home.dump import Dump, dumping
@@ -65,6 +64,8 @@ RUNNING_TIMEOUT_S = scaled(10.0)
 SILENCE_TIMEOUT_S = scaled(10.0)
 _TRIES = 10
 _PAUSE_S = 0.1
+_SHIM_EXIT_S = scaled(1.0)
+"""How long to wait for the lock of a descendant: the shim of one that has just come home may still be exiting."""
 
 
 class _NotNow(Exception):
@@ -86,7 +87,7 @@ async def migrate_out(shim: HomeState, destination: Destination, dispatch: Dispa
     """
     for _ in range(_TRIES):
         try:
-            with contextlib.closing(Precopy()) as precopy:
+            with contextlib.closing(shim.tree_locks), contextlib.closing(Precopy()) as precopy:
                 return await _attempt_move(shim, destination, precopy, dispatch, progress)
         except _NotNow:
             await asyncio.sleep(_PAUSE_S)
@@ -98,6 +99,7 @@ async def _attempt_move(
 ) -> MoveReport:
     began = time.monotonic()
     await _check(shim, precopy)
+    shim.tree_locks.hold((one.facts.pid for one in shim.tree.members), _SHIM_EXIT_S)
     await progress({"phase": "offer"})
     pids = {one.facts.pid: one.facts.pid for one in shim.tree.all_processes}
     layout = inspect_memory(pids)
@@ -225,7 +227,7 @@ async def _move_frozen(
 
 async def _take_frozen(shim: HomeState, freezer: Freezer, precopy: Precopy, *, streamed: bool) -> None:
     """Freeze the tree, and take over what it shares with other processes."""
-    shim.record.waits = await freeze_settled(shim.pid, freezer)
+    shim.record.waits = await freeze_settled(shim.pid, freezer, shim.tree_locks)
     shim.record.freezer = freezer.to_json()
     shim.step(State.FROZEN)
     await shim.at("home-frozen")
@@ -238,7 +240,8 @@ async def _take_frozen(shim: HomeState, freezer: Freezer, precopy: Precopy, *, s
         raise CannotMove(shim.pid, reasons)
     if has_amx():
         _refuse_amx(shim.pid, [one.facts.pid for one in found.all_processes], freezer)
-    shim.descendants = _lock_descendants(shim, shim.survey)
+    shim.tree_locks.hold(one.facts.pid for one in shim.survey.members)
+    shim.descendants = Descendants.take(shim.survey, shim.tree_locks)
     shim.record.members = shim.descendants.start_ticks
     shim.relays.take(shim.survey)
     for kind in shim.kinds:
@@ -336,13 +339,6 @@ def _refuse_amx(pid: int, tree_pids: list[int], freezer: Freezer) -> None:
     until_asleep(tree_pids)
     if uses_amx:
         raise CannotMove(pid, [USES_AMX])
-
-
-def _lock_descendants(shim: HomeState, found: Survey) -> Descendants:
-    try:
-        return Descendants.take(found, shim.work_dir.parent)
-    except ProcessLocked as error:
-        raise CannotMove(shim.pid, [f"its child {error.pid} is away itself or on its way"]) from None
 
 
 async def _after_commit(shim: HomeState, session: HostSession, freezer: Freezer, failure: BaseException) -> None:

@@ -164,7 +164,7 @@ async def _start_tracking(shim: HomeState, layout: MemoryLayout, precopy: Precop
         shim.record.freezer = freezer.to_json()
         shim.step(State.OFFERED)
         await asyncio.to_thread(freezer.enter)
-        shim.record.waits = await freeze_settled(shim.pid, freezer)
+        shim.record.waits = await freeze_settled(shim.pid, freezer, shim.tree_locks)
         shim.record.freezer = freezer.to_json()
         shim.journal.write(shim.record, sync=False)
         until_asleep(freezer.family)

@@ -30,6 +30,7 @@ from migrated.home.cancellation import Cancellation
 from migrated.home.descendants import Descendants
 from migrated.home.journal import Journal, Record
 from migrated.home.remote_children import RemoteChildren
+from migrated.home.tree_locks import TreeLocks
 from migrated.jail.guest_records import known_guests, read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
@@ -139,6 +140,7 @@ class HomeState:
     relays: HomeRelays = field(default_factory=HomeRelays)
     kinds: list[HomeSide] = field(init=False)
     descendants: Descendants = field(default_factory=Descendants)
+    tree_locks: TreeLocks = field(init=False)
     session: HostSession | None = None
     sessions: list[HostSession] = field(default_factory=list)
     """The current session, and the one opened by a move in progress."""
@@ -167,6 +169,7 @@ class HomeState:
     """How many attempts of the current request have begun with rounds."""
 
     def __post_init__(self) -> None:
+        self.tree_locks = TreeLocks(self.pid, self.work_dir.parent)
         self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.remote_children = RemoteChildren(lambda: self.deputies)

@@ -190,3 +190,23 @@ def _bodies(host: Node) -> int:
     """How many processes of the tree run there."""
     commands = [host.path_of(f"/proc/{pid}/cmdline") for pid in host.processes()]
     return sum(b"family.py" in command.read_bytes() for command in commands if command.exists())
+
+
+def test_a_parent_leaves_a_child_frozen_that_is_on_its_way(home: Node) -> None:
+    """The child would otherwise run on between its dump and the copy of its memory."""
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as parent, contextlib.ExitStack() as stack:
+        with held(home, "home-offered") as reached:
+            parents_move = stack.enter_context(home.popen(["migrate", str(parent.pid), "3"]))
+            home.run(["kill", "-STOP", shim := str(reached())])
+            stack.callback(home.run, ["kill", "-CONT", shim], check=False)
+        child = ask(parent, "__import__('subprocess').Popen(['sha256sum', '/dev/zero'], stdin=-3, stdout=-3).pid")
+        stack.callback(home.run, ["kill", "-KILL", child])
+        time_run = home.path_of(f"/proc/{child}/schedstat")
+        with held(home, "home-dumped") as reached:
+            childs_move = stack.enter_context(home.popen(["migrate", child, "2"]))
+            reached()
+            before = time_run.read_text()
+            home.run(["kill", "-CONT", shim])
+            assert parents_move.wait() == 255
+            assert time_run.read_text() == before
+        assert childs_move.wait() == 0

@@ -1,0 +1,39 @@
+"""Holds the process locks of a tree's descendants, from before the tree is first frozen or tracked.
+
+A process is in only one cgroup, and its written pages are tracked only once.  Freezing a descendant that another shim
+is moving would take it out of that shim's freezer, and it would run on between its dump and the copy of its memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from migrated.deputy.process_lock import ProcessLock, ProcessLocked
+from migrated.resources.interface import CannotMove
+
+
+class TreeLocks:
+    """The locks for one attempt to move the tree of `root` out.  `away_dir` has a directory for each locked process."""
+
+    def __init__(self, root: int, away_dir: Path) -> None:
+        self._root = root
+        self._away_dir = away_dir
+        self._held: dict[int, ProcessLock] = {}
+
+    def hold(self, pids: Iterable[int], timeout_s: float = 0.0) -> None:
+        """Take the locks that are not held yet, blocking up to `timeout_s` for each.  Raises CannotMove, OSError."""
+        for pid in set(pids) - self._held.keys():
+            try:
+                self._held[pid] = ProcessLock.take(self._away_dir / str(pid), pid, timeout_s)
+            except ProcessLocked:
+                raise CannotMove(self._root, [f"its child {pid} is away itself or on its way"]) from None
+
+    def hand_over(self, pid: int) -> ProcessLock:
+        """The lock of a descendant, which the caller must release.  It must be held."""
+        return self._held.pop(pid)
+
+    def close(self) -> None:
+        """Release the locks that were not handed over."""
+        while self._held:
+            self._held.popitem()[1].release()
