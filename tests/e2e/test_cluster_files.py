@@ -188,6 +188,7 @@ def test_only_what_is_identical_comes_from_the_host(alike: Cluster) -> None:
             assert ask(process, "read /srv/same/text") == "alike"
             assert ask(process, "run grep -c /srv/same /proc/self/mountinfo") == str(bound)
         assert ask(process, "run stat -c %d:%i /srv/same/text") == says(home, "stat -c %d:%i /srv/same/text")
+        assert ask(process, "run grep -c /srv/same.ro, /proc/self/mountinfo") == "1"
         host.path_of("/srv/same/new").touch()
         home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{process.pid}").exists(), "its homecoming")
         assert ask(process, "check") == "ok"
