@@ -105,7 +105,8 @@ class _Namespace:
         self.proxies.collect_connections()
         self.listeners.collect_connections()
         inode = os.fstat(sock.fileno()).st_ino
-        if any(relay.identity == f"socket:[{inode}]" for relay in self._relays.values()):
+        relayed = {relay.identity for relay in self._relays.values()}
+        if f"socket:[{inode}]" in relayed:
             return True
         known = self.sockets.known()
         if (own := known.get(inode)) is None:  # a local guest has received it from home's network namespace
@@ -115,8 +116,10 @@ class _Namespace:
             return bool(own.peer) and f"socket:[{own.peer}]" not in held
         # Not accepted yet.  On a host, only the tree's own listeners are left.
         name = os.fsencode(sock.getpeername())
+        # A local guest's relayed listener only reports its path, which leads to the real one in the home shim.
+        direct = held if name.startswith(b"\0") else held - relayed
         return self.sockets.channel is not None and not any(
-            one.listens and one.name == name and f"socket:[{one.inode}]" in held for one in known.values()
+            one.listens and one.name == name and f"socket:[{one.inode}]" in direct for one in known.values()
         )
 
     def close(self) -> None:
