@@ -21,7 +21,7 @@ _FLAGS: Final = socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
 
 
 class WithDescriptors(bytes):
-    """Data whose first byte carries the descriptors `fds`.  Whoever queues it closes them."""
+    """Data whose first byte carries the descriptors `fds`.  The caller that queues it closes them."""
 
     fds: list[int]
 
