@@ -14,7 +14,7 @@ from migrated.probe.status import parent_of
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.seize import release_all, seize_tree
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface import Arrival
+from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.messages import Prepare
 
 

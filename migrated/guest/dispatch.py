@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from migrated.guest.state import GuestState
 from migrated.relay.guest_table import GuestRelays
-from migrated.resources.interface import GuestSide
+from migrated.resources.interface.guest_side import GuestSide
 from migrated.wire.messages import Capture, Delivery, LeaseGranted, Message, SendOn
 
 _WAITING_MAX = 2048

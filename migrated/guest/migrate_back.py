@@ -40,7 +40,8 @@ from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.process_state import encode_state
 from migrated.ptrace.restart_registers import with_time_left
 from migrated.ptrace.short_transfers import thaw_and_resume
-from migrated.resources.interface import Departure, Stays
+from migrated.resources.interface.errors import Stays
+from migrated.resources.interface.guest_side import Departure
 from migrated.survey.retry import until_settled
 from migrated.wire.link import Link
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE

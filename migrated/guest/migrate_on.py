@@ -34,7 +34,8 @@ from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.short_transfers import finish_transfers, prepare_resume, thaw_and_resume
 from migrated.registry.refresh_images import refresh_images
-from migrated.resources.interface import Departure, Stays
+from migrated.resources.interface.errors import Stays
+from migrated.resources.interface.guest_side import Departure
 from migrated.survey.retry import SETTLING_S, until_settled
 from migrated.survey.transient_states import (
     COMPARING_TRIES,

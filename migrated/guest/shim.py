@@ -47,7 +47,8 @@ from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.ptrace.vdso import complete_proxy
-from migrated.resources.interface import Arrival, Stays
+from migrated.resources.interface.errors import Stays
+from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link, ReservationCancelled
 from migrated.wire.memory_messages import InspectMemory, StartRounds

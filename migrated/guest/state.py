@@ -15,7 +15,7 @@ from migrated.probe.status import state_of
 from migrated.registry.table import RESOURCES
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import Data
-from migrated.resources.interface import Departure
+from migrated.resources.interface.guest_side import Departure
 from migrated.wire.link import Link
 from migrated.wire.messages import Message
 

@@ -15,7 +15,7 @@ from typing import Any, TypeVar, get_args
 from migrated.deputy.renice import SettingsWatch
 from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.linux.clock import now
-from migrated.resources.interface import Session
+from migrated.resources.interface.home import Session
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
     BadMessage,

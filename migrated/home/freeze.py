@@ -11,7 +11,7 @@ from migrated.probe.status import descendants
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
-from migrated.resources.interface import CannotMove
+from migrated.resources.interface.errors import CannotMove
 from migrated.survey.retry import SETTLING_S, until_settled
 from migrated.survey.transient_states import COMPARING_TRIES, may_compare_files, transient_reason
 from omprotocol.timeouts import scaled

@@ -15,7 +15,7 @@ from migrated.mfs.dfsa.identical import fingerprints
 from migrated.probe.job_limits import limits_of
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import personality_of
-from migrated.resources.interface import Move
+from migrated.resources.interface.home_side import Move
 from migrated.wire.messages import Prepare
 
 

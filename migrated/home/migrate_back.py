@@ -25,7 +25,8 @@ from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.sched_attributes import sync_attributes
 from migrated.ptrace.process_state import BodyState, decode_state
-from migrated.resources.interface import NotInPlace, Return, ReturnSide
+from migrated.resources.interface.errors import NotInPlace
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import Capture, Captured, Finish
 from omprotocol.errors import MosixError

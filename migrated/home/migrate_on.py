@@ -23,7 +23,7 @@ from migrated.home.reservation import Reservation, cancelling_on_failure, reserv
 from migrated.home.send_memory import PAGES_TIMEOUT_S
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
 from migrated.linux.clock import now
-from migrated.resources.interface import Move
+from migrated.resources.interface.home_side import Move
 from migrated.wire.image_transfer import send_images
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import AtBarrier, Dumped, Finish, Go, Images, SendOn

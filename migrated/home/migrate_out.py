@@ -47,7 +47,8 @@ from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import thaw_and_resume
-from migrated.resources.interface import CannotMove, Move
+from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.home_side import Move
 from migrated.survey.check import survey
 from migrated.survey.retry import survey_with_retries
 from migrated.wire.fault_points import fault_point_blocking

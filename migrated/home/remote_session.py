@@ -28,7 +28,7 @@ from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.probe.status import descendants
-from migrated.resources.interface import FileServerArguments
+from migrated.resources.interface.home_side import FileServerArguments
 from migrated.wire.link import connect
 from migrated.wire.messages import Hello
 from migrated.wire.tls_streams import dial, notice_outages

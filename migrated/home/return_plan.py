@@ -14,7 +14,7 @@ from migrated.inplace.shared_descriptions import first_holders, mark_unshared
 from migrated.inplace.status_flags import merged_flags
 from migrated.probe.fds import read_descriptors
 from migrated.probe.tree import Survey
-from migrated.resources.interface import ProcessReturn, Return, ReturnSide
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
 
 def forked_on_host(shim: HomeState, back: Return) -> list[int]:

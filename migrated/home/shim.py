@@ -36,7 +36,7 @@ from migrated.home.supervise import Supervisor
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.linux.clock import now
 from migrated.relay.descriptor_channel import SHARES_PASSED_FILE
-from migrated.resources.interface import NotInPlace, Pinned
+from migrated.resources.interface.errors import NotInPlace, Pinned
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.timeouts import scaled
 

@@ -41,7 +41,8 @@ from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
-from migrated.resources.interface import HomeSide, Session
+from migrated.resources.interface.home import Session
+from migrated.resources.interface.home_side import HomeSide
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
 from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, DescendantGone, DescendantStopped, Usage

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from migrated.deputy.process_lock import ProcessLock, ProcessLocked
-from migrated.resources.interface import CannotMove
+from migrated.resources.interface.errors import CannotMove
 
 
 class TreeLocks:

@@ -1,1 +1,1 @@
-"""The kinds of resource that a process can hold, one folder each, behind the interface in interface.py."""
+"""The kinds of resource that a process can hold, one folder each, behind the interface in interface/."""

@@ -29,7 +29,7 @@ from migrated.probe.status import (
 )
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
-from migrated.resources.interface import Check, Tables
+from migrated.resources.interface.check import Check, Tables
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
 _MAIN_THREAD_ENDED = "its main thread has ended"

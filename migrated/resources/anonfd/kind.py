@@ -8,7 +8,8 @@ import os
 from migrated.linux.procfs import fdinfo_lines, fields_of
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessVanished, children, parent_of, read_facts
-from migrated.resources.interface import Check, Resource
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 
 _EVENTFD, _PIDFD = "[eventfd]", "[pidfd]"
 _MOVABLE = frozenset({_EVENTFD, "[eventpoll]", "[timerfd]", "[signalfd]", "inotify"})

@@ -10,7 +10,7 @@ from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.account import write_account
 from migrated.resources.cputime.counters import accounts_for, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded
 
 

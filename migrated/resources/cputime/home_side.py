@@ -22,7 +22,9 @@ from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
 from migrated.resources.cputime.counters import accounts_for, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
-from migrated.resources.interface import Home, HomeSide, Move, Return, ReturnSide
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.home_side import HomeSide, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Prepare
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled

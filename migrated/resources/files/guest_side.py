@@ -16,7 +16,7 @@ from migrated.resources.files.memfd import read_memfds
 from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved
 from migrated.resources.files.msync import write_back
 from migrated.resources.files.shared_offsets import GuestOffsets
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import Message
 
 

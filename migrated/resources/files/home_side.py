@@ -19,7 +19,9 @@ from migrated.resources.files.messages import FilePlan, OffsetMoved
 from migrated.resources.files.renamed import Names, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
-from migrated.resources.interface import FileServerArguments, Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Images, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.relay_spec import RelaySpec
 

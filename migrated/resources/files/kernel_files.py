@@ -23,7 +23,9 @@ from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.tree import Survey
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.interface import CannotMove, Images, Tables
+from migrated.resources.interface.check import Tables
+from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.home_side import Images
 from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 
 _ALIASES = f"/{KERNEL_DIRECTORY}/"

@@ -14,7 +14,8 @@ from migrated.resources.files.guest_side import GuestFiles
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.kernel_files import kernel_file_reasons
 from migrated.resources.files.memfd import PREFIX
-from migrated.resources.interface import Check, Resource
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 
 
 class FilesCheck(Check):

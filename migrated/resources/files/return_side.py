@@ -9,7 +9,9 @@ from migrated.resources.files.kernel_files import KernelFiles, is_alias
 from migrated.resources.files.messages import MemoryFiles
 from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
-from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide, Tables
+from migrated.resources.interface.check import Tables
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
 
 class ReturningFiles(ReturnSide):

@@ -24,7 +24,7 @@ from migrated.resources.identity.messages import HomeNumbers, SeenDevices
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
 from migrated.resources.identity.stat_emulation import StatEmulator
 from migrated.resources.identity.untagged import translate_by_path
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 
 _log = logging.getLogger(__name__)
 

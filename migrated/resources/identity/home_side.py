@@ -11,7 +11,8 @@ from migrated.probe.mounts import devices_of_mounts, known_devices
 from migrated.resources.identity.call_hooks import update_table
 from migrated.resources.identity.identities import describe_home
 from migrated.resources.identity.messages import SeenDevices
-from migrated.resources.interface import HomeSide, Move, Return, ReturnSide
+from migrated.resources.interface.home_side import HomeSide, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import Prepare
 
 _REMEMBERS_DEVICES: Final = "it remembers the device numbers that its files had on its host"

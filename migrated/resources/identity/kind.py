@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from migrated.resources.identity.guest_side import GuestIdentity
 from migrated.resources.identity.home_side import HomeIdentity
-from migrated.resources.interface import Resource
+from migrated.resources.interface.resource import Resource
 
 IDENTITY = Resource("identity", home=HomeIdentity, guest=GuestIdentity)

@@ -27,7 +27,7 @@ from migrated.resources.inet.messages import (
 )
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
 from migrated.resources.inet.uncarried import uncarried_reasons
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded, Message
 
 

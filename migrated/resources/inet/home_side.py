@@ -25,7 +25,10 @@ from migrated.resources.inet.return_side import ReturningInet
 from migrated.resources.inet.socket_states import socket_states
 from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.inet.user_sockets import free_port
-from migrated.resources.interface import CannotMove, Home, HomeSide, Move, Return, ReturnSide, Session
+from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import HomeSide, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
 
 

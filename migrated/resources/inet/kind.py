@@ -15,7 +15,8 @@ from migrated.resources.inet.guest_side import GuestInet
 from migrated.resources.inet.home_side import HomeInet
 from migrated.resources.inet.refused_connects import refused_sockets
 from migrated.resources.inet.unread import unread_after_close
-from migrated.resources.interface import Check, Resource
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 
 
 class InetCheck(Check):

@@ -15,7 +15,8 @@ from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.messages import IdleSockets, UnreadDatagrams
 from migrated.resources.inet.refused_connects import provoke_refusal
 from migrated.resources.inet.user_sockets import resend_datagrams
-from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
 
 class ReturningInet(ReturnSide):

@@ -6,49 +6,18 @@ process is recalled and reads it at home.  Where neither is certain, it gets an 
 
 from __future__ import annotations
 
-import contextlib
-import os
-import socket
-from collections.abc import Collection, Iterable
-
-from migrated.linux.clock import now
-from migrated.linux.procfs import fdinfo_lines
-from migrated.linux.syscalls import copy_descriptor
-from migrated.mfs.server.inotify_backlog import InotifyBacklog, ReplayState
 from migrated.probe.fds import Descriptor
-from migrated.probe.inotify_marks import INOTIFY_LINK, inotify_descriptors, read_marks, watched_kinds
-from migrated.probe.status import descendants
-from migrated.ptrace.fd_state import detail_of, is_same_open_file
-from migrated.ptrace.freezer import Freezer
-from migrated.resources.inotify.overflow import queue_overflow
-from migrated.resources.inotify.watches import GuestWatches
-from migrated.resources.interface import (
-    Arrival,
-    CannotMove,
-    Check,
-    Departure,
-    FileServerArguments,
-    Guest,
-    GuestSide,
-    Home,
-    HomeSide,
-    Move,
-    ProcessReturn,
-    Resource,
-    Return,
-    ReturnSide,
-    Session,
-    Stays,
+from migrated.probe.inotify_marks import INOTIFY_LINK, watched_kinds
+from migrated.resources.inotify.guest_side import GuestInotify
+from migrated.resources.inotify.home_side import (
+    HomeInotify,
 )
-from omprotocol.timeouts import scaled
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 
 _READS = 0x1 | 0x10 | 0x20
 """IN_ACCESS, IN_CLOSE_NOWRITE and IN_OPEN.  Because of the caches, home's kernel and the host's each see only some."""
 _ONESHOT = 0x8000_0000
-_RECALL_PAUSE_S = 2.0
-_RECALL_TIMEOUT_S = scaled(20.0)
-"""After this time without a successful recall, the replay continues with the events that it can report."""
-_WATCHES_AS_LOCAL_GUEST = "it uses inotify as a local guest, and would miss the events during a move"
 
 
 class InotifyCheck(Check):
@@ -59,140 +28,6 @@ class InotifyCheck(Check):
         if kinds & _READS:
             return [f"descriptor {entry.fd} watches for files being opened or read"]
         return [f"descriptor {entry.fd} has an inotify watch that fires only once"] if kinds & _ONESHOT else []
-
-
-class HomeInotify(HomeSide):
-    """Follows the state of each session's replay, and recalls the process when that asks for it."""
-
-    def __init__(self, home: Home) -> None:
-        super().__init__(home)
-        self.backlog = InotifyBacklog()
-        self._states: dict[Session | None, ReplayState] = {}
-        self._recalled_s: list[float] = []
-
-    def take(self, freezer: Freezer) -> None:
-        pids = [one.facts.pid for one in self.home.tree.all_processes]
-        if other := _other_holder(pids):  # the replay would take that process's events
-            raise CannotMove(self.home.pid, [f"it shares an inotify instance with process {other}, which stays"])
-        self.backlog = InotifyBacklog.take(pids)
-
-    def open_session(self, session: Session) -> list[socket.socket]:
-        if session.has_file_server:
-            self._states[session] = ReplayState()
-        return []
-
-    def file_server_arguments(self, session: Session) -> FileServerArguments:
-        if self.home.local_pids():  # a local guest leaves only without inotify instances
-            return {}
-        backlog = InotifyBacklog.take([self.home.pid, *descendants(self.home.pid)])
-        backlog.state = self._states[session]
-        return {"old_events": backlog}
-
-    def verify(self, move: Move) -> None:
-        if (state := self._states.get(move.source)) is not None:
-            state.is_stopped = True
-            if (state.needs_recall or state.has_only_copy) and not move.target.is_local:
-                raise Stays("it has inotify events to read first")
-
-    def resume(self) -> None:
-        if (state := self._states.get(self.home.session)) is not None:
-            state.is_stopped = False
-
-    def close_session(self, session: Session) -> None:
-        self._states.pop(session, None)
-
-    def poll(self) -> None:
-        session = self.home.session
-        self.backlog.look(now(), is_served=session is None or session.has_file_server)
-        state = self._states.get(session)
-        if state is None or not state.needs_recall or not self.home.is_away:
-            return
-        if not self._recalled_s or now() >= self._recalled_s[-1] + _RECALL_PAUSE_S:
-            self._recalled_s[1:] = [now()]
-            if now() >= self._recalled_s[0] + _RECALL_TIMEOUT_S:
-                state.lose()
-            self.home.recall_needed.set()
-
-    def returning(self, back: Return) -> ReturnSide:
-        return _Returning(self.home, back, self.backlog, self._states.get(back.source))
-
-    def close(self) -> None:
-        self.backlog.close()
-        self._recalled_s.clear()
-
-
-class _Returning(ReturnSide):
-    """The process gets the deputies' instances back.  `state` is None for a local guest, which has its own."""
-
-    def __init__(self, home: Home, back: Return, backlog: InotifyBacklog, state: ReplayState | None) -> None:
-        super().__init__(home, back)
-        self._backlog = backlog
-        self._state = state
-        if state is not None:
-            state.is_stopped = True
-
-    def reasons(self) -> list[str]:
-        watches = any(file.link == INOTIFY_LINK for state in self.back.states for file in state.files)
-        return [_WATCHES_AS_LOCAL_GUEST] if watches and self._state is None else []
-
-    def match(self, process: ProcessReturn) -> None:
-        """A watch ends with its file, and only home's kernel knows of that for certain."""
-        if self._state is None or not self._state.needs_recall:
-            return
-        pid = process.state.pid
-        for file in process.files:
-            if file.link == INOTIFY_LINK and file.fd in inotify_descriptors(pid):
-                lines = fdinfo_lines(pid, file.fd)
-                file.details = sorted(detail_of(line) for line in lines if line.startswith("inotify "))
-
-    def requeue(self) -> None:
-        if self._state is not None and (self._state.has_lost or self._state.has_only_copy):
-            for fd in self._backlog.descriptors:
-                queue_overflow(fd)
-
-
-class GuestInotify(GuestSide):
-    """Runs the event replayer.  A local guest needs none, since it watches home's files directly."""
-
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
-        self._watches = GuestWatches()
-        self._is_served = guest.spec.root == "mfs"
-
-    def restored(self, arrival: Arrival) -> None:
-        """A local guest's new instances lack the events that were unread, and those of the move."""
-        for pid in () if self._is_served else arrival.host_pids.values():
-            for number in inotify_descriptors(pid):
-                if read_marks(pid, number):
-                    with contextlib.ExitStack() as held:
-                        held.callback(os.close, fd := copy_descriptor(pid, number))
-                        queue_overflow(fd)
-
-    async def run(self) -> None:
-        if self._is_served:
-            await self._watches.run(self.guest.body, self.guest.jail.pids)
-
-    def reason_to_stay(self) -> str:
-        watches = not self._is_served and any(map(inotify_descriptors, self.guest.jail.pids()))
-        return _WATCHES_AS_LOCAL_GUEST if watches else ""
-
-    async def save(self, departure: Departure) -> None:
-        await self._watches.catch_up()
-
-    def close(self) -> None:
-        self._watches.close()
-
-
-def _other_holder(family: Collection[int]) -> int:
-    """A process outside `family` that holds one of its inotify instances, or 0."""
-    if not (own := _instances(family)):
-        return 0
-    others = {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*family, os.getpid()}
-    return next((other[0] for other in _instances(others) if any(is_same_open_file(other, one) for one in own)), 0)
-
-
-def _instances(pids: Iterable[int]) -> list[tuple[int, int]]:
-    return [(pid, number) for pid in pids for number in inotify_descriptors(pid)]
 
 
 INOTIFY = Resource("inotify", InotifyCheck, HomeInotify, GuestInotify)

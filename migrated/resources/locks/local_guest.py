@@ -11,7 +11,7 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface import Arrival, GuestSide
+from migrated.resources.interface.guest_side import Arrival, GuestSide
 from migrated.resources.locks.messages import LocksAtHome
 
 

@@ -16,7 +16,10 @@ from typing import Final
 from migrated.core.recall import Cause
 from migrated.linux.clock import now
 from migrated.probe.file_users import FileKey, has_other_user, is_below_mfs, mapped_files, open_files, opened_by
-from migrated.resources.interface import CannotMove, Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import HomeSide, Images, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.mappings.open_watch import OpenWatch, WatchedFile
 from migrated.resources.mappings.outside_writers import data_files, written_outside
 from migrated.wire.messages import BodyEnded, Message

@@ -9,7 +9,8 @@ from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
 from migrated.probe.file_users import has_other_user, is_below_mfs, mapped_files
 from migrated.probe.tree import Survey
-from migrated.resources.interface import Check, Resource
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 from migrated.resources.mappings.home_side import BELOW_MFS, HomeMappings
 
 

@@ -6,7 +6,8 @@ import contextlib
 
 from migrated.linux.procfs import read_proc
 from migrated.probe.tree import Survey
-from migrated.resources.interface import Check, Resource
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 
 _OF_A_RANK = {b"PMI_RANK", b"PMIX_RANK", b"OMPI_COMM_WORLD_RANK"}
 _OF_MOSRUN = {b"MPIR_CVAR_NOLOCAL", b"OMPI_MCA_btl"}

@@ -11,7 +11,7 @@ from migrated.linux.credentials import acting_as
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import HomeRelay
 from migrated.relay.reopen import reopen_nonblocking
-from migrated.resources.interface import Home
+from migrated.resources.interface.home import Home
 from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.wire.messages import Captured

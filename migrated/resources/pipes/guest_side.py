@@ -18,7 +18,7 @@ from migrated.relay.guest_end import GuestRelay
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, without_packet_mode
 from migrated.relay.reopen import read_back
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.pipes.fifo_guest import FifoSink, FifoSource, GuestFifos
 from migrated.resources.pipes.internal import filled_pipes, read_pipes
 from migrated.resources.pipes.messages import FifoReady, InternalPipes, PacketPipes

@@ -14,7 +14,9 @@ from migrated.relay.messages import Broken, PipeResized
 from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import packet_pipes_at_home, without_packet_mode
 from migrated.relay.reopen import reopen_nonblocking
-from migrated.resources.interface import Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import HomeSide, Images, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.pipes.fifo_home import HomeFifos
 from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import copied_fifos, discard_contents

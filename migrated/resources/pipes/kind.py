@@ -8,7 +8,8 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.probe.fds import Descriptor
 from migrated.probe.other_holders import held_elsewhere, is_held_elsewhere, is_read_elsewhere
 from migrated.probe.tree import Survey, internal_pipes
-from migrated.resources.interface import Check, Resource, Tables
+from migrated.resources.interface.check import Check, Tables
+from migrated.resources.interface.resource import Resource
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.home_side import HomePipes
 from migrated.resources.pipes.shared import with_split_pipes

@@ -8,7 +8,9 @@ from collections.abc import Collection
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide, Tables
+from migrated.resources.interface.check import Tables
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.pipes.fifo_return import FifoEnds
 from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import End, RecreatedPipes, discard_contents, kept_pipes, resize_at

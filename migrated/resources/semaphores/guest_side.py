@@ -15,7 +15,7 @@ from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, Intercep
 from migrated.probe.blocked_reads import awaited_files
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
-from migrated.resources.interface import Arrival, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.semaphores.guarded_pipes import GuardedPipe
 from migrated.resources.semaphores.messages import (
     RELAY_KIND,

@@ -21,7 +21,10 @@ from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.seize import release_all, seize_tree
 from migrated.relay.ends import reading_end
 from migrated.relay.home_end import HomeRelay
-from migrated.resources.interface import CannotMove, Home, HomeSide, Images, Move, Return, ReturnSide, Session
+from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import HomeSide, Images, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.semaphores.guarded_pipes import GuardedSource
 from migrated.resources.semaphores.hooks import hook_process
 from migrated.resources.semaphores.mappings import FileId, file_id, mapped_elsewhere, semaphores_of

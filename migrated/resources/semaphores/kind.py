@@ -9,7 +9,8 @@ from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import Descriptor
 from migrated.probe.maps import MapsLine, read_layout
 from migrated.probe.status import ProcessFacts
-from migrated.resources.interface import Check, Resource
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 from migrated.resources.semaphores.guest_side import GuestSemaphores
 from migrated.resources.semaphores.home_side import HomeSemaphores
 from migrated.resources.semaphores.hooks import NO_LIBRARY

@@ -19,7 +19,7 @@ from migrated.linux.seccomp_notify import KILL, QUEUE, InterceptedCall, answer, 
 from migrated.probe.maps import own_id, read_status
 from migrated.probe.status import children_or_empty
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface import Guest, GuestSide
+from migrated.resources.interface.guest_side import Guest, GuestSide
 from migrated.resources.signals.messages import SendSignal, SignalResult
 from migrated.wire.messages import Message
 

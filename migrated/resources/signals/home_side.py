@@ -18,7 +18,8 @@ from migrated.deputy.remote_calls import run_in_deputy
 from migrated.probe.maps import read_status
 from migrated.probe.status import ProcessVanished, read_facts
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface import Home, HomeSide, Session
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import HomeSide
 from migrated.resources.signals.messages import SendSignal, SignalResult
 from migrated.wire.messages import Message
 from omprotocol.errors import MosixError

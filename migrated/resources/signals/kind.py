@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from migrated.resources.interface import Resource
+from migrated.resources.interface.resource import Resource
 from migrated.resources.signals.guest_side import GuestSignals
 from migrated.resources.signals.home_side import HomeSignals
 

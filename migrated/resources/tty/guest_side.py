@@ -15,7 +15,7 @@ from migrated.ptrace.tracee import Tracee
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Broken, EndOfInput
 from migrated.relay.termios import open_relay, packet_mode, peer_of, write_size
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.tty.controlling import take_terminal
 from migrated.resources.tty.internal_ptys import MASTERS, fill_internal_terminals, take_internal_terminals
 from migrated.resources.tty.messages import (

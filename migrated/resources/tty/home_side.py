@@ -20,7 +20,10 @@ from migrated.relay.ends import Sink, hung_up
 from migrated.relay.messages import EndOfInput
 from migrated.relay.reopen import reopen_nonblocking
 from migrated.relay.termios import TerminalState, are_alike, pseudo_terminal_index, read_size, read_state, write_modes
-from migrated.resources.interface import CannotMove, Home, HomeSide, Move, Return, ReturnSide, Session
+from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import HomeSide, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.tty.home_input import HomeTerminalSource
 from migrated.resources.tty.messages import ModesChanged, RelayedTerminal, TerminalFlags, TerminalSet
 from migrated.resources.tty.other_readers import reader_elsewhere

@@ -6,7 +6,8 @@ from migrated.probe.fds import Descriptor, kernel_device
 from migrated.probe.other_holders import identity, is_held_elsewhere
 from migrated.probe.status import ProcessFacts
 from migrated.probe.tree import Survey, internal_terminals
-from migrated.resources.interface import Check, Resource
+from migrated.resources.interface.check import Check
+from migrated.resources.interface.resource import Resource
 from migrated.resources.tty.guest_side import GuestTerminal
 from migrated.resources.tty.home_side import HomeTerminal
 

@@ -10,7 +10,8 @@ from migrated.probe.status import read_facts
 from migrated.probe.tree import Survey
 from migrated.relay.ends import hung_up
 from migrated.relay.termios import type_in_front
-from migrated.resources.interface import Home, ProcessReturn, Return, ReturnSide
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.tty.internal_ptys import fill_internal_terminals, pair_internal_terminals
 from migrated.resources.tty.messages import InternalTerminals
 

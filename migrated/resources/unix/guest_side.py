@@ -23,7 +23,8 @@ from migrated.relay.messages import Broken, DescriptorsFollow
 from migrated.relay.pending_syscalls import socket_of_call
 from migrated.relay.socket_ends import SocketSink, SocketSource, attach_descriptors
 from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.interface import Arrival, Departure, Guest, GuestSide, Stays
+from migrated.resources.interface.errors import Stays
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.unix.bind_emulation import BindEmulation
 from migrated.resources.unix.connect_guest import GuestProxies
 from migrated.resources.unix.datagram_guest import GuestDatagrams

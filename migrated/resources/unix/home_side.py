@@ -14,16 +14,10 @@ from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.home_end import listens, socket_of
 from migrated.relay.messages import Closed, DescriptorsFollow
 from migrated.relay.socket_ends import SocketSink, attach_descriptors, enlarge_send_buffer
-from migrated.resources.interface import (
-    CannotMove,
-    FileServerArguments,
-    Home,
-    HomeSide,
-    Move,
-    Return,
-    ReturnSide,
-    Session,
-)
+from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.unix.connect_home import HomeProxies
 from migrated.resources.unix.details import credentials_of, read_details
 from migrated.resources.unix.home_sockets import HomeSockets

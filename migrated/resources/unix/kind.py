@@ -7,7 +7,8 @@ from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.socket_state import unix_reasons
 from migrated.probe.tree import Survey
 from migrated.probe.unix_diag import UnixSocket
-from migrated.resources.interface import Check, Resource, Tables
+from migrated.resources.interface.check import Check, Tables
+from migrated.resources.interface.resource import Resource
 from migrated.resources.unix.classify import (
     internal_sockets,
     known_sockets,

@@ -8,7 +8,10 @@ from migrated.linux.socket_options import Option, set_options
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import socket_of
 from migrated.relay.messages import SocketOptions
-from migrated.resources.interface import Home, NotInPlace, ProcessReturn, Return, ReturnSide, Tables
+from migrated.resources.interface.check import Tables
+from migrated.resources.interface.errors import NotInPlace
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.unix.datagram_return import fits, put_back
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets

@@ -14,7 +14,7 @@ from migrated.deputy.process_lock import ProcessLock
 from migrated.home.dispatch import Dispatcher
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState
-from migrated.resources.interface import Session
+from migrated.resources.interface.home import Session
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
 from migrated.wire.messages import Hello, LeaseAsked, LeaseGranted, Pages, Resume, Resumed

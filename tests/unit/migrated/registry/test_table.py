@@ -6,7 +6,7 @@ import pytest
 from migrated.core.cpu_time import Times
 from migrated.registry.table import RESOURCES
 from migrated.resources.cputime.messages import TotalTime
-from migrated.resources.sysv.kind import SemaphoreUndo
+from migrated.resources.sysv.messages import SemaphoreUndo
 from migrated.wire.framing import message_types, pack, sections_of, unpack
 from migrated.wire.messages import BadMessage, BodyEnded, Prepare, Sectioned
 from tests.support.paths import CHECKOUT, TESTS

@@ -6,8 +6,9 @@ from typing import Any, get_type_hints
 
 from migrated.mfs.server.server import serve
 from migrated.relay.home_table import HomeRelays
-from migrated.resources.interface import FileServerArguments, Pinned
-from migrated.resources.locks.kind import HoldsLock
+from migrated.resources.interface.errors import Pinned
+from migrated.resources.interface.home_side import FileServerArguments
+from migrated.resources.locks.home_side import HoldsLock
 from migrated.resources.unix.home_side import HomeUnix
 
 

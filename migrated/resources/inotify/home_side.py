@@ -1,0 +1,128 @@
+"""Keeps the deputies' inotify instances, and recalls a process whose events cannot be replayed."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Collection, Iterable
+
+from migrated.linux.clock import now
+from migrated.linux.procfs import fdinfo_lines
+from migrated.mfs.server.inotify_backlog import InotifyBacklog, ReplayState
+from migrated.probe.inotify_marks import INOTIFY_LINK, inotify_descriptors
+from migrated.probe.status import descendants
+from migrated.ptrace.fd_state import detail_of, is_same_open_file
+from migrated.ptrace.freezer import Freezer
+from migrated.resources.inotify.guest_side import WATCHES_AS_LOCAL_GUEST
+from migrated.resources.inotify.overflow import queue_overflow
+from migrated.resources.interface.errors import CannotMove, Stays
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Move
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from omprotocol.timeouts import scaled
+
+_RECALL_PAUSE_S = 2.0
+_RECALL_TIMEOUT_S = scaled(20.0)
+"""After this time without a successful recall, the replay continues with the events that it can report."""
+
+
+class HomeInotify(HomeSide):
+    """Follows the state of each session's replay, and recalls the process when that asks for it."""
+
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self.backlog = InotifyBacklog()
+        self._states: dict[Session | None, ReplayState] = {}
+        self._recalled_s: list[float] = []
+
+    def take(self, freezer: Freezer) -> None:
+        pids = [one.facts.pid for one in self.home.tree.all_processes]
+        if other := _other_holder(pids):  # the replay would take that process's events
+            raise CannotMove(self.home.pid, [f"it shares an inotify instance with process {other}, which stays"])
+        self.backlog = InotifyBacklog.take(pids)
+
+    def open_session(self, session: Session) -> list[socket.socket]:
+        if session.has_file_server:
+            self._states[session] = ReplayState()
+        return []
+
+    def file_server_arguments(self, session: Session) -> FileServerArguments:
+        if self.home.local_pids():  # a local guest leaves only without inotify instances
+            return {}
+        backlog = InotifyBacklog.take([self.home.pid, *descendants(self.home.pid)])
+        backlog.state = self._states[session]
+        return {"old_events": backlog}
+
+    def verify(self, move: Move) -> None:
+        if (state := self._states.get(move.source)) is not None:
+            state.is_stopped = True
+            if (state.needs_recall or state.has_only_copy) and not move.target.is_local:
+                raise Stays("it has inotify events to read first")
+
+    def resume(self) -> None:
+        if (state := self._states.get(self.home.session)) is not None:
+            state.is_stopped = False
+
+    def close_session(self, session: Session) -> None:
+        self._states.pop(session, None)
+
+    def poll(self) -> None:
+        session = self.home.session
+        self.backlog.look(now(), is_served=session is None or session.has_file_server)
+        state = self._states.get(session)
+        if state is None or not state.needs_recall or not self.home.is_away:
+            return
+        if not self._recalled_s or now() >= self._recalled_s[-1] + _RECALL_PAUSE_S:
+            self._recalled_s[1:] = [now()]
+            if now() >= self._recalled_s[0] + _RECALL_TIMEOUT_S:
+                state.lose()
+            self.home.recall_needed.set()
+
+    def returning(self, back: Return) -> ReturnSide:
+        return _Returning(self.home, back, self.backlog, self._states.get(back.source))
+
+    def close(self) -> None:
+        self.backlog.close()
+        self._recalled_s.clear()
+
+
+class _Returning(ReturnSide):
+    """The process gets the deputies' instances back.  `state` is None for a local guest, which has its own."""
+
+    def __init__(self, home: Home, back: Return, backlog: InotifyBacklog, state: ReplayState | None) -> None:
+        super().__init__(home, back)
+        self._backlog = backlog
+        self._state = state
+        if state is not None:
+            state.is_stopped = True
+
+    def reasons(self) -> list[str]:
+        watches = any(file.link == INOTIFY_LINK for state in self.back.states for file in state.files)
+        return [WATCHES_AS_LOCAL_GUEST] if watches and self._state is None else []
+
+    def match(self, process: ProcessReturn) -> None:
+        """A watch ends with its file, and only home's kernel knows of that for certain."""
+        if self._state is None or not self._state.needs_recall:
+            return
+        pid = process.state.pid
+        for file in process.files:
+            if file.link == INOTIFY_LINK and file.fd in inotify_descriptors(pid):
+                lines = fdinfo_lines(pid, file.fd)
+                file.details = sorted(detail_of(line) for line in lines if line.startswith("inotify "))
+
+    def requeue(self) -> None:
+        if self._state is not None and (self._state.has_lost or self._state.has_only_copy):
+            for fd in self._backlog.descriptors:
+                queue_overflow(fd)
+
+
+def _other_holder(family: Collection[int]) -> int:
+    """A process outside `family` that holds one of its inotify instances, or 0."""
+    if not (own := _instances(family)):
+        return 0
+    others = {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*family, os.getpid()}
+    return next((other[0] for other in _instances(others) if any(is_same_open_file(other, one) for one in own)), 0)
+
+
+def _instances(pids: Iterable[int]) -> list[tuple[int, int]]:
+    return [(pid, number) for pid in pids for number in inotify_descriptors(pid)]

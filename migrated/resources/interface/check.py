@@ -1,0 +1,37 @@
+"""A resource kind's part in the survey."""
+
+from __future__ import annotations
+
+from migrated.probe.fds import Descriptor
+from migrated.probe.status import ProcessFacts
+from migrated.probe.tree import Survey
+
+Tables = dict[int, list[Descriptor]]
+"""The descriptors of a tree, by PID."""
+
+
+class Check:
+    """Whether a tree may leave home.  One instance per survey; it only reads."""
+
+    def __init__(self, pids: set[int]) -> None:
+        self.pids = pids
+
+    def classify(self, tables: Tables) -> Tables:
+        """Return `tables` marked with what only the whole tree shows, such as that a socket's peer is outside it."""
+        return tables
+
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+        """Reasons to refuse this descriptor; None leaves it to the kinds that follow."""
+        return None
+
+    def process_reasons(self, facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
+        """Reasons to refuse one process."""
+        return []
+
+    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+        """Reasons to refuse the tree as a whole.  The root comes first."""
+        return []
+
+    def acquired_reasons(self, pid: int) -> list[str]:
+        """On a host: what this process has acquired there that would have kept it at home."""
+        return []

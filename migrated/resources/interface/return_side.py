@@ -1,0 +1,90 @@
+"""A resource kind's part in a restore in place."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+
+from migrated.deputy.taken_locks import TakenLock
+from migrated.inplace.restore_tree import TreeRestore
+from migrated.probe.fds import Descriptor
+from migrated.probe.tree import Survey
+from migrated.ptrace.process_state import BodyState, OpenFile
+from migrated.resources.interface.check import Tables
+from migrated.resources.interface.home import Home, Session
+from migrated.wire.messages import Captured
+
+
+@dataclass
+class Return:
+    """One return in place.  `states`: the captured state of each process, the root's first.
+
+    For the report of the move, the kinds set `is_fed` if the shim must go on copying input into a pipe, and `terminal`
+    to the path of the process's terminal.
+    """
+
+    source: Session
+    captured: Captured
+    states: list[BodyState]
+    is_fed: bool = False
+    terminal: str = ""
+
+
+@dataclass
+class ProcessReturn:
+    """How the descriptors of one returning process are rebuilt.
+
+    `original`: its survey at departure, or its ancestor's if it was forked on the host; `present`: what its deputy has
+    open; `files`: the body's descriptors, without those that it inherits from another returning process.
+    """
+
+    state: BodyState
+    original: Survey
+    present: list[Descriptor]
+    files: list[OpenFile]
+    inherited: dict[tuple[int, int], tuple[int, int]]
+    """For the whole tree: (PID, descriptor) -> (PID, descriptor) where the same open file is restored first."""
+    kept: dict[str, int]
+    """The /proc/PID/fd link of one of the body's descriptors -> the deputy's descriptor to use for it."""
+    injected: dict[int, int] = field(default_factory=dict)
+    """A descriptor number of the body -> the shim's descriptor to inject at that number."""
+    mapped: dict[str, int] = field(default_factory=dict)
+    """Name of a mapping whose file has no path -> the shim's descriptor for that file."""
+    locks: list[TakenLock] = field(default_factory=list)
+
+
+class ReturnSide:
+    """A kind's part in one return in place.  The hooks are called in this order; until `finish` it can still fail."""
+
+    def __init__(self, home: Home, back: Return) -> None:
+        self.home = home
+        self.back = back
+
+    def reasons(self) -> list[str]:
+        """Why the tree cannot be restored in place.  Changes nothing."""
+        return []
+
+    def prepare(self, present: Tables) -> None:
+        """Every process has a deputy now: create what `replacement` will need."""
+
+    def match(self, process: ProcessReturn) -> None:
+        """Record in `process` which descriptors its deputy still has, and anything else that this kind restores."""
+
+    def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
+        """The shim's descriptor to inject for `file`; None leaves it to the kinds that follow."""
+        return None
+
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
+        """The memory is written, and the deputies are held.  `groups`: the tree's process groups."""
+
+    def configure(self) -> None:
+        """HOME is journaled: make the changes that would have disturbed relays and proxies, such as socket options."""
+
+    def requeue(self) -> None:
+        """Put unread input back into home's sockets and terminal.  Called late, since it cannot always be undone."""
+
+    def finish(self) -> None:
+        """The process runs at home, and the body is about to be killed.  Must not fail."""
+
+    def close(self) -> None:
+        """Release the shim's own descriptors, whatever the outcome."""

@@ -1,0 +1,197 @@
+"""Hands file locks over between the deputies, the file servers and a local guest."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import time
+
+from msgspec.structs import replace
+
+from migrated.core.errors import ProcessGone
+from migrated.core.file_locks import NONE, POSIX, READ, FileLock
+from migrated.deputy.file_locks import change_lock, read_file_locks
+from migrated.deputy.lock_competitors import can_stop_competitors
+from migrated.deputy.taken_locks import TakenLock, close_taken_locks
+from migrated.images.file_locks import has_file_locks, with_file_locks
+from migrated.images.open_files import DumpedFile, opened_files
+from migrated.images.seccomp import NAME as OWN_FILTERS
+from migrated.inplace.shared_descriptions import with_first_holder
+from migrated.resources.interface.errors import Pinned
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Images, Move
+from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from migrated.resources.locks.messages import LocksAtHome
+from migrated.resources.locks.session_locks import Phase, SessionLocks
+from migrated.wire.messages import BodyEnded, Prepare
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+_POLL_S = 0.005
+_RELEASE_TIMEOUT_S = scaled(2.0)
+
+
+class HoldsLock(Pinned):
+    """The process has taken a lock while away that it would lose, if only for a moment."""
+
+    def __init__(self, side: HomeFileLocks, node: int) -> None:
+        text = f"Process {side.home.pid} goes on at node {node}: it holds a lock on a file."
+        super().__init__("holds-lock", text, 255)
+        self._side = side
+
+    async def until_released(self, timeout_s: float) -> bool:
+        return await self._side.until_unlocked(timeout_s)
+
+
+class HomeFileLocks(HomeSide):
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self.sessions: dict[Session | None, SessionLocks] = {}
+        """The lock state of each session that has a file server."""
+        self._for_local_guest: list[TakenLock] = []
+        self._superseded: list[FileLock] = []
+        """The deputies' read locks that an arriving local guest takes too."""
+
+    def open_session(self, session: Session) -> list[socket.socket]:
+        if not session.has_file_server:
+            return []
+        self.sessions[session] = locks = SessionLocks(lambda: self.home.deputies, self.home.mark_effect)
+        return [locks.server_end]
+
+    def file_server_arguments(self, session: Session) -> FileServerArguments:
+        return {"locks": self.sessions[session].for_server()}
+
+    def edit_images(self, images: Images, move: Move) -> Images:
+        """Add the deputies' locks and those taken while away.
+
+        A local guest that holds a lock cannot leave again, so it is given locks only in a recall.
+        """
+        if move.source is None:
+            return images
+        locks = [lock for pid in self.home.deputies for lock in read_file_locks(pid)]
+        if move.source.file_server is None:
+            taken: list[TakenLock] | None = None if has_file_locks(images) else []
+        else:
+            taken = self.sessions[move.source].take_from(move.source.file_server.pid, opened_files(images))
+        target = self.sessions.get(move.target)
+        if target is None and taken is not None and self.home.is_recalled and _fit_local_guest(locks, taken, images):
+            self._for_local_guest, self._superseded = taken, locks
+            return with_file_locks(images, locks)
+        if taken is None or (target is None and (locks or taken)):
+            close_taken_locks(taken or [])
+            raise HoldsLock(self, move.source.node)
+        if target is not None:
+            target.bring(taken)
+        return with_file_locks(images, [*locks, *(one.lock for one in taken)])
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if self._for_local_guest:
+            prepare.add(LocksAtHome(os.getpid(), [(one.lock, one.fd) for one in self._for_local_guest]))
+
+    def committed(self, move: Move) -> None:
+        self.enter(move.target, Phase.HELD_UP if move.source is None else Phase.RUNNING)
+
+    def taken_over(self, move: Move) -> None:
+        self.enter(move.source, Phase.OVER)
+        for lock in self._superseded:
+            try:
+                change_lock(self.home.deputies[lock.pid], replace(lock, type=NONE))
+            except (OSError, ProcessGone) as error:
+                _log.warning("home.lock_not_released", extra={"pid": lock.pid, "why": str(error)})
+        self._end_handover()
+
+    def resume(self) -> None:
+        for locks in self.sessions.values():
+            if locks.phase is Phase.HELD_UP:
+                locks.enter(Phase.RUNNING)
+
+    def close_session(self, session: Session) -> None:
+        if (locks := self.sessions.pop(session, None)) is not None:
+            locks.close()
+        self._end_handover()
+
+    def _end_handover(self) -> None:
+        close_taken_locks(self._for_local_guest)
+        self._for_local_guest, self._superseded = [], []
+
+    def returning(self, back: Return) -> ReturnSide:
+        return _Returning(self, back)
+
+    async def before_exit(self, ended: BodyEnded) -> None:
+        """Wait, with a timeout, until the locks taken while away are released.
+
+        The parent may want them as soon as its wait(2) returns.
+        """
+        if not ended.orphans and (locks := self.sessions.get(self.home.session)) is not None:
+            await locks.until_remote_locks_released(_RELEASE_TIMEOUT_S)
+
+    def enter(self, session: Session | None, phase: Phase) -> None:
+        """Move the locks of this session, if it has a file server, to `phase`."""
+        if (locks := self.sessions.get(session)) is not None:
+            locks.enter(phase)
+
+    def has_local_lock(self) -> bool:
+        """Whether a local guest holds a lock.  It takes locks directly from home's kernel."""
+        return any(any(read_file_locks(pid)) for pid in self.home.local_pids())
+
+    async def until_unlocked(self, timeout_s: float) -> bool:
+        """Wait until the body holds no lock that it has taken since it left; False if that takes too long."""
+        if (locks := self.sessions.get(self.home.session)) is not None:
+            return await locks.until_remote_locks_released(timeout_s)
+        deadline = time.monotonic() + timeout_s
+        while self.has_local_lock():
+            if time.monotonic() > deadline:
+                return False
+            await asyncio.sleep(_POLL_S)
+        return True
+
+
+def _fit_local_guest(of_deputies: list[FileLock], taken: list[TakenLock], images: Images) -> bool:
+    """Whether a local guest can get these locks with no gap.  A seccomp filter might forbid the injected calls."""
+    return (
+        all((lock.kind, lock.type) == (POSIX, READ) for lock in of_deputies)
+        and all(one.lock.kind == POSIX and (one.fits_process or can_stop_competitors()) for one in taken)
+        and OWN_FILTERS not in images
+    )
+
+
+class _Returning(ReturnSide):
+    """Hands the locks taken while away over to the deputies in a return in place.
+
+    The constructor raises HoldsLock if that would release a lock for a moment.
+    """
+
+    def __init__(self, side: HomeFileLocks, back: Return) -> None:
+        super().__init__(side.home, back)
+        self._side = side
+        self._taken: list[TakenLock] = []
+        if back.source.file_server is None:
+            return
+        opened = {
+            state.pid: [
+                DumpedFile(one.fd, one.link, one.twin, one.flags, one.inode)
+                for one in state.files
+                if one.kind == "file"
+            ]
+            for state in back.states
+        }
+        taken = side.sessions[back.source].take_from(back.source.file_server.pid, opened)
+        if taken is None or not (all(lock.fits_process for lock in taken) or can_stop_competitors()):
+            close_taken_locks(taken or [])
+            raise HoldsLock(side, back.source.node)
+        self._taken = taken
+
+    def reasons(self) -> list[str]:
+        return ["it has locked a file behind its deputy"] if self._side.has_local_lock() else []
+
+    def match(self, process: ProcessReturn) -> None:
+        locks = (with_first_holder(one, process.inherited) for one in self._taken)
+        process.locks += [one for one in locks if one.lock.pid == process.state.pid]
+
+    def finish(self) -> None:
+        self._side.enter(self.back.source, Phase.OVER)
+
+    def close(self) -> None:
+        close_taken_locks(self._taken)

@@ -1,0 +1,47 @@
+"""Reports changes of a body's name and command line to home."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from migrated.core.errors import ProcessGone
+from migrated.deputy.cmdline import read_names
+from migrated.linux.procfs import read_stat_line
+from migrated.probe.maps import as_process_gone
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.names.messages import NamesChanged
+from omprotocol.rhythm import BEAT_S, next_beat
+
+_POLL_S = 2 * BEAT_S
+_ARGUMENTS = slice(45, 49)
+"""The addresses of the arguments and the environment, among the fields of /proc/PID/stat after the name."""
+
+
+class GuestNames(GuestSide):
+    """Polls the names of the processes that have deputies."""
+
+    def __init__(self, guest: Guest) -> None:
+        super().__init__(guest)
+        self._bodies: dict[int, int] = {}
+        """PID at home -> PID on this machine."""
+
+    def restored(self, arrival: Arrival) -> None:
+        present = arrival.host_pids
+        self._bodies = {pid: present[pid] for pid in (self.guest.spec.pid, *arrival.prepare.members) if pid in present}
+
+    async def run(self) -> None:
+        reported: dict[int, tuple[bytes, list[str]]] = {}
+        while True:
+            await next_beat(_POLL_S)
+            for pid, host_pid in self._bodies.items():
+                with contextlib.suppress(ProcessGone):  # its exit is reported elsewhere
+                    with as_process_gone(host_pid):
+                        name, fields = read_stat_line(host_pid)
+                    fingerprint = name, fields[_ARGUMENTS]
+                    if (
+                        reported.get(pid) != fingerprint and host_pid in self.guest.jail.pids()
+                    ):  # the PID may have been reused
+                        # In a thread: the body may hold its mmap lock while it waits for home's files.
+                        self.guest.link.post(NamesChanged(pid=pid, names=await asyncio.to_thread(read_names, host_pid)))
+                        reported[pid] = fingerprint

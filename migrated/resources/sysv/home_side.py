@@ -1,0 +1,54 @@
+"""Hands a tree's System V IPC objects to the dump, and removes home's own after the move."""
+
+from __future__ import annotations
+
+import contextlib
+from contextlib import AbstractContextManager
+
+from migrated.criu.dump import DumpRequest
+from migrated.probe.thread_activity import until_asleep
+from migrated.ptrace.freezer import Freezer
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.home_side import HomeSide, Move
+from migrated.resources.interface.return_side import Return, ReturnSide
+from migrated.resources.sysv.messages import ObjectsInUse, SemaphoreUndo
+from migrated.resources.sysv.objects import PrivateObjects
+from migrated.resources.sysv.sem_undo import read_undo
+from migrated.wire.messages import Prepare
+from omprotocol.timeouts import scaled
+
+_FREEZE_TIMEOUT_S = scaled(10.0)
+
+
+class HomeSystemV(HomeSide):
+    def __init__(self, home: Home) -> None:
+        super().__init__(home)
+        self._objects = PrivateObjects()
+        self._undo = SemaphoreUndo()
+
+    def take(self, freezer: Freezer) -> None:
+        self._objects = PrivateObjects.of([one.facts for one in self.home.tree.all_processes])
+        self._undo = SemaphoreUndo(read_undo(self.home.pids, freezer, self._objects.semaphores.all))
+        if self._objects.semaphores.all:
+            freezer.freeze(_FREEZE_TIMEOUT_S)
+            until_asleep(freezer.family)
+
+    def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
+        if self._objects:
+            request.system_v, request.system_v_shown = True, self._objects.shown
+        return contextlib.nullcontext()
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        prepare.add(self._undo if move.dumped is None else move.dumped.section(SemaphoreUndo))
+
+    def taken_over(self, move: Move) -> None:
+        if move.source is None:
+            self._objects.remove()
+
+    def returning(self, back: Return) -> ReturnSide:
+        return ReturningSystemV(self.home, back)
+
+
+class ReturningSystemV(ReturnSide):
+    def reasons(self) -> list[str]:
+        return ["System V objects"] if self.back.captured.section(ObjectsInUse).system_v else []
