@@ -19,7 +19,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.daemon_overhead import CABLE, SETTLE_S, family, wait_for_map
+from bench.daemon_overhead import CABLE, SETTLE_S, process_tree, wait_for_map
 from omlab.cluster import Cluster
 from omlab.node import Node
 from openmosixview.collector.sampler import Sampler
@@ -59,7 +59,7 @@ def in_a_cluster(count: int, seconds: float) -> dict[str, float]:
         node = cluster.nodes[1]
         wait_for_map(node, count)
         assert node.daemon is not None
-        daemon = family(node.daemon.host_pid)
+        daemon = process_tree(node.daemon.host_pid)
 
         def look(pids: list[int]) -> tuple[float, float]:
             used, sent, began = processor_s(pids), cable_bytes(node), time.monotonic()
@@ -72,7 +72,7 @@ def in_a_cluster(count: int, seconds: float) -> dict[str, float]:
         collector = node.popen(["openmosixcollector", "--foreground"])
         try:
             time.sleep(2 * STEPS_S[0])
-            own = family(collector.host_pid)
+            own = process_tree(collector.host_pid)
             written = written_bytes(own[-1])
             beside = look(daemon + own)
             written = written_bytes(own[-1]) - written

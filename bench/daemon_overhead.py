@@ -26,7 +26,7 @@ CABLE = "eth1"
 BOUNDS = {"cpu_percent_each": 0.5, "sent_bytes_per_s_each": 2500, "uss_kb": 40 << 10}
 
 
-def family(pid: int) -> list[int]:
+def process_tree(pid: int) -> list[int]:
     """Return the PIDs of a process and all its descendants."""
     found = [pid]
     for parent in found:
@@ -84,14 +84,12 @@ def main() -> int:
             wait_for_fingerprints(node)
         time.sleep(SETTLE_S)
         daemons = [node.daemon.host_pid for node in nodes if node.daemon is not None]
-        families = [family(pid) for pid in daemons]
+        trees = [process_tree(pid) for pid in daemons]
         sent, began = [sent_bytes(node) for node in nodes], time.monotonic()
-        used = [sum(map(processor_s, pids)) for pids in families]
+        used = [sum(map(processor_s, pids)) for pids in trees]
         time.sleep(seconds)
         took = time.monotonic() - began
-        share = [
-            100 * (sum(map(processor_s, pids)) - before) / took for pids, before in zip(families, used, strict=True)
-        ]
+        share = [100 * (sum(map(processor_s, pids)) - before) / took for pids, before in zip(trees, used, strict=True)]
         traffic = [(sent_bytes(node) - before) / took for node, before in zip(nodes, sent, strict=True)]
         found = {
             "daemons": count,
@@ -99,7 +97,7 @@ def main() -> int:
             "cpu_percent_each": round(sum(share) / count, 3),
             "sent_bytes_per_s_each": round(sum(traffic) / count),
             "uss_kb": memory_kb(daemons[0])["uss_kb"],
-            "uss_kb_of_helpers": sum(memory_kb(pid)["uss_kb"] for pid in families[0][1:]),
+            "uss_kb_of_helpers": sum(memory_kb(pid)["uss_kb"] for pid in trees[0][1:]),
             "load_average": round(os.getloadavg()[0], 1),
         }
     found["within"] = all(found[name] <= bound for name, bound in BOUNDS.items())

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
-from bench.daemon_overhead import family, wait_for_fingerprints, wait_for_map
+from bench.daemon_overhead import process_tree, wait_for_fingerprints, wait_for_map
 from migrated.criu.locate import find_criu
 from migrated.linux.procfs import innermost_id, status_fields
 from omlab import cgroups
@@ -106,7 +106,7 @@ def started(node: Node, argv: list[str], first_pid: int, *, is_plain: bool) -> I
     shell = ["/bin/sh", "-c", '"$@"; exit', "sh"]
     user, output = (None, NULL) if is_plain else (ORDINARY_USER, PIPE)
     with node.popen([*shell, *shell, *argv], user=user, stdout=output, stderr=output, directory="/") as leader:
-        job: int = node.wait_for(lambda: family(leader.host_pid)[2], "the job")
+        job: int = node.wait_for(lambda: process_tree(leader.host_pid)[2], "the job")
         node.wait_for(lambda: process_cpu_ms(job) > AGE_S * 1e3, "the job to work")
         yield job
 

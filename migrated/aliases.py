@@ -1,4 +1,4 @@
-"""Where the public names of the releases are now.  All paths are below `migrated`; alias_finder.py reads the table.
+"""Where the public names of the releases are now, below `migrated`.  omprotocol/alias_finder.py reads these tables.
 
 Whenever such a name is moved or renamed, it gets an entry here.  If its arguments change too, the entry points to a
 wrapper in alias_adapters.py.  docs/dev/compatibility.md says which names are public.
@@ -226,7 +226,7 @@ NAMES: dict[str, dict[str, str]] = {
     "cluster_files.places": {"node_meant": "resolve_link"},
     "core.addresses": {"UnacceptedCall": "UnacceptedConnection"},
     "core.cpu_time": {"MOST_NS": "MAX_NS", "Used": "CpuUsage"},
-    "core.devices": {"told_apart": "mix_in_device"},
+    "core.devices": {"told_apart": "mix_in_device", "Row": "DeviceRow"},
     "core.file_locks": {
         "Answer": "LockReply",
         "Asked": "LockOperation",
@@ -243,6 +243,7 @@ NAMES: dict[str, dict[str, str]] = {
         "is_ended": "is_for_closed_peer",
         "refusal": "reset_for",
     },
+    "core.processor": {"Feature": "CpuFeature"},
     "cputime.counters": {"used_by": "tree_usage"},
     "cputime.hooks": {"hook": "install_hooks"},
     "criu.clocks": {"go_on": "advance_clocks"},
@@ -280,6 +281,7 @@ NAMES: dict[str, dict[str, str]] = {
         "end_connects": "complete_connects",
         "go_on_waiting": "set_remaining_timeouts",
     },
+    "criu.libcriu": {"Request": "CriuRequest"},
     "criu.opened": {"Opened": "DumpedFile", "as_one": "merge_descriptions"},
     "criu.other_names": {"use_other_names": "use_hard_links"},
     "criu.outer_sockets": {"OuterSocket": "SocketSettings", "outer_sockets": "socket_settings"},
@@ -289,6 +291,8 @@ NAMES: dict[str, dict[str, str]] = {
     "criu.questions": {"answered_questions": "overridden_syscalls"},
     "criu.standby": {"Standby": "PreforkedHelper"},
     "criu.timer_descriptors": {"keep_descriptors_ticking": "rearm_timerfds"},
+    "daemon.daemon_interface": {"Node": "LocalNode"},
+    "daemon.shim_client": {"Answer": "ShimAnswer"},
     "deputy.births": {"WITH_STATE": "UNINHERITED_KINDS", "bear": "fork_child_deputy", "end": "kill_child_deputy"},
     "deputy.body_state": {"Kin": "ProcessRelations"},
     "deputy.channel": {"late_signals": "unread_signals"},
@@ -307,6 +311,7 @@ NAMES: dict[str, dict[str, str]] = {
         "SIGNALS": "probe.fds.SIGNALS",
         "TIMER": "probe.fds.TIMER",
     },
+    "deputy.fanotify": {"Group": "FanotifyGroup"},
     "deputy.file_locks": {"lock_in_the_way": "conflicting_lock"},
     "deputy.given": {"put_descriptor": "inject_descriptor_at", "take_descriptor": "inject_descriptor"},
     "deputy.held": {"Freezing": "Freezable", "seize_family": "seize_tree"},
@@ -353,6 +358,7 @@ NAMES: dict[str, dict[str, str]] = {
     "jail.attributes": {"differ_from": "needs_other_personality", "follow_attributes": "sync_attributes"},
     "jail.chain": {"Chain": "alias_adapters.Chain", "hold_group": "fork_group_leader"},
     "jail.guest_limits": {"GuestLimits": "alias_adapters.GuestLimits"},
+    "jail.guest_records": {"Guest": "GuestRecord"},
     "jail.heard_calls": {
         "HeardCall": "InterceptedCall",
         "is_jails": "is_jail_filter",
@@ -364,6 +370,7 @@ NAMES: dict[str, dict[str, str]] = {
     "jail.shepherd": {"Shepherd": "Subreaper"},
     "known": {"members_told": "reported_descendants"},
     "leftovers": {"FATE_KEPT_S": "OUTCOME_KEPT_S"},
+    "memory.stream": {"Sink": "PageSink"},
     "mfs.access_lists": {
         "ACCESS_LISTS": "ACL_PREFIX",
         "KNOWS_NO_LABELS": "LABELS_UNSUPPORTED",
@@ -402,6 +409,7 @@ NAMES: dict[str, dict[str, str]] = {
     "mfs.ops_directories": {"list_ahead": "prefetch_listing"},
     "mfs.ops_files": {"SENT_ALONG_BYTES": "PUSH_MAX_BYTES"},
     "mfs.promises": {"MAX_PROMISES": "MAX_ATTR_LEASES", "PROMISED_S": "ATTR_LEASE_S", "Promises": "AttrLeases"},
+    "mfs.protocol.inode": {"Node": "Inode"},
     "mfs.pump": {"PumpEnd": "ProxyResult", "pump": "run_proxy"},
     "mfs.record_locks": {"Place": "OwnerAndFile"},
     "mfs.retelling": {
@@ -425,6 +433,10 @@ NAMES: dict[str, dict[str, str]] = {
         "withdrawal": "revocation",
     },
     "mfs.server": {"ServeEnd": "mfs.server.server.ServeEnd", "serve": "mfs.server.server.serve"},
+    "mfs.server.dispatch": {"Connection": "ServedConnection"},
+    "mfs.server.open_file": {"OpenFile": "ServedFile"},
+    "mfs.server.readdir_prefetch": {"Listing": "DirectoryListing"},
+    "mfs.server.session": {"Session": "ServerSession"},
     "mfs.session": {"Credentials": "linux.credentials.Credentials", "OpenFile": "mfs.server.open_file.OpenFile"},
     "mfs.slow_news": {"SlowNews": "BlockingNotifier"},
     "mfs.syscalls": {"long_attribute": "getxattr_once"},
@@ -490,6 +502,8 @@ NAMES: dict[str, dict[str, str]] = {
         "what_is_told": "pktinfo_and_recverr",
     },
     "network.world": {"World": "ProxyNamespace", "plain": "normalize_address"},
+    "probe.sched_attributes": {"Settings": "SchedulerSettings"},
+    "probe.status": {"ProcessFacts": "ProcessStatus"},
     "processes": {"LOOK_AGAIN": "RELOAD_SIGNAL"},
     "shim_client": {"ShimOver": "ShimExited"},
     "survey.anonymous": {"acquired_kinds": "unsupported_descriptors"},
@@ -541,6 +555,7 @@ NAMES: dict[str, dict[str, str]] = {
         "put_down": "write_time_left",
     },
     "terminal_care": {"TerminalCare": "TerminalModeRepair"},
+    "wire.messages": {"LeaseAsked": "LeaseRequest", "Usage": "UsageReport"},
 }
 """Old module -> old name -> present name, with its module if that is not the one given by MODULES."""
 
@@ -591,25 +606,25 @@ MEMBERS: dict[str, dict[str, str]] = {
         "Invalidator.rosters": "dir_leases",
         "Invalidator.told": "record",
     },
-    "mfs.server.open_file": {"OpenFile.tell_late_error": "raise_late_error"},
+    "mfs.server.open_file": {"ServedFile.tell_late_error": "raise_late_error"},
     "mfs.server.session": {
-        "Session.asides": "after_reply",
-        "Session.asker": "impersonator",
-        "Session.believed_s": "cache_s",
-        "Session.chronicle": "inotify_log",
-        "Session.directories_to_tell": "directory_prefetch_budget",
-        "Session.done_ahead": "write_behind_done",
-        "Session.doors": "socket_files",
-        "Session.expect_questions": "expect_xattr_requests",
-        "Session.hears_errors": "close_reports_errors",
-        "Session.listings_to_tell": "xattr_report_budget",
-        "Session.may_promise": "may_lease",
-        "Session.promises": "attr_leases",
-        "Session.rosters": "dir_leases",
-        "Session.tell_listed": "report_missing_xattrs",
-        "Session.tells_of": "track",
-        "Session.to_tell": "xattr_queue",
-        "Session.told_ahead": "write_behind_reported",
+        "ServerSession.asides": "after_reply",
+        "ServerSession.asker": "impersonator",
+        "ServerSession.believed_s": "cache_s",
+        "ServerSession.chronicle": "inotify_log",
+        "ServerSession.directories_to_tell": "directory_prefetch_budget",
+        "ServerSession.done_ahead": "write_behind_done",
+        "ServerSession.doors": "socket_files",
+        "ServerSession.expect_questions": "expect_xattr_requests",
+        "ServerSession.hears_errors": "close_reports_errors",
+        "ServerSession.listings_to_tell": "xattr_report_budget",
+        "ServerSession.may_promise": "may_lease",
+        "ServerSession.promises": "attr_leases",
+        "ServerSession.rosters": "dir_leases",
+        "ServerSession.tell_listed": "report_missing_xattrs",
+        "ServerSession.tells_of": "track",
+        "ServerSession.to_tell": "xattr_queue",
+        "ServerSession.told_ahead": "write_behind_reported",
     },
     "mfs.server.shared_descriptions": {"SharedDescription.is_made_again": "is_recreated"},
     "mfs.server.socket_files": {"SocketFiles.look": "poll"},
@@ -618,7 +633,7 @@ MEMBERS: dict[str, dict[str, str]] = {
     "probe.timed_waits": {"Wait.lasts": "is_still_waiting"},
     "probe.tree": {"Survey.everyone": "all_processes", "Survey.inner_pipes": "internal_pipes"},
     "probe.unix_diag": {"UnixSocket.is_begun": "is_about_to_listen"},
-    "ptrace.freezer": {"Freezer.freeze_family": "freeze_tree"},
+    "ptrace.freezer": {"Freezer.freeze_family": "freeze_tree", "Freezer.family": "tree"},
     "ptrace.tracee": {"Tracee.obey": "deliver_stop"},
     "resources.inet.closed_connections": {"ClosedConnections.breaks_off": "intercept_reset"},
     "resources.inet.guest_network": {
@@ -643,3 +658,60 @@ MEMBERS: dict[str, dict[str, str]] = {
     "resources.inotify.replay": {"EventReplayer.tell": "replay"},
 }
 """Present module -> class and old name of a method or attribute -> present name."""
+
+ARGUMENTS: dict[str, dict[str, dict[str, str]]] = {
+    "deputy.channel": {
+        "unread_signals": {"hollow": "deputy"},
+        "DeputyChannel.open": {"hollow": "deputy"},
+        "DeputyChannel.open_first": {"hollow": "deputy"},
+    },
+    "deputy.child_proxy": {"ProxyChild.__init__": {"hollow": "record"}},
+    "deputy.cmdline": {"show_names": {"hollow": "record"}, "show_own_arguments": {"hollow": "record"}},
+    "deputy.file_locks": {"change_lock": {"hollow": "deputy"}, "conflicting_lock": {"hollow": "deputy"}},
+    "deputy.inject_fd": {"inject_descriptor": {"hollow": "deputy"}, "inject_descriptor_at": {"hollow": "deputy"}},
+    "deputy.pending_signals": {"PendingFilter.__init__": {"at_hollowing": "in_deputy"}},
+    "deputy.remote_calls": {
+        "close_descriptors": {"hollow": "deputy"},
+        "reap_child": {"hollow": "deputy"},
+        "give_foreground": {"hollow": "deputy"},
+        "run_in_deputy": {"hollow": "deputy"},
+    },
+    "images.empty_packets": {"find_empty_packets": {"family": "pids"}},
+    "inplace.replace_exe": {"is_other_program": {"hollow": "deputy"}, "become_program": {"hollow": "deputy"}},
+    "inplace.restore_process": {"InPlaceRestore.__init__": {"hollow": "deputy"}},
+    "linux.cgroup_limits": {"GuestLimits.enforce": {"family": "pids"}},
+    "memory.check": {"mapping_reasons": {"family": "pids"}},
+    "mfs.server.inotify_backlog": {"InotifyBacklog.take": {"family": "pids"}},
+    "mfs.server.server": {"serve": {"doors": "socket_files"}},
+    "probe.job_limits": {"limit_reasons": {"family": "pids"}},
+    "probe.other_holders": {
+        "is_held_elsewhere": {"family": "pids"},
+        "is_read_elsewhere": {"family": "pids"},
+        "held_elsewhere": {"family": "pids"},
+        "descriptors_elsewhere": {"family": "pids"},
+    },
+    "probe.relatives": {
+        "is_outside": {"family": "pids"},
+        "has_forked": {"family": "pids"},
+        "only_waits_for": {"family": "pids"},
+    },
+    "probe.socket_state": {"sockets_of": {"family": "pids"}},
+    "probe.sysv_ipc": {
+        "own_semaphores": {"family": "tree"},
+        "own_queues": {"family": "tree"},
+        "shared_memory_reasons": {"family": "pids"},
+    },
+    "resources.anonfd.kind": {"anonymous_reasons": {"family": "pids"}},
+    "resources.inet.guest_network": {
+        "GuestNetwork.take_datagrams": {"family": "pids"},
+        "GuestNetwork.return_unaccepted": {"family": "pids"},
+        "GuestNetwork.is_unsettled": {"family": "pids"},
+    },
+    "resources.inet.refused_connects": {"refused_sockets": {"family": "pids"}},
+    "resources.inet.unread": {
+        "take_datagrams": {"family": "pids"},
+        "take_unaccepted": {"family": "pids"},
+        "unread_after_close": {"family": "pids"},
+    },
+}
+"""Present module -> function or method -> old keyword -> present keyword."""

@@ -23,8 +23,8 @@ from migrated.daemon.arguments import find_node, find_process, find_process_or_d
 from migrated.daemon.refusal import refusal
 from migrated.daemon.service import GUEST_PORTS, MigrationService
 from migrated.daemon.suspensions import Suspensions
-from migrated.jail.guest_records import Guest
-from migrated.probe.status import ProcessFacts, ProcessVanished, read_facts
+from migrated.jail.guest_records import GuestRecord
+from migrated.probe.status import ProcessStatus, ProcessVanished, read_facts
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
 from omdiscd.balancing.programs import program_of
@@ -417,14 +417,14 @@ class _Facts:
         return member.address
 
 
-def _own_process(caller: Caller, args: Mapping[str, Any]) -> ProcessFacts:
+def _own_process(caller: Caller, args: Mapping[str, Any]) -> ProcessStatus:
     facts = find_process_or_deputy(args.get("pid"))
     if not all(map(caller.may_act_for, facts.uids)):  # a setuid program does not belong to its caller
         raise MosixError("permission", f"Permission denied: process {facts.pid} belongs to another user.", 255)
     return facts
 
 
-def _guest_here(guest: Guest) -> GuestHere:
+def _guest_here(guest: GuestRecord) -> GuestHere:
     return GuestHere(
         pid=guest.host_pid or guest.shim_pid,
         home=guest.home,

@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 
-from migrated.jail.guest_records import Guest, known_guests
+from migrated.jail.guest_records import GuestRecord, known_guests
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd import after_stop
 from omdiscd.io.sd_notify import extend_timeout
@@ -56,7 +56,7 @@ class _Shutdown:
         self._has_tried = threading.Event()
         self.why = "its move did not end in time"
 
-    def wait_for_guests(self, patience_s: float) -> list[Guest]:
+    def wait_for_guests(self, patience_s: float) -> list[GuestRecord]:
         """Wait for the guests to leave and return those that remain. The timeout restarts whenever one leaves."""
         threading.Thread(target=self._keep_expelling, name="expel", daemon=True).start()
         extend_timeout(3 * _ANSWER_S)
@@ -89,7 +89,7 @@ class _Shutdown:
             with contextlib.suppress(subprocess.TimeoutExpired):  # systemd ends it with the unit
                 self._own_daemon.wait(_ANSWER_S)
 
-    def _guests(self) -> list[Guest]:
+    def _guests(self) -> list[GuestRecord]:
         """The guests to expel. A process of this node that was restored here as a local guest is already home."""
         return [guest for guest in known_guests(self._paths.run_dir) if guest.home != self._node]
 
@@ -128,7 +128,7 @@ class _Shutdown:
         control.request("admin.set", {"name": name, "value": 1}, None, _ANSWER_S, self._paths)
 
 
-def _copying_s(guests: list[Guest]) -> float:
+def _copying_s(guests: list[GuestRecord]) -> float:
     """How long the guests' memory may take to copy over a slow network."""
     total_bytes = 0
     for guest in guests:

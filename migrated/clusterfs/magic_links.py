@@ -9,7 +9,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from migrated.jail.guest_records import Guest, read_guests
+from migrated.jail.guest_records import GuestRecord, read_guests
 from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
@@ -31,7 +31,7 @@ def resolve_link(name: str, pid: int, own: int, run_dir: Path) -> int:
     return _selected(pid, run_dir) or home if name == "selected" else home
 
 
-def _guest_of(pid: int, run_dir: Path) -> Guest | None:
+def _guest_of(pid: int, run_dir: Path) -> GuestRecord | None:
     """Return the guest whose process tree contains `pid`, or None.  Each guest has its own PID namespace."""
     try:
         namespace = os.stat(f"/proc/{pid}/ns/pid").st_ino

@@ -22,7 +22,7 @@ Identity = tuple[int, int]
 """st_dev and st_ino."""
 
 
-class Row(NamedTuple):
+class DeviceRow(NamedTuple):
     """A file of a host and its identity at home.  With the inode 0: all files of a device, which keep their inodes."""
 
     device: int
@@ -39,7 +39,7 @@ class Identities:
     """
 
     served: int = 0
-    rows: tuple[Row, ...] = ()
+    rows: tuple[DeviceRow, ...] = ()
     asks: bool = False
 
     def at_home(self, device: int, inode: int, atime_s: int, mode: int) -> tuple[int, int, int] | None:

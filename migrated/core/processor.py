@@ -19,7 +19,7 @@ _EXTENDED: Final = 0x8000_0000
 _XSAVE_LEAF: Final = 0xD
 
 
-class Feature(NamedTuple):
+class CpuFeature(NamedTuple):
     """An instruction set and the CPUID bit that reports it.  Names are those of /proc/cpuinfo where it has one."""
 
     name: str
@@ -29,8 +29,8 @@ class Feature(NamedTuple):
     bit: int
 
 
-def _bits(leaf: int, subleaf: int, register: int, **bits: int) -> list[Feature]:
-    return [Feature(name, leaf, subleaf, register, bit) for name, bit in bits.items()]
+def _bits(leaf: int, subleaf: int, register: int, **bits: int) -> list[CpuFeature]:
+    return [CpuFeature(name, leaf, subleaf, register, bit) for name, bit in bits.items()]
 
 
 # A feature's position is its bit in `Processor.bitmap`, which nodes exchange: only append.

@@ -18,7 +18,7 @@ It marks the calls that openMosix injects.  Code that sets it must clear it agai
 """
 
 
-class Runs(enum.Enum):
+class Works(enum.Enum):
     """The verdicts that let a guest stay on its host."""
 
     ANYWHERE = enum.auto()
@@ -66,7 +66,7 @@ class ByOption:
     otherwise: Rule
 
 
-Verdict = Runs | Recall
+Verdict = Works | Recall
 Rule = Verdict | ByArgument | ByProcess | ByOption
 
 
@@ -78,9 +78,9 @@ def decide(rule: Rule, words: Sequence[int], own_ids: Container[int], options: C
             chosen = next((case for values, case in rule.cases.items() if value in values), rule.otherwise)
             return decide(chosen, words, own_ids, options)
         case ByProcess():
-            return Runs.ANYWHERE if words[rule.argument] & INT in own_ids else rule.otherwise
+            return Works.ANYWHERE if words[rule.argument] & INT in own_ids else rule.otherwise
         case ByOption():
-            return Runs.EMULATED if rule.option in options else decide(rule.otherwise, words, own_ids, options)
+            return Works.EMULATED if rule.option in options else decide(rule.otherwise, words, own_ids, options)
     return rule
 
 
@@ -90,12 +90,12 @@ def verdicts(rule: Rule) -> set[Verdict]:
         case ByArgument():
             return verdicts(rule.otherwise).union(*map(verdicts, rule.cases.values()))
         case ByProcess():
-            return {Runs.ANYWHERE, rule.otherwise}
+            return {Works.ANYWHERE, rule.otherwise}
         case ByOption():
-            return {Runs.EMULATED, *verdicts(rule.otherwise)}
+            return {Works.EMULATED, *verdicts(rule.otherwise)}
     return {rule}
 
 
 def is_intercepted(verdict: Verdict) -> bool:
     """Whether the guest shim must see a call with this verdict."""
-    return verdict not in (Runs.ANYWHERE, Runs.AT_HOME)
+    return verdict not in (Works.ANYWHERE, Works.AT_HOME)

@@ -11,7 +11,7 @@ from typing import Final
 
 from migrated.core.inet_options import SETTABLE
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Runs
+from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Works
 from omprotocol.home_marker import MARKER_PID
 
 FOREIGN: Final = -1
@@ -21,9 +21,9 @@ SEMAPHORE_PID: Final = MARKER_PID + 1
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
 
-ANYWHERE: Final = Runs.ANYWHERE
-AT_HOME: Final = Runs.AT_HOME
-EMULATED: Final = Runs.EMULATED
+ANYWHERE: Final = Works.ANYWHERE
+AT_HOME: Final = Works.AT_HOME
+EMULATED: Final = Works.EMULATED
 RECALL: Final = Recall(Cause.SYSTEM_CALL)
 _IN_PLACE: Final = Recall(Cause.NAMESPACE)
 _NOT_IMPLEMENTED: Final = ANYWHERE

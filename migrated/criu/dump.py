@@ -201,7 +201,7 @@ def _run_worker(request: DumpRequest, place: CriuInstallation, images_fd: int) -
     if request.page_server_fd is not None:
         os.close(request.page_server_fd)  # otherwise the far end never sees CRIU's death
     try:
-        with libcriu.Request(libcriu.load(place.library), ours.detach()) as call:
+        with libcriu.CriuRequest(libcriu.load(place.library), ours.detach()) as call:
             _set_options(call, request, images_fd)
             return call.perform("dump")
     finally:
@@ -230,7 +230,7 @@ def _criu_access(request: DumpRequest) -> Iterator[None]:
     yield
 
 
-def _set_options(call: libcriu.Request, request: DumpRequest, images_fd: int) -> None:
+def _set_options(call: libcriu.CriuRequest, request: DumpRequest, images_fd: int) -> None:
     call.call("set_pid", request.pid)
     call.call("set_images_dir_fd", images_fd)
     call.call("set_log_file", request.log_file)

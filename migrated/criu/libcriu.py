@@ -96,7 +96,7 @@ def load(path: str) -> ctypes.CDLL:
     return library
 
 
-class Request:
+class CriuRequest:
     """One set of options and the call made with it; a context manager.  Every failing call raises CriuError."""
 
     def __init__(self, library: ctypes.CDLL, service_fd: int) -> None:
@@ -110,7 +110,7 @@ class Request:
         library.criu_local_init_opts(ctypes.byref(self._handle))
         self._service_fd = service_fd
 
-    def __enter__(self) -> Request:
+    def __enter__(self) -> CriuRequest:
         return self
 
     def __exit__(self, *_: object) -> None:

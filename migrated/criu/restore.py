@@ -152,7 +152,7 @@ def _drive(
         return 0
 
     try:
-        with libcriu.Request(library, os.dup(service.fileno())) as call:
+        with libcriu.CriuRequest(library, os.dup(service.fileno())) as call:
             call.call("set_images_dir_fd", images_fd)
             call.call("set_log_file", LOG_FILE)
             call.call("set_log_level", request.log_level)

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from migrated.probe.relatives import PROXY_CHILD_NAME, in_vfork
-from migrated.probe.status import ProcessFacts, read_facts
+from migrated.probe.status import ProcessStatus, read_facts
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 
 
-def find_process(pid: object) -> ProcessFacts:
+def find_process(pid: object) -> ProcessStatus:
     """Return the facts of the process `pid`.  Raises MosixError if there is no such process."""
     if not isinstance(pid, int) or isinstance(pid, bool) or not 0 < pid < 1 << 22:
         raise MosixError("no-such-process", f"No such process ({pid}).", 255)
     return read_facts(pid)
 
 
-def find_process_or_deputy(pid: object) -> ProcessFacts:
+def find_process_or_deputy(pid: object) -> ProcessStatus:
     """Like `find_process`, but resolve the PID of a proxy child to its deputy."""
     facts = find_process(pid)
     # A proxy child shares its deputy's memory.  If it has outlived the deputy, its parent is an unrelated process.

@@ -7,12 +7,12 @@ from typing import Protocol
 from migrated.core.compatibility import Profile
 from migrated.core.lease import LeaseTerms
 from migrated.home.state import HomeSpec
-from migrated.probe.status import ProcessFacts
+from migrated.probe.status import ProcessStatus
 from omprotocol.certificates import Identity
 from omprotocol.paths import Paths
 
 
-class Node(Protocol):
+class LocalNode(Protocol):
     """The daemon, as the migration service sees it."""
 
     @property
@@ -50,7 +50,7 @@ class Node(Protocol):
         """Return the address of a live node.  Raises MosixError if it is unknown or down."""
 
 
-def home_spec(node: Node, terms: LeaseTerms, facts: ProcessFacts) -> HomeSpec:
+def home_spec(node: LocalNode, terms: LeaseTerms, facts: ProcessStatus) -> HomeSpec:
     """Build the parameters for the home shim of a process of this node."""
     return HomeSpec(
         pid=facts.pid,

@@ -23,7 +23,7 @@ from migrated.resources.identity.call_sites import search_own_library
 from migrated.survey.check import survey
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
-from migrated.wire.messages import Hello, LeaseAsked
+from migrated.wire.messages import Hello, LeaseRequest
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
@@ -70,7 +70,7 @@ async def _exercise_link() -> None:
     hello = Hello("", "", PROTOCOL)
     home, guest = (Link(end, hello) for end in await connected_pair(Identity.create(bytes(32), 1), 1))
     for number in range(_ROUNDS):
-        await home.send(LeaseAsked(number=number))
+        await home.send(LeaseRequest(number=number))
         await guest.send(await guest.receive())
         await home.receive()
     home.close()

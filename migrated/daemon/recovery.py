@@ -114,7 +114,7 @@ def _thaw(record: Record) -> str:
     while time.monotonic() < deadline and _is_traced(record.pid):
         time.sleep(_POLL_S)
     if record.freezer is not None and (freezer := Freezer.from_json(record.freezer)).frozen:
-        thaw_and_resume(freezer.family, freezer, record.waits)
+        thaw_and_resume(freezer.tree, freezer, record.waits)
     _release(record)
     return "it runs at home"
 
@@ -134,9 +134,9 @@ def _is_traced(pid: int) -> bool:
 def _terminate(record: Record, pidfd: int, ending: Ending) -> str:
     """Make the deputy exit as its body did.  Falls back to SIGKILL if the deputy cannot be reached."""
     try:
-        if record.hollow is None or ending == KILLED:
+        if record.deputy is None or ending == KILLED:
             raise ProcessVanished(record.pid)
-        channel = DeputyChannel.open(record.pid, Deputy.from_json(record.hollow))
+        channel = DeputyChannel.open(record.pid, Deputy.from_json(record.deputy))
         try:
             if ending.exited:
                 channel.exit(ending.status & 0xFF)

@@ -26,7 +26,7 @@ from migrated.core.errors import Incompatible
 from migrated.core.lease import LeaseTerms, certain_after_s
 from migrated.daemon.admission import admit
 from migrated.daemon.cleanup import forget_guest, guest_names, remove_old_outcomes, sweep_away, sweep_guests
-from migrated.daemon.daemon_interface import Node, home_spec
+from migrated.daemon.daemon_interface import LocalNode, home_spec
 from migrated.daemon.recovery import recover
 from migrated.daemon.shim_client import Progress, Sequel, ShimExited, ShimStatus, ask_shim
 from migrated.deputy.process_lock import is_free
@@ -35,10 +35,10 @@ from migrated.home.journal import Journal, Record
 from migrated.home.outcome_query import CopyOutcome, ask_node
 from migrated.home.reservation import reserving
 from migrated.home.state import Destination, HomeSpec
-from migrated.jail.guest_records import Away, Guest, GuestSpec, known_guests, read_guests, reported_descendants
+from migrated.jail.guest_records import Away, GuestRecord, GuestSpec, known_guests, read_guests, reported_descendants
 from migrated.linux.spawn import Shims
 from migrated.memory.check import quick_page_table_reasons
-from migrated.probe.status import ProcessFacts, ProcessVanished, boot_id, children, descendants, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, boot_id, children, descendants, read_facts
 from migrated.resources.tty.restore_modes import TerminalModeRepair
 from migrated.survey.check import survey
 from migrated.survey.retry import has_ended_for
@@ -74,7 +74,7 @@ class MigrationService:
 
     def __init__(
         self,
-        node: Node,
+        node: LocalNode,
         veto: Callable[[dict[str, Any]], str | None],
         terms: LeaseTerms | None = None,
         ports: tuple[int, int] = GUEST_PORTS,
@@ -120,7 +120,7 @@ class MigrationService:
         """Return the processes of this node that run elsewhere, sorted by PID."""
         return [entry for _, entry in sorted(self._away.items()) if entry.node not in (0, self._node.number)]
 
-    def guests(self) -> list[Guest]:
+    def guests(self) -> list[GuestRecord]:
         """Return the guests that run on this node."""
         return read_guests(self._node.paths.run_dir)
 
@@ -270,7 +270,7 @@ class MigrationService:
         """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
         return next((entry.pid for entry in self._away.values() if pid in entry.members and pid in entry.living()), pid)
 
-    async def _start_home_shim(self, spec: HomeSpec, facts: ProcessFacts) -> None:
+    async def _start_home_shim(self, spec: HomeSpec, facts: ProcessStatus) -> None:
         pid = spec.pid
         if pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
@@ -288,7 +288,7 @@ class MigrationService:
     async def _ask_shim(
         self,
         pid: int,
-        facts: ProcessFacts,
+        facts: ProcessStatus,
         request: dict[str, Any],
         progress: Progress,
         to: int,

@@ -18,7 +18,7 @@ Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Sequel = Awaitable[dict[str, Any]]
 
 
-class Answer(msgspec.Struct):
+class ShimAnswer(msgspec.Struct):
     """A shim's answer: a result or an error.  `over` means that the shim exits after it."""
 
     result: dict[str, Any] | None = None
@@ -61,7 +61,7 @@ class ShimExited(MosixError):
 
 async def ask_shim(
     work_dir: Path, request: dict[str, Any], progress: Progress | None, sequel: Sequel | None = None
-) -> Answer | None:
+) -> ShimAnswer | None:
     """Send `request` to the shim in `work_dir`.  Returns None if there is no shim or it exits without an answer.
 
     `sequel` is a second part of the request; it is sent when it becomes available, while the shim is already working.
@@ -80,7 +80,7 @@ async def ask_shim(
         while line := await _line(reader):
             answer = json.loads(line)
             if "progress" not in answer:
-                return Answer(answer.get("result"), answer.get("error"), bool(answer.get("over")))
+                return ShimAnswer(answer.get("result"), answer.get("error"), bool(answer.get("over")))
             if progress is not None:
                 await progress(answer["progress"])
     finally:

@@ -79,14 +79,14 @@ class DeputyChannel:
         """Whether the deputy has exited. The descriptor then stays readable, but no more messages arrive."""
 
     @classmethod
-    def open(cls, pid: int, hollow: Deputy) -> DeputyChannel:
+    def open(cls, pid: int, deputy: Deputy) -> DeputyChannel:
         """Copy the shim's end of the channel out of the deputy. Raises ProcessGone, OSError (EBADF: not a deputy)."""
         try:
             pidfd = os.pidfd_open(pid)
         except ProcessLookupError as error:
             raise ProcessGone(pid) from error
         try:
-            fd = raw_syscall(_SYS_PIDFD_GETFD, pidfd, hollow.shim_fd, 0)
+            fd = raw_syscall(_SYS_PIDFD_GETFD, pidfd, deputy.shim_fd, 0)
         except ProcessLookupError as error:
             raise ProcessGone(pid) from error
         finally:
@@ -94,18 +94,18 @@ class DeputyChannel:
         sock = socket.socket(fileno=fd)
         if sock.family != socket.AF_UNIX or sock.type != socket.SOCK_SEQPACKET:
             sock.close()
-            raise OSError(f"descriptor {hollow.shim_fd} of process {pid} is not a deputy's channel")
+            raise OSError(f"descriptor {deputy.shim_fd} of process {pid} is not a deputy's channel")
         return cls(sock, pid)
 
     @classmethod
-    def open_first(cls, pid: int, hollow: Deputy) -> DeputyChannel:
+    def open_first(cls, pid: int, deputy: Deputy) -> DeputyChannel:
         """Open the channel of a new deputy and fetch its pending signals, before the body can have an effect.
 
         The kernel queues only one instance of a standard signal, so a stale one would absorb the next, which may be a
         reply to the body.
         """
-        channel = cls.open(pid, hollow)
-        if hollow.pending:
+        channel = cls.open(pid, deputy)
+        if deputy.pending:
             channel.fetch()
         return channel
 
@@ -197,13 +197,13 @@ class DeputyChannel:
         self._socket.send(struct.pack("=ii", operation, argument) + more, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 
-def unread_signals(pid: int, hollow: Deputy) -> list[bytes]:
+def unread_signals(pid: int, deputy: Deputy) -> list[bytes]:
     """Return the siginfo of each signal that the deputy has forwarded and the shim has not read.
 
     A SIGCONT that the shim itself sent, to continue the deputy along with its body, is left out. Raises as
     DeputyChannel.open does.
     """
-    with contextlib.closing(DeputyChannel.open(pid, hollow)) as channel:
+    with contextlib.closing(DeputyChannel.open(pid, deputy)) as channel:
         return [one.raw for one in channel.receive() if (one.signo, one.sender_pid) != (signal.SIGCONT, os.getpid())]
 
 

@@ -28,15 +28,15 @@ _SCRATCH = 256
 class ProxyChild:
     """The proxy child of one deputy. It dies with the shim. Every method blocks for about a millisecond."""
 
-    def __init__(self, hollow: Deputy) -> None:
+    def __init__(self, record: Deputy) -> None:
         """Fork the child from the deputy. Raises OSError (process limit reached), ProcessGone, TimeoutError."""
-        self._deputy = hollow
-        self._scratch = hollow.stack + _SCRATCH
-        tracee = run_in_deputy(hollow.pid, hollow, lambda deputy: deputy.clone(_CLONE_VM))
+        self._deputy = record
+        self._scratch = record.stack + _SCRATCH
+        tracee = run_in_deputy(record.pid, record, lambda deputy: deputy.clone(_CLONE_VM))
         self._tracee: Tracee | None = tracee
         try:
             tracee.die_with_us()
-            tracee.prepare(hollow.site)
+            tracee.prepare(record.site)
             tracee.call(Call.CLOSE_RANGE, 0, 0xFFFF_FFFF, 0)
             tracee.write(self._scratch, PROXY_CHILD_NAME.encode() + b"\0")
             tracee.call(Call.PRCTL, _PR_SET_NAME, self._scratch)

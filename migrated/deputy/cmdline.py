@@ -47,27 +47,27 @@ def read_names(pid: int) -> Names:
     return Names(name.removesuffix(b"\n"), line).cut()
 
 
-def show_names(hollow: Deputy, names: Names) -> None:
+def show_names(record: Deputy, names: Names) -> None:
     """Make the deputy show `names`, unless it already does. Blocks and raises as `run_in_deputy` does."""
-    present, wanted = read_names(hollow.pid), names.cut()
+    present, wanted = read_names(record.pid), names.cut()
 
     def show(deputy: Tracee) -> None:
         # Move the arguments only if needed: their address identifies the deputy as a fork of its program.
         if present.line != wanted.line:
-            line = hollow.code + _LINE_AT
+            line = record.code + _LINE_AT
             deputy.write(line, wanted.line)
-            _point_at(deputy, hollow, line, line + len(wanted.line))
-        deputy.write(hollow.code + _SCRATCH_AT, wanted.name + b"\0")
-        deputy.call(Call.PRCTL, _PR_SET_NAME, hollow.code + _SCRATCH_AT)
+            _point_at(deputy, record, line, line + len(wanted.line))
+        deputy.write(record.code + _SCRATCH_AT, wanted.name + b"\0")
+        deputy.call(Call.PRCTL, _PR_SET_NAME, record.code + _SCRATCH_AT)
 
     if present != wanted:
-        run_in_deputy(hollow.pid, hollow, show)
+        run_in_deputy(record.pid, record, show)
 
 
-def show_own_arguments(deputy: Tracee, hollow: Deputy) -> None:
+def show_own_arguments(deputy: Tracee, record: Deputy) -> None:
     """Point the kernel back at the original command line of a prepared deputy. Raises OSError, ProcessGone."""
-    if argument_range(hollow.pid)[0] == hollow.code + _LINE_AT:
-        _point_at(deputy, hollow, *hollow.arguments)
+    if argument_range(record.pid)[0] == record.code + _LINE_AT:
+        _point_at(deputy, record, *record.arguments)
 
 
 def _point_at(tracee: Tracee, deputy: Deputy, start: int, end: int) -> None:

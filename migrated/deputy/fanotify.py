@@ -32,7 +32,7 @@ class OpenEvent(NamedTuple):
     tid: int
 
 
-class Group:
+class FanotifyGroup:
     """A fanotify group.  The constructor raises OSError if the kernel has no permission events."""
 
     def __init__(self) -> None:

@@ -40,13 +40,13 @@ def read_file_locks(pid: int) -> Iterator[FileLock]:
                 yield from descriptor_locks(pid, int(number))
 
 
-def change_lock(hollow: Deputy, wanted: FileLock) -> None:
+def change_lock(deputy: Deputy, wanted: FileLock) -> None:
     """Make the deputy take, convert or release a lock. Blocks for about a millisecond.
 
     Never waits for the lock: raises OSError with EAGAIN instead. Raises ProcessGone.
     """
 
-    run_in_deputy(hollow.pid, hollow, lambda tracee: set_lock(tracee, hollow.stack, wanted))
+    run_in_deputy(deputy.pid, deputy, lambda tracee: set_lock(tracee, deputy.stack, wanted))
 
 
 def set_lock(tracee: Tracee, scratch: int, wanted: FileLock) -> None:
@@ -58,16 +58,16 @@ def set_lock(tracee: Tracee, scratch: int, wanted: FileLock) -> None:
     tracee.call(Call.FCNTL, wanted.fd, _COMMANDS[wanted.kind][1], scratch)
 
 
-def conflicting_lock(hollow: Deputy, wanted: FileLock) -> FileLock:
+def conflicting_lock(deputy: Deputy, wanted: FileLock) -> FileLock:
     """Return the lock that conflicts with the record lock `wanted` (type NONE if there is none).
 
     The test is made in the deputy. Raises OSError, ProcessGone.
     """
 
     def test(tracee: Tracee) -> FileLock:
-        tracee.write(hollow.stack, to_kernel(wanted.type, wanted.start, wanted.end))
-        tracee.call(Call.FCNTL, wanted.fd, _COMMANDS[wanted.kind][0], hollow.stack)
-        kind, start, end, pid = from_kernel(tracee.read(hollow.stack, _STRUCT_BYTES))
+        tracee.write(deputy.stack, to_kernel(wanted.type, wanted.start, wanted.end))
+        tracee.call(Call.FCNTL, wanted.fd, _COMMANDS[wanted.kind][0], deputy.stack)
+        kind, start, end, pid = from_kernel(tracee.read(deputy.stack, _STRUCT_BYTES))
         return FileLock(pid, -1, wanted.kind, kind, start, end)
 
-    return run_in_deputy(hollow.pid, hollow, test)
+    return run_in_deputy(deputy.pid, deputy, test)

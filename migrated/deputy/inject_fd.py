@@ -15,26 +15,26 @@ from migrated.ptrace.tracee import Tracee
 _CONTROL_BYTES = 24
 
 
-def inject_descriptor(main: Tracee, pid: int, hollow: Deputy, fd: int) -> int:
+def inject_descriptor(main: Tracee, pid: int, deputy: Deputy, fd: int) -> int:
     """Copy `fd` into the deputy `pid` and return its number there.
 
     `main`: the deputy's prepared main thread. Raises OSError, ProcessGone.
     """
-    scratch, control = hollow.stack, hollow.stack + 128
-    channel = DeputyChannel.open(pid, hollow)
+    scratch, control = deputy.stack, deputy.stack + 128
+    channel = DeputyChannel.open(pid, deputy)
     try:
         channel.hand_over(fd)
     finally:
         channel.close()
     # struct msghdr, its one struct iovec at 64, a byte at 96, the control message with the descriptor at 128
     main.write(scratch, struct.pack("7Q8x2Q", 0, 0, scratch + 64, 1, control, _CONTROL_BYTES, 0, scratch + 96, 1))
-    main.call(Call.RECVMSG, hollow.deputy_fd, scratch, socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
+    main.call(Call.RECVMSG, deputy.deputy_fd, scratch, socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
     return int(struct.unpack("16xi", main.read(control, 20))[0])
 
 
-def inject_descriptor_at(main: Tracee, pid: int, hollow: Deputy, fd: int, numbers: Mapping[int, int]) -> None:
+def inject_descriptor_at(main: Tracee, pid: int, deputy: Deputy, fd: int, numbers: Mapping[int, int]) -> None:
     """Copy `fd` into the deputy at each of `numbers`, which maps a descriptor number to O_CLOEXEC or 0."""
-    arrived = inject_descriptor(main, pid, hollow, fd)
+    arrived = inject_descriptor(main, pid, deputy, fd)
     # The received descriptor may occupy one of the wanted numbers, so move it above them first.
     spare = main.call(Call.FCNTL, arrived, fcntl.F_DUPFD, max(numbers) + 1)
     main.call(Call.CLOSE, arrived)

@@ -46,7 +46,7 @@ def competitors_stopped(locks: Sequence[TakenLock]) -> Iterator[None]:
         yield
         return
     # A thread that has not stopped can be detached only by the end of its tracer, so the tracer is a thread of its own.
-    with contextlib.closing(fanotify.Group()) as opens, ThreadPoolExecutor(1, "competitors") as tracer:
+    with contextlib.closing(fanotify.FanotifyGroup()) as opens, ThreadPoolExecutor(1, "competitors") as tracer:
         for lock in locks:
             opens.mark(lock.fd, fanotify.OPEN_PERM)
         held: dict[int, dict[int, Tracee]] = {}

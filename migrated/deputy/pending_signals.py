@@ -19,14 +19,14 @@ _ITIMER_SIGNALS = frozenset({14, 26, 27})  # SIGALRM, SIGVTALRM, SIGPROF on x86-
 class PendingFilter:
     """Filter for the signals that a deputy forwards; it must see them in order of arrival."""
 
-    def __init__(self, in_image: Iterable[int], at_hollowing: Iterable[tuple[int, int]] = ()) -> None:
+    def __init__(self, in_image: Iterable[int], in_deputy: Iterable[tuple[int, int]] = ()) -> None:
         """Set up the signals to drop.
 
-        `in_image`: numbers of the signals pending in the image. `at_hollowing`: (number, siginfo code) of those pending
+        `in_image`: numbers of the signals pending in the image. `in_deputy`: (number, siginfo code) of those pending
         when the process became a deputy.
         """
         self._drop = Counter(in_image)
-        self._timers = Counter(signo for signo, code in at_hollowing if is_timer(signo, code))
+        self._timers = Counter(signo for signo, code in in_deputy if is_timer(signo, code))
 
     def forget_stops(self) -> None:
         """Stop expecting duplicates of stop signals: the deputy of a stopped process never forwards them."""

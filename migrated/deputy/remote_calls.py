@@ -18,46 +18,46 @@ from omprotocol.errors import MosixError
 _Result = TypeVar("_Result")
 
 
-def close_descriptors(pid: int, hollow: Deputy, numbers: Iterable[int]) -> None:
+def close_descriptors(pid: int, deputy: Deputy, numbers: Iterable[int]) -> None:
     """Make the deputy close the descriptors `numbers`, skipping closed ones. Blocks for about a millisecond.
 
     Never raises: a deputy that has exited has closed everything, and one with another tracer keeps them open.
     """
-    wanted = [number for number in numbers if number not in hollow.own_fds]
+    wanted = [number for number in numbers if number not in deputy.own_fds]
 
     def close(tracee: Tracee) -> None:
         for number in wanted:
             with contextlib.suppress(MosixError, OSError):
                 tracee.call(Call.CLOSE, number)
 
-    _try_in_deputy(pid, hollow, close)
+    _try_in_deputy(pid, deputy, close)
 
 
-def reap_child(pid: int, hollow: Deputy, child: int) -> None:
+def reap_child(pid: int, deputy: Deputy, child: int) -> None:
     """Make the deputy `pid` reap its exited child `child`. Blocks for about a millisecond; never raises."""
-    _try_in_deputy(pid, hollow, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG | WAIT_ALL, 0))
+    _try_in_deputy(pid, deputy, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG | WAIT_ALL, 0))
 
 
-def give_foreground(pid: int, hollow: Deputy, number: int, group: int) -> None:
+def give_foreground(pid: int, deputy: Deputy, number: int, group: int) -> None:
     """Make `group` the foreground process group of the terminal at the deputy's descriptor `number`.
 
     Blocks for about a millisecond; never raises.
     """
-    _try_in_deputy(pid, hollow, lambda tracee: set_foreground(tracee, number, group))
+    _try_in_deputy(pid, deputy, lambda tracee: set_foreground(tracee, number, group))
 
 
-def run_in_deputy(pid: int, hollow: Deputy, action: Callable[[Tracee], _Result]) -> _Result:
+def run_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], _Result]) -> _Result:
     """Stop and prepare the deputy, call `action` to inject system calls, and let the deputy continue.
 
     Blocks for about a millisecond. Raises ProcessGone, TimeoutError, OSError (it has another tracer), and whatever
     `action` raises.
     """
-    if int(read_stat(pid)[START_TICKS]) != hollow.start_ticks:  # the deputy has exited and its PID was reused
+    if int(read_stat(pid)[START_TICKS]) != deputy.start_ticks:  # the deputy has exited and its PID was reused
         raise ProcessGone(pid)
     tracee = Tracee(pid)
     try:
         tracee.stop()
-        tracee.prepare(hollow.site)
+        tracee.prepare(deputy.site)
         try:
             return action(tracee)
         finally:

@@ -17,7 +17,7 @@ from migrated.core.affinity import granted
 from migrated.core.errors import ProcessGone
 from migrated.linux.fork_child import fork_child
 from migrated.probe.maps import read_status, read_threads
-from migrated.probe.sched_attributes import Settings
+from migrated.probe.sched_attributes import SchedulerSettings
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.fd_state import read_limits
 from omprotocol.timeouts import scaled
@@ -35,21 +35,21 @@ class SettingsWatch:
         self._pids = pids
         self._known = self._read()
 
-    def changes(self) -> dict[int, Settings]:
+    def changes(self) -> dict[int, SchedulerSettings]:
         """The changes since the last call, by PID."""
         before, self._known = self._known, self._read()
         return {pid: _changed(before[pid], now) for pid, now in self._known.items() if before.get(pid, now) != now}
 
-    def _read(self) -> dict[int, Settings]:
+    def _read(self) -> dict[int, SchedulerSettings]:
         found = {}
         for pid in self._pids():
             with contextlib.suppress(ProcessGone, ProcessLookupError):  # it has ended, which is handled elsewhere
                 processors = {tid: sorted(os.sched_getaffinity(tid)) for tid in read_threads(pid)}
-                found[pid] = Settings(os.getpriority(os.PRIO_PROCESS, pid), processors, read_limits(pid))
+                found[pid] = SchedulerSettings(os.getpriority(os.PRIO_PROCESS, pid), processors, read_limits(pid))
         return found
 
 
-def apply_settings(bodies: Mapping[int, int], changes: Mapping[int, Settings]) -> None:
+def apply_settings(bodies: Mapping[int, int], changes: Mapping[int, SchedulerSettings]) -> None:
     """On the host: apply `changes`.  `bodies`: PID at home -> PID on this machine.  Blocks for some milliseconds."""
     for pid, settings in changes.items():
         try:
@@ -61,15 +61,15 @@ def apply_settings(bodies: Mapping[int, int], changes: Mapping[int, Settings]) -
             _log.warning("guest.not_steered", extra={"pid": pid, "why": error.strerror})
 
 
-def _changed(before: Settings, now: Settings) -> Settings:
+def _changed(before: SchedulerSettings, now: SchedulerSettings) -> SchedulerSettings:
     def differing(old: Mapping[int, _Value], new: Mapping[int, _Value]) -> dict[int, _Value]:
         return {key: value for key, value in new.items() if old.get(key, value) != value}
 
     nice = None if now.nice == before.nice else now.nice
-    return Settings(nice, differing(before.processors, now.processors), differing(before.limits, now.limits))
+    return SchedulerSettings(nice, differing(before.processors, now.processors), differing(before.limits, now.limits))
 
 
-def _apply(body: int, settings: Settings) -> None:
+def _apply(body: int, settings: SchedulerSettings) -> None:
     if settings.nice is not None:
         os.setpriority(os.PRIO_PROCESS, body, settings.nice)
     here = os.sched_getaffinity(0)

@@ -18,7 +18,7 @@ from migrated.wire.messages import Capture, Delivery, LeaseGranted, Message, Sen
 _WAITING_MAX = 2048
 
 
-class Dispatcher:
+class GuestDispatcher:
     """The only reader of the link while the body lives.  `on_lease` gets each granted lease, and must not block."""
 
     def __init__(self, guest: GuestState, on_lease: Callable[[LeaseGranted], None]) -> None:

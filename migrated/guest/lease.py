@@ -13,7 +13,7 @@ from collections.abc import Callable
 from migrated.core.lease import GuestLease, LeaseAction, renew_after_s
 from migrated.linux.clock import now
 from migrated.wire.link import Link
-from migrated.wire.messages import LeaseAsked
+from migrated.wire.messages import LeaseRequest
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ class LeaseKeeper:
         while len(self._asked) > _ASKED_MAX:
             del self._asked[min(self._asked)]
         if self._link.is_connected:
-            self._link.post(LeaseAsked(number=self._number))
+            self._link.post(LeaseRequest(number=self._number))
         return self._settle(awake=awake)
 
     def _settle(self, *, awake: bool = True) -> bool:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from migrated.wire.link import Link, LinkLost, ReservationCancelled
-from migrated.wire.messages import BadMessage, Images, LeaseAsked, Message, Prepare, Refuse
+from migrated.wire.messages import BadMessage, Images, LeaseRequest, Message, Prepare, Refuse
 from omprotocol.timeouts import scaled
 
 HEARTBEAT_S = 1.0
@@ -38,7 +38,7 @@ async def send_heartbeats(link: Link) -> None:
     """Send heartbeats until cancelled, so that home does not keep the process frozen for a dead host."""
     with contextlib.suppress(LinkLost):
         while True:
-            link.post(LeaseAsked(number=0))
+            link.post(LeaseRequest(number=0))
             await asyncio.sleep(HEARTBEAT_S)
 
 

@@ -22,7 +22,7 @@ from migrated.core.lease import GuestLease, LeaseAction
 from migrated.deputy.renice import apply_settings
 from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.descendants import GuestDescendants
-from migrated.guest.dispatch import Dispatcher
+from migrated.guest.dispatch import GuestDispatcher
 from migrated.guest.exit_reports import report
 from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_back import GuestCapture
@@ -264,10 +264,10 @@ class GuestShim:
     async def _supervise(self) -> None:
         assert self._events is not None
         self._keeper = LeaseKeeper(self._spec.pid, self._lease, self._link, self._hold, self._thaw)
-        dispatcher = Dispatcher(self._guest, self._lease_granted)
+        dispatcher = GuestDispatcher(self._guest, self._lease_granted)
         tasks: set[asyncio.Task[Any]] = {
             asyncio.create_task(self._keeper.run(self._tick), name="lease"),
-            asyncio.create_task(self._descendants.watch(self._link.post), name="family"),
+            asyncio.create_task(self._descendants.watch(self._link.post), name="descendants"),
             asyncio.create_task(dispatcher.run(), name="from home"),
             asyncio.create_task(
                 self._guest.relays.shared_input.run(self._guest.jail.pids, self._link.post), name="shared input"

@@ -7,20 +7,20 @@ import os
 from collections.abc import Mapping
 
 from migrated.probe.status import ProcessVanished, read_schedstat, stat_fields
-from migrated.wire.messages import Usage
+from migrated.wire.messages import UsageReport
 
 _CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
-def usage_of(pid: int, members: Mapping[int, int]) -> Usage:
+def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
     """CPU time and resident memory of the process `pid` on this machine; zero if it is gone.
 
     `members`: for each descendant, its PID at home -> its PID on this machine.
     """
     cpu_s, rss_bytes = _use(pid)
     uses = {inner: _use(outer) for inner, outer in members.items()}
-    return Usage(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=_run_delay_s(pid), members=uses)
+    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=_run_delay_s(pid), members=uses)
 
 
 def _use(pid: int) -> tuple[float, int]:

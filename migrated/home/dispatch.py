@@ -22,12 +22,12 @@ from migrated.wire.messages import (
     BodyEnded,
     ChildForked,
     Failed,
-    LeaseAsked,
     LeaseGranted,
+    LeaseRequest,
     Message,
     Resume,
     Resumed,
-    Usage,
+    UsageReport,
 )
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.errors import MosixError
@@ -43,11 +43,11 @@ class GuestFailed(MosixError):
         super().__init__("guest-failed", why)
 
 
-class Dispatcher:
+class HomeDispatcher:
     """Reads one link until it is lost, and then sets `lost`.  Silence for `silence_timeout_s` also counts as lost."""
 
-    def __init__(self, shim: HomeState, session: Session) -> None:
-        self._shim = shim
+    def __init__(self, home: HomeState, session: Session) -> None:
+        self._home = home
         self._link = session.link
         self._handlers: dict[type[Message], list[Callable[[Any], None]]] = defaultdict(list)
         self._answers: asyncio.Queue[Message | None] = asyncio.Queue(_QUEUE_LENGTH)
@@ -58,12 +58,12 @@ class Dispatcher:
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
-        self._settings_watch = SettingsWatch(lambda: {shim.pid, *shim.descendants.start_ticks})
-        for kind in shim.kinds:
+        self._settings_watch = SettingsWatch(lambda: {home.pid, *home.descendants.start_ticks})
+        for kind in home.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
-        self._add(shim.relays.handles, shim.relays.handle)
-        self._add(get_args(BodyEvent), shim.events.put_nowait)
-        self._add((BodyEnded, ChildForked, RecallWanted, LeaseAsked, Usage, Resumed), self._handle)
+        self._add(home.relays.handles, home.relays.handle)
+        self._add(get_args(BodyEvent), home.events.put_nowait)
+        self._add((BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
 
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
         for message in messages:
@@ -153,7 +153,7 @@ class Dispatcher:
         """Returns whether the message has any."""
         handlers = self._handlers.get(type(message), ())
         if handlers and message.is_effect:  # before any handler, so that a process can never run twice
-            self._shim.lock.effect()
+            self._home.lock.effect()
         for handler in handlers:
             handler(message)
         return bool(handlers)
@@ -169,20 +169,20 @@ class Dispatcher:
             case BodyEnded():
                 self.has_body_ended = True
             case ChildForked():
-                self._shim.remote_children.exist = True
-                if self._shim.is_away:
-                    self._shim.remote_children.ensure_proxy()
+                self._home.remote_children.exist = True
+                if self._home.is_away:
+                    self._home.remote_children.ensure_proxy()
             case RecallWanted():
-                self._shim.recalls.put_nowait((self._link, message, now()))
-            case LeaseAsked(number=number):
-                self._shim.lease.answered(now())
+                self._home.recalls.put_nowait((self._link, message, now()))
+            case LeaseRequest(number=number):
+                self._home.lease.answered(now())
                 if number:
                     self._link.post(LeaseGranted(number=number, changes=self._settings_watch.changes()))
-            case Usage():
-                self._shim.usage = message
+            case UsageReport():
+                self._home.usage = message
             case Resumed():
                 self._resuming -= 1
 
 
-Dispatch = Callable[[HostSession], Dispatcher]
+Dispatch = Callable[[HostSession], HomeDispatcher]
 """Starts the dispatcher of a new session."""

@@ -28,10 +28,10 @@ Dump = asyncio.Task[dict[str, bytes]]
 
 @contextlib.asynccontextmanager
 async def dumping(
-    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper, last_pass: LastPass
+    home: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper, last_pass: LastPass
 ) -> AsyncIterator[Dump]:
     """Run the dump in the background.  Leaving the context always waits for it: CRIU needs the tree to stay frozen."""
-    dump = asyncio.create_task(_dump(shim, session, freezer, helper, last_pass), name="dump")
+    dump = asyncio.create_task(_dump(home, session, freezer, helper, last_pass), name="dump")
     try:
         yield dump
     finally:
@@ -39,33 +39,33 @@ async def dumping(
 
 
 async def _dump(
-    shim: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper, last_pass: LastPass
+    home: HomeState, session: HostSession, freezer: Freezer, helper: PreforkedHelper, last_pass: LastPass
 ) -> dict[str, bytes]:
-    images = shim.work_dir / "images"
+    images = home.work_dir / "images"
     clear_directory(images)
     images.mkdir(mode=0o700, parents=True)
     request = DumpRequest(
-        pid=shim.pid,
+        pid=home.pid,
         images_dir=str(images),
         freeze_cgroup=str(freezer.path),
-        external=[relay.descriptor.external for relay in shim.relays.relays if relay.descriptor.external],
-        hold_fds=[shim.lock.fd, *(one.lock.fd for one in shim.descendants.members.values())],
+        external=[relay.descriptor.external for relay in home.relays.relays if relay.descriptor.external],
+        hold_fds=[home.lock.fd, *(one.lock.fd for one in home.descendants.members.values())],
         timeout_s=DUMP_TIMEOUT_S,
     )
     try:
         with contextlib.ExitStack() as held:
-            for kind in shim.kinds:
+            for kind in home.kinds:
                 held.enter_context(kind.dumping(request))
             if session.streamed:
-                await dump_leaving_memory(shim, session, request, helper, last_pass)
+                await dump_leaving_memory(home, session, request, helper, last_pass)
             else:
-                await dump_with_memory(shim, session, request, helper)
-        refresh_images(images, [one.facts.pid for one in shim.tree.all_processes], shim.record.waits)
-        shim.descendants.read_images(images)
-        shim.signals_in_image = [signal_number(info) for info in pending_signals(str(images), shim.pid)]
-        shim.stopped_in_image = {pid for pid in (shim.pid, *shim.descendants.members) if is_stopped(str(images), pid)}
-        files = list_files({one.facts.pid: one.facts.pid for one in shim.tree.all_processes})
+                await dump_with_memory(home, session, request, helper)
+        refresh_images(images, [one.facts.pid for one in home.tree.all_processes], home.record.waits)
+        home.descendants.read_images(images)
+        home.signals_in_image = [signal_number(info) for info in pending_signals(str(images), home.pid)]
+        home.stopped_in_image = {pid for pid in (home.pid, *home.descendants.members) if is_stopped(str(images), pid)}
+        files = list_files({one.facts.pid: one.facts.pid for one in home.tree.all_processes})
         return read_images(images) | files
     finally:
-        after_dump(stopped_of(shim))
+        after_dump(stopped_of(home))
         clear_directory(images)

@@ -19,25 +19,25 @@ from migrated.resources.interface.home_side import Move
 from migrated.wire.messages import Prepare
 
 
-def preparation(shim: HomeState, move: Move) -> Prepare:
+def preparation(home: HomeState, move: Move) -> Prepare:
     """Build the Prepare message, which describes the frozen tree to the target of `move`.  Raises OSError."""
-    prepare, dumped = Prepare(_jail_facts(shim), [], shim.descendants.pids, revision=REVISION), move.dumped
+    prepare, dumped = Prepare(_jail_facts(home), [], home.descendants.pids, revision=REVISION), move.dumped
     if dumped is None:
-        prepare.relays = shim.relays.specs()
-        prepare.attributes = read_attributes(one.facts.pid for one in shim.tree.all_processes)
+        prepare.relays = home.relays.specs()
+        prepare.attributes = read_attributes(one.facts.pid for one in home.tree.all_processes)
     else:
-        prepare.relays = shim.relays.specs(dumped.keys, dumped.unread)
+        prepare.relays = home.relays.specs(dumped.keys, dumped.unread)
         prepare.attributes = dumped.attributes
         prepare.jail["personality"] = dumped.personality
-    for kind in shim.kinds:
+    for kind in home.kinds:
         kind.describe(prepare, move)
     return prepare
 
 
-def _jail_facts(shim: HomeState) -> dict[str, Any]:
+def _jail_facts(home: HomeState) -> dict[str, Any]:
     """The fields of a JailSpec that home supplies."""
-    facts = shim.tree.facts
-    groups = {one.facts.pgid for one in shim.tree.all_processes}
+    facts = home.tree.facts
+    groups = {one.facts.pgid for one in home.tree.all_processes}
     return {
         "pid": facts.pid,
         "ppid": facts.ppid,
@@ -50,9 +50,9 @@ def _jail_facts(shim: HomeState) -> dict[str, Any]:
         "parents_names": read_names(facts.ppid, facts.uid),
         "personality": personality_of(facts.pid),
         "foreground_pgid": facts.foreground_pgid if facts.foreground_pgid in groups else 0,
-        "identical": fingerprints(shim.run_dir),
+        "identical": fingerprints(home.run_dir),
         "clocks_ns": uptimes_ns(),
-        "children_from": shim.remote_pids.start,
-        "children_until": shim.remote_pids.stop,
+        "children_from": home.remote_pids.start,
+        "children_until": home.remote_pids.stop,
         "limits": msgspec.to_builtins(limits_of(facts.pid)),
     }

@@ -32,7 +32,7 @@ class Ending(msgspec.Struct, frozen=True):
 class Record(msgspec.Struct):
     """The state of one process that must survive a crash.
 
-    `freezer`, `hollow`: the serialized Freezer and Deputy.  `members`: the descendants that are away too, PID -> start
+    `freezer`, `deputy`: the serialized Freezer and Deputy.  `members`: the descendants that are away too, PID -> start
     time in ticks.  `waits`: the timed system calls that the freeze interrupted in the originals.
     """
 
@@ -49,11 +49,20 @@ class Record(msgspec.Struct):
     command: str
     freezer: dict[str, Any] | None = None
     hollow: dict[str, Any] | None = None
+    """`deputy`, under the key that the releases store."""
     members: dict[int, int] = {}
     waits: list[Wait] = []
     moves: int = 0
     ending: Ending | None = None
     version: int = VERSION
+
+    @property
+    def deputy(self) -> dict[str, Any] | None:
+        return self.hollow
+
+    @deputy.setter
+    def deputy(self, serialized: dict[str, Any] | None) -> None:
+        self.hollow = serialized
 
 
 class Journal:

@@ -60,7 +60,7 @@ def main() -> int:
         uid=facts.uid,
         command=facts.comm,
     )
-    shim = HomeState(
+    home = HomeState(
         spec=spec,
         identity=spec.identity,
         journal=Journal(paths.journal_dir),
@@ -68,13 +68,13 @@ def main() -> int:
         lock=lock,
         pidfd=pidfd,
     )
-    asyncio.run(_serve(shim, shim.work_dir / "control"))
+    asyncio.run(_serve(home, home.work_dir / "control"))
     return 0
 
 
-async def _serve(shim: HomeState, socket_path: Path) -> None:
+async def _serve(home: HomeState, socket_path: Path) -> None:
     socket_path.unlink(missing_ok=True)
-    serving = asyncio.create_task(HomeShim(shim).run(socket_path), name="home shim")
+    serving = asyncio.create_task(HomeShim(home).run(socket_path), name="home shim")
     while not socket_path.exists() and not serving.done():
         await asyncio.sleep(0)
     answer_daemon("ready")

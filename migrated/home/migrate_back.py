@@ -16,7 +16,7 @@ import msgspec
 
 from migrated.core.commit_states import State
 from migrated.core.errors import InPlaceRestoreFailed
-from migrated.home.dispatch import Dispatcher
+from migrated.home.dispatch import HomeDispatcher
 from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession, MoveReport, Progress
@@ -38,54 +38,54 @@ OUTPUT_TIMEOUT_S = scaled(0.5)
 
 
 async def migrate_back(
-    shim: HomeState, dispatcher: Dispatcher, memory: DeputyMemory, progress: Progress, *, with_new_children: bool
+    home: HomeState, dispatcher: HomeDispatcher, memory: DeputyMemory, progress: Progress, *, with_new_children: bool
 ) -> MoveReport:
     """Restore the body into its deputy.  On success the process runs at home, and the state is HOME.
 
     `memory` holds what the rounds have sent.  `with_new_children`: proceed even if children forked on the host are
     still alive.  Raises NotInPlace or another MosixError, and the body then keeps running on its host.
     """
-    session = shim.session
+    session = home.session
     assert session is not None
     began = time.monotonic()
-    report = MoveReport(pid=shim.pid, origin=session.node, target=shim.spec.node)
+    report = MoveReport(pid=home.pid, origin=session.node, target=home.spec.node)
     received = session.link.bytes_received
-    shim.step(State.RETURNING)
-    shim.pause()
+    home.step(State.RETURNING)
+    home.pause()
     restore: TreeRestore | None = None
     sides: list[ReturnSide] = []
     new_children = NewChildren()
     try:
         await progress({"phase": "freeze"})
-        back = await _capture(shim, session, dispatcher)
-        for kind in shim.kinds:
+        back = await _capture(home, session, dispatcher)
+        for kind in home.kinds:
             sides.append(kind.returning(back))
-        _give_all_deputies(shim, back, sides, new_children if with_new_children else None)
-        planned = plan_restore(shim, back, sides, new_children)
+        _give_all_deputies(home, back, sides, new_children if with_new_children else None)
+        planned = plan_restore(home, back, sides, new_children)
         if reasons := planned.plan():
-            raise NotInPlace(shim.pid, reasons)
+            raise NotInPlace(home.pid, reasons)
         restore = planned
-        if not (await shim.relays.written(OUTPUT_TIMEOUT_S) or shim.relays.widen()):
-            raise NotInPlace(shim.pid, ["a reader of its output does not read"])
+        if not (await home.relays.written(OUTPUT_TIMEOUT_S) or home.relays.widen()):
+            raise NotInPlace(home.pid, ["a reader of its output does not read"])
         await progress({"phase": "copy"})
-        await shim.at("home-captured")
-        new_children.send(shim.remote_children.last_signals(), os.getpgid(shim.pid))
+        await home.at("home-captured")
+        new_children.send(home.remote_children.last_signals(), os.getpgid(home.pid))
         restore.begin(memory.areas)
-        await shim.at("home-refilling")
-        deputies = shim.deputies | new_children.deputies
-        streamed_bytes = await shim.cancellation.during(receive_memory(session, dispatcher, restore, memory, deputies))
-        groups = {one.facts.pgid for one in shim.tree.all_processes} | set(new_children.groups.values())
+        await home.at("home-refilling")
+        deputies = home.deputies | new_children.deputies
+        streamed_bytes = await home.cancellation.during(receive_memory(session, dispatcher, restore, memory, deputies))
+        groups = {one.facts.pgid for one in home.tree.all_processes} | set(new_children.groups.values())
         for side in sides:
             side.fill(restore, groups)
-        await _commit(shim, back, sides, restore, new_children)
+        await _commit(home, back, sides, restore, new_children)
     except BaseException as failure:
-        await _stay_away(shim, restore, new_children, dispatcher)
+        await _stay_away(home, restore, new_children, dispatcher)
         if isinstance(failure, TimeoutError):
             raise MosixError(
-                "timeout", f"The guest's node took too long; process {shim.pid} goes on there.", 5
+                "timeout", f"The guest's node took too long; process {home.pid} goes on there.", 5
             ) from None
         if isinstance(failure, InPlaceRestoreFailed):  # it can still come home as a local guest
-            raise NotInPlace(shim.pid, [failure.why]) from failure
+            raise NotInPlace(home.pid, [failure.why]) from failure
         raise
     finally:
         for side in sides:
@@ -97,22 +97,22 @@ async def migrate_back(
     return report
 
 
-async def _capture(shim: HomeState, session: HostSession, dispatcher: Dispatcher) -> Return:
-    await shim.at("home-returning")
-    for kind in shim.kinds:
+async def _capture(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> Return:
+    await home.at("home-returning")
+    for kind in home.kinds:
         await kind.settle(None)
     session.link.post(Capture())
     captured = await dispatcher.answer(Captured, CAPTURE_TIMEOUT_S)
-    return Return(session, captured, [_decoded(shim.pid, raw) for raw in (captured.state, *captured.members)])
+    return Return(session, captured, [_decoded(home.pid, raw) for raw in (captured.state, *captured.members)])
 
 
 async def _commit(
-    shim: HomeState, back: Return, sides: list[ReturnSide], restore: TreeRestore, new_children: NewChildren
+    home: HomeState, back: Return, sides: list[ReturnSide], restore: TreeRestore, new_children: NewChildren
 ) -> None:
-    await shim.at("home-refilled")
-    shim.cancellation.check()
-    shim.step(State.HOME)
-    await shim.at("home-home")
+    await home.at("home-refilled")
+    home.cancellation.check()
+    home.step(State.HOME)
+    await home.at("home-home")
     for side in sides:
         side.configure()
     for side in sides:
@@ -123,27 +123,27 @@ async def _commit(
         back.source.file_server.kill()  # it holds open, and may have locked, the process's files
     for side in sides:
         side.finish()
-    sync_attributes([*shim.pids, *new_children.deputies], back.captured.attributes, back.captured.processors)
-    await shim.at("home-finished")
+    sync_attributes([*home.pids, *new_children.deputies], back.captured.attributes, back.captured.processors)
+    await home.at("home-finished")
 
 
 def _give_all_deputies(
-    shim: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren | None
+    home: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren | None
 ) -> None:
     """Fork deputies for the children forked on the host.
 
     Raises NotInPlace first if the tree cannot be restored in place, or has such children and `new_children` is None.
     """
-    born = forked_on_host(shim, back)
+    born = forked_on_host(home, back)
     reasons = [reason for side in sides for reason in side.reasons()]
     if born and new_children is None:
         reasons.insert(0, f"{len(born)} of its child processes were born away")
     if back.states[0].forked.would_multiply:
         reasons.append("its processes share memory since their fork, of which each would get a copy")
     if reasons:
-        raise NotInPlace(shim.pid, reasons)
+        raise NotInPlace(home.pid, reasons)
     if new_children is not None:
-        new_children.create_deputies(born, back.states[0].kin, shim.deputies)
+        new_children.create_deputies(born, back.states[0].kin, home.deputies)
 
 
 def _decoded(pid: int, raw: bytes) -> BodyState:
@@ -154,15 +154,15 @@ def _decoded(pid: int, raw: bytes) -> BodyState:
 
 
 async def _stay_away(
-    shim: HomeState, restore: TreeRestore | None, new_children: NewChildren, dispatcher: Dispatcher
+    home: HomeState, restore: TreeRestore | None, new_children: NewChildren, dispatcher: HomeDispatcher
 ) -> None:
     """Roll back a failed restore in place: make the process a deputy again, and resume the body."""
     if restore is not None:
         restore.abort()
     new_children.give_up()
-    if shim.state is State.HOME:
-        shim.record.state = State.RETURNING
-    shim.settle(State.AWAY)
+    if home.state is State.HOME:
+        home.record.state = State.RETURNING
+    home.settle(State.AWAY)
     with contextlib.suppress(LinkLost):
         await dispatcher.resume_guest()
-    shim.resume()
+    home.resume()

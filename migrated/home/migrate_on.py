@@ -12,7 +12,7 @@ from __future__ import annotations
 import time
 
 from migrated.core.commit_states import State
-from migrated.home.dispatch import Dispatch, Dispatcher
+from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.jail_request import preparation
 from migrated.home.migrate_out import BARRIER_TIMEOUT_S, SLOWEST_BYTES_PER_S, ProcessLost, until_running
 from migrated.home.outcome_query import ask_outcome
@@ -41,83 +41,88 @@ class StaysThere(MosixError):
 
 
 async def prepare_onward(
-    shim: HomeState, destination: Destination, old: Dispatcher, progress: Progress, *, root: str = "mfs"
+    home: HomeState, destination: Destination, old: HomeDispatcher, progress: Progress, *, root: str = "mfs"
 ) -> tuple[Reservation, Rounds]:
     """While the body runs and is supervised: reserve a place, and have the rounds sent there.  Raises MosixError.
 
     With `root` "local", `destination` is this node, and the body will become a local guest.
     """
-    assert shim.session is not None
+    assert home.session is not None
     await progress({"phase": "offer"})
-    layout = await inspect_body(shim, old)
-    if layout.why_not_on and not shim.is_recalled:  # a recalled process cannot go on where it is
-        raise StaysThere(shim.pid, shim.session.node, layout.why_not_on)
-    why_not = reason_against(shim, layout)
+    layout = await inspect_body(home, old)
+    if layout.why_not_on and not home.is_recalled:  # a recalled process cannot go on where it is
+        raise StaysThere(home.pid, home.session.node, layout.why_not_on)
+    why_not = reason_against(home, layout)
     reservation = await reserve(
-        shim.spec,
-        shim.tree.facts,
-        shim.hints,
+        home.spec,
+        home.tree.facts,
+        home.hints,
         destination,
         root=root,
-        pages_from=shim.session.node,
+        pages_from=home.session.node,
         streamed=layout.can_stream,
         may_precopy=not why_not,
     )
     if why_not:
         return reservation, Rounds(why_not)
-    async with cancelling_on_failure(shim.spec, reservation), resuming_on_failure(old):
-        return reservation, await precopy_on(shim, old, reservation, layout, progress)
+    async with cancelling_on_failure(home.spec, reservation), resuming_on_failure(old):
+        return reservation, await precopy_on(home, old, reservation, layout, progress)
 
 
 async def migrate_on(
-    shim: HomeState, reservation: Reservation, old: Dispatcher, dispatch: Dispatch, progress: Progress
+    home: HomeState, reservation: Reservation, old: HomeDispatcher, dispatch: Dispatch, progress: Progress
 ) -> MoveReport:
     """Move the body to the place that `prepare_onward` has reserved.
 
-    On success the state is AWAY and `shim.session` is the new session.  Raises ProcessLost if the process is gone;
+    On success the state is AWAY and `home.session` is the new session.  Raises ProcessLost if the process is gone;
     after any other MosixError the body runs where it was.
     """
-    origin = shim.session
+    origin = home.session
     assert origin is not None
     began = time.monotonic()
-    report = MoveReport(shim.pid, origin.destination.node, reservation.destination.node, in_place=False)
+    report = MoveReport(home.pid, origin.destination.node, reservation.destination.node, in_place=False)
     async with resuming_on_failure(old):
-        session = await open_session(shim, reservation)
-    shim.step(State.ONWARD)
-    shim.pause()
+        session = await open_session(home, reservation)
+    home.step(State.ONWARD)
+    home.pause()
     move = Move(origin, session)
     frozen_at = time.monotonic()
     try:
         dispatcher = dispatch(session)
         try:
-            sent_bytes = await _transfer(shim, move, old, session, dispatcher, progress)
+            sent_bytes = await _transfer(home, move, old, session, dispatcher, progress)
         except (MosixError, OSError):
             dispatcher.raise_reported_failure()
             raise
     except BaseException as failure:
-        close_session(shim, session)
-        await _resume_on_old_host(shim, old)
+        close_session(home, session)
+        await _resume_on_old_host(home, old)
         if isinstance(failure, TimeoutError):
-            raise StaysThere(shim.pid, report.origin, "the move took too long") from None
+            raise StaysThere(home.pid, report.origin, "the move took too long") from None
         raise
-    await _commit(shim, origin, old, session, dispatcher, move)
+    await _commit(home, origin, old, session, dispatcher, move)
     report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
-    await _leave(shim, origin)
-    shim.record.moves += 1
-    shim.journal.write(shim.record)
+    await _leave(home, origin)
+    home.record.moves += 1
+    home.journal.write(home.record)
     report.total_ms = (time.monotonic() - began) * 1e3
     report.bytes = sent_bytes
     return report
 
 
 async def _transfer(
-    shim: HomeState, move: Move, old: Dispatcher, session: HostSession, dispatcher: Dispatcher, progress: Progress
+    home: HomeState,
+    move: Move,
+    old: HomeDispatcher,
+    session: HostSession,
+    dispatcher: HomeDispatcher,
+    progress: Progress,
 ) -> int:
     """Restore a copy up to the post-restore barrier, without committing.  Returns the bytes sent."""
     assert move.source is not None
     await progress({"phase": "copy"})
     target = session.destination
-    for kind in shim.kinds:
+    for kind in home.kinds:
         await kind.settle(move)
     move.source.link.post(
         SendOn(
@@ -129,103 +134,103 @@ async def _transfer(
             streamed=session.streamed,
         )
     )
-    dumped, images = await shim.cancellation.during(receive_dumped(old, PAGES_TIMEOUT_S))
+    dumped, images = await home.cancellation.during(receive_dumped(old, PAGES_TIMEOUT_S))
     move.dumped = dumped
-    for kind in shim.kinds:
+    for kind in home.kinds:
         images = kind.edit_images(images, move)
-    prepare = preparation(shim, move)
+    prepare = preparation(home, move)
     await progress({"phase": "restore"})
     await session.link.send(prepare)
     await send_images(session.link, images)
     timeout_s = BARRIER_TIMEOUT_S + dumped.memory_bytes / SLOWEST_BYTES_PER_S
-    ready = await shim.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
-    for kind in shim.kinds:
+    ready = await home.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
+    for kind in home.kinds:
         kind.verify(move)
-    await shim.at("home-onward-ready")
-    shim.cancellation.check()
-    return sum(map(len, images.values())) + (ready.streamed_bytes or shim.usage.rss_bytes)
+    await home.at("home-onward-ready")
+    home.cancellation.check()
+    return sum(map(len, images.values())) + (ready.streamed_bytes or home.usage.rss_bytes)
 
 
 async def _commit(
-    shim: HomeState,
+    home: HomeState,
     origin: HostSession,
-    old: Dispatcher,
+    old: HomeDispatcher,
     session: HostSession,
-    dispatcher: Dispatcher,
+    dispatcher: HomeDispatcher,
     move: Move,
 ) -> None:
     """Make the new copy the body.  The old host gets it back only if the copy fails to start and has had no effect."""
     assert move.dumped is not None
-    shim.lock.forget_effects()
-    _settle(shim, session)
-    await shim.at("home-onward-committed")
-    _switch(shim, session, move.dumped)
-    for kind in shim.kinds:
+    home.lock.forget_effects()
+    _settle(home, session)
+    await home.at("home-onward-committed")
+    _switch(home, session, move.dumped)
+    for kind in home.kinds:
         kind.committed(move)
-    survive_outages(shim, session)
+    survive_outages(home, session)
     try:
-        await session.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
-        await until_running(shim, dispatcher)
+        await session.link.send(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
+        await until_running(home, dispatcher)
     except (MosixError, TimeoutError):
-        close_session(shim, session)
-        if shim.lock.had_effect:
-            close_session(shim, origin)  # the supervisor then finds that no body is left
-            raise ProcessLost(shim.pid, session.destination.node) from None
-        await ask_outcome(shim, session)
-        _settle(shim, origin)
-        _switch(shim, origin, None)
-        await _resume_on_old_host(shim, old)
-        raise StaysThere(shim.pid, origin.destination.node, "the other node did not start it") from None
-    shim.session = session
+        close_session(home, session)
+        if home.lock.had_effect:
+            close_session(home, origin)  # the supervisor then finds that no body is left
+            raise ProcessLost(home.pid, session.destination.node) from None
+        await ask_outcome(home, session)
+        _settle(home, origin)
+        _switch(home, origin, None)
+        await _resume_on_old_host(home, old)
+        raise StaysThere(home.pid, origin.destination.node, "the other node did not start it") from None
+    home.session = session
     if origin.file_server is not None:
         origin.file_server.kill()  # it holds open, and may have locked, files that the new server has now
-    for kind in shim.kinds:
+    for kind in home.kinds:
         kind.taken_over(move)
-    shim.relays.left_behind(move.dumped.keys)
-    shim.resume()
+    home.relays.left_behind(move.dumped.keys)
+    home.resume()
 
 
-async def _leave(shim: HomeState, origin: HostSession) -> None:
+async def _leave(home: HomeState, origin: HostSession) -> None:
     origin.link.post(Finish())  # a host that misses this asks home, and learns that its copy is obsolete
     await origin.link.finish(CLOSE_TIMEOUT_S)
-    close_session(shim, origin)
+    close_session(home, origin)
 
 
-def _switch(shim: HomeState, session: HostSession, dumped: Dumped | None) -> None:
+def _switch(home: HomeState, session: HostSession, dumped: Dumped | None) -> None:
     """Switch all relays and resource kinds over to `session`.  `dumped` has the input that the body left unread."""
-    shim.relays.detach(dumped.unread if dumped is not None else {})
-    for kind in shim.kinds:
+    home.relays.detach(dumped.unread if dumped is not None else {})
+    for kind in home.kinds:
         kind.detach(dumped)
-    shim.attach(session)
+    home.attach(session)
 
 
-def _settle(shim: HomeState, session: HostSession) -> None:
+def _settle(home: HomeState, session: HostSession) -> None:
     """Journal that the body now lives at `session`, in a new epoch."""
-    shim.lease.answered(now())
-    shim.record.epoch += 1
-    shim.record.node = session.destination.node
-    shim.record.address = session.destination.address
-    shim.record.migration_id = session.migration_id
-    if shim.state is State.ONWARD:
-        shim.step(State.AWAY)
+    home.lease.answered(now())
+    home.record.epoch += 1
+    home.record.node = session.destination.node
+    home.record.address = session.destination.address
+    home.record.migration_id = session.migration_id
+    if home.state is State.ONWARD:
+        home.step(State.AWAY)
     else:
-        shim.journal.write(shim.record)
+        home.journal.write(home.record)
 
 
-async def _resume_on_old_host(shim: HomeState, old: Dispatcher) -> None:
-    if shim.state is State.ONWARD:
-        shim.settle(State.AWAY)
+async def _resume_on_old_host(home: HomeState, old: HomeDispatcher) -> None:
+    if home.state is State.ONWARD:
+        home.settle(State.AWAY)
     try:
         await old.resume_guest()
     except LinkLost:
         return  # the supervisor will find that the guest is lost
-    shim.resume()
+    home.resume()
 
 
-async def receive_dumped(dispatcher: Dispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:
+async def receive_dumped(dispatcher: HomeDispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:
     """Receive the guest's answer to SendOn, and the images that precede it.
 
-    `timeout_s` applies to each message.  Raises what `Dispatcher.next_answer` raises.
+    `timeout_s` applies to each message.  Raises what `HomeDispatcher.next_answer` raises.
     """
     images: dict[str, list[bytes]] = {}
     while not isinstance(answer := await dispatcher.next_answer(timeout_s), Dumped):

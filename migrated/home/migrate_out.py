@@ -24,7 +24,7 @@ from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import make_deputies
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.home.descendants import Descendants
-from migrated.home.dispatch import Dispatch, Dispatcher
+from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.dump import Dump, dumping
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.jail_request import preparation
@@ -80,59 +80,59 @@ class ProcessLost(MosixError):
         super().__init__("process-lost", f"Process {pid} was lost: node {node} ran it and was cut off.", 255)
 
 
-async def migrate_out(shim: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress) -> MoveReport:
+async def migrate_out(home: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress) -> MoveReport:
     """Move the process from home to `destination`.
 
-    On success the state is AWAY, and `shim.deputy`, `.channel`, `.relays` and `.session` are set.  Raises ProcessLost
+    On success the state is AWAY, and `home.deputy`, `.channel`, `.relays` and `.session` are set.  Raises ProcessLost
     if the process is gone; after CannotMove or any other MosixError it runs at home.
     """
     for _ in range(_TRIES):
         try:
-            with contextlib.closing(shim.tree_locks), contextlib.closing(Precopy()) as precopy:
-                return await _attempt_move(shim, destination, precopy, dispatch, progress)
+            with contextlib.closing(home.tree_locks), contextlib.closing(Precopy()) as precopy:
+                return await _attempt_move(home, destination, precopy, dispatch, progress)
         except _NotNow:
             await asyncio.sleep(_PAUSE_S)
-    raise CannotMove(shim.pid, [IN_VFORK])
+    raise CannotMove(home.pid, [IN_VFORK])
 
 
 async def _attempt_move(
-    shim: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: Progress
+    home: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: Progress
 ) -> MoveReport:
     began = time.monotonic()
-    await _check(shim, precopy)
-    shim.tree_locks.hold((one.facts.pid for one in shim.tree.members), _SHIM_EXIT_S)
+    await _check(home, precopy)
+    home.tree_locks.hold((one.facts.pid for one in home.tree.members), _SHIM_EXIT_S)
     await progress({"phase": "offer"})
-    pids = {one.facts.pid: one.facts.pid for one in shim.tree.all_processes}
+    pids = {one.facts.pid: one.facts.pid for one in home.tree.all_processes}
     layout = inspect_memory(pids)
-    rounds = Rounds(reason_against(shim, layout))
+    rounds = Rounds(reason_against(home, layout))
     reservation: Reservation | None = None
     if not rounds.why_not:
-        reservation = await _reservation(shim, destination, layout)
+        reservation = await _reservation(home, destination, layout)
         if reservation.may_precopy and reservation.streamed:
-            async with cancelling_on_failure(shim.spec, reservation):
-                rounds = await precopy_out(shim, reservation, layout, precopy, progress)
-                await _check(shim, precopy)
+            async with cancelling_on_failure(home.spec, reservation):
+                rounds = await precopy_out(home, reservation, layout, precopy, progress)
+                await _check(home, precopy)
         else:  # it has grown since the daemon made the offer
             rounds.why_not = precopy_policy.SMALL
 
     async def reserved() -> Reservation:
-        return reservation or await _reservation(shim, destination, layout)
+        return reservation or await _reservation(home, destination, layout)
 
-    report = rounds.add_to(await _freeze_and_move(shim, destination, reserved, precopy, dispatch, progress))
+    report = rounds.add_to(await _freeze_and_move(home, destination, reserved, precopy, dispatch, progress))
     report.total_ms = (time.monotonic() - began) * 1e3
     return report
 
 
-async def _check(shim: HomeState, precopy: Precopy) -> None:
+async def _check(home: HomeState, precopy: Precopy) -> None:
     """Survey the running tree.  Raises CannotMove."""
-    shim.survey = _movable(shim.pid, await survey_with_retries(shim.pid))
-    pids = [one.facts.pid for one in shim.tree.all_processes]
-    if reasons := stop_reasons(stopped_of(shim)) or page_table_reasons(pids, precopy.areas):
-        raise CannotMove(shim.pid, reasons)
+    home.survey = _movable(home.pid, await survey_with_retries(home.pid))
+    pids = [one.facts.pid for one in home.tree.all_processes]
+    if reasons := stop_reasons(stopped_of(home)) or page_table_reasons(pids, precopy.areas):
+        raise CannotMove(home.pid, reasons)
 
 
 async def _freeze_and_move(
-    shim: HomeState,
+    home: HomeState,
     destination: Destination,
     reserved: Callable[[], Awaitable[Reservation]],
     precopy: Precopy,
@@ -140,53 +140,53 @@ async def _freeze_and_move(
     progress: Progress,
 ) -> MoveReport:
     """Everything after the rounds.  `reserved` is awaited while the process enters the freezer's cgroup."""
-    shim.relays.other_ends = await asyncio.to_thread(flags_elsewhere, shim.tree)
-    for kind in shim.kinds:
+    home.relays.other_ends = await asyncio.to_thread(flags_elsewhere, home.tree)
+    for kind in home.kinds:
         await kind.before_freeze()
-    freezer = Freezer.create(shim.pid, f"{shim.pid}")
+    freezer = Freezer.create(home.pid, f"{home.pid}")
     session: HostSession | None = None
     try:
-        shim.record.freezer = freezer.to_json()
-        shim.record.node, shim.record.address = destination.node, destination.address
-        shim.step(State.OFFERED)
-        await shim.at("home-offered")
+        home.record.freezer = freezer.to_json()
+        home.record.node, home.record.address = destination.node, destination.address
+        home.step(State.OFFERED)
+        await home.at("home-offered")
         entering = asyncio.get_running_loop().run_in_executor(None, freezer.enter)
         try:
-            session = await open_session(shim, await reserved())
-            shim.record.migration_id = session.migration_id
+            session = await open_session(home, await reserved())
+            home.record.migration_id = session.migration_id
             helper = local_helper()
         finally:
             await asyncio.wait({entering})
         try:
             await entering
-            await shim.at("home-accepted")
-            return await _move_frozen(shim, session, freezer, helper, precopy, dispatch, progress)
+            await home.at("home-accepted")
+            return await _move_frozen(home, session, freezer, helper, precopy, dispatch, progress)
         finally:
             helper.dismiss()
     except BaseException as failure:
-        if shim.state is State.COMMITTED:
+        if home.state is State.COMMITTED:
             assert session is not None
-            await _after_commit(shim, session, freezer, failure)
-        _undo(shim, session, freezer)
+            await _after_commit(home, session, freezer, failure)
+        _undo(home, session, freezer)
         if isinstance(failure, TimeoutError):
             raise MosixError(
-                "timeout", f"Node {destination.node} took too long; process {shim.pid} goes on at home.", 5
+                "timeout", f"Node {destination.node} took too long; process {home.pid} goes on at home.", 5
             ) from None
         raise
 
 
-async def _reservation(shim: HomeState, destination: Destination, layout: MemoryLayout) -> Reservation:
-    pending_reservation, shim.pending_reservation = shim.pending_reservation, None
+async def _reservation(home: HomeState, destination: Destination, layout: MemoryLayout) -> Reservation:
+    pending_reservation, home.pending_reservation = home.pending_reservation, None
     if pending_reservation is not None and (reply := await pending_reservation()):
         return reservation_from_reply(reply)
-    streamed, may_precopy = layout.can_stream, not reason_against(shim, layout)
+    streamed, may_precopy = layout.can_stream, not reason_against(home, layout)
     return await reserve(
-        shim.spec, shim.tree.facts, shim.hints, destination, streamed=streamed, may_precopy=may_precopy
+        home.spec, home.tree.facts, home.hints, destination, streamed=streamed, may_precopy=may_precopy
     )
 
 
 async def _move_frozen(
-    shim: HomeState,
+    home: HomeState,
     session: HostSession,
     freezer: Freezer,
     helper: PreforkedHelper,
@@ -196,136 +196,136 @@ async def _move_frozen(
 ) -> MoveReport:
     frozen_at = time.monotonic()
     await progress({"phase": "freeze"})
-    await _take_frozen(shim, freezer, precopy, streamed=session.streamed)
+    await _take_frozen(home, freezer, precopy, streamed=session.streamed)
     move = Move(None, session)
-    prepare = preparation(shim, move)
+    prepare = preparation(home, move)
     await progress({"phase": "copy"})
     session.link.post(prepare)
-    last_pass = LastPass({one.facts.pid: one.facts.pid for one in shim.tree.all_processes}, precopy)
+    last_pass = LastPass({one.facts.pid: one.facts.pid for one in home.tree.all_processes}, precopy)
     if session.streamed:
         last_pass.start_early()
-    async with dumping(shim, session, freezer, helper, last_pass) as dump:
+    async with dumping(home, session, freezer, helper, last_pass) as dump:
         dispatcher = dispatch(session)
-        dispatcher.silence_timeout_s = max(certain_after_s(shim.spec.lease_s), SILENCE_TIMEOUT_S)
+        dispatcher.silence_timeout_s = max(certain_after_s(home.spec.lease_s), SILENCE_TIMEOUT_S)
         try:
-            streamed_bytes = await _copy(shim, session, move, dump, last_pass, dispatcher, progress)
-            for kind in shim.kinds:
+            streamed_bytes = await _copy(home, session, move, dump, last_pass, dispatcher, progress)
+            for kind in home.kinds:
                 kind.verify(move)
-            await _commit(shim, session, move, dispatcher)
-            report = MoveReport(pid=shim.pid, origin=shim.spec.node, target=session.destination.node)
+            await _commit(home, session, move, dispatcher)
+            report = MoveReport(pid=home.pid, origin=home.spec.node, target=session.destination.node)
             report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
-            _become_deputies(shim, move, freezer)
-            await shim.at("home-away")
+            _become_deputies(home, move, freezer)
+            await home.at("home-away")
             await progress({"phase": "running"})
         except (MosixError, OSError):
             dispatcher.raise_reported_failure()
             raise
-    shim.session = session
-    resident_bytes = sum(one.facts.rss_bytes for one in shim.tree.all_processes)
+    home.session = session
+    resident_bytes = sum(one.facts.rss_bytes for one in home.tree.all_processes)
     report.bytes = session.link.bytes_sent + (streamed_bytes or resident_bytes)
     return report
 
 
-async def _take_frozen(shim: HomeState, freezer: Freezer, precopy: Precopy, *, streamed: bool) -> None:
+async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, streamed: bool) -> None:
     """Freeze the tree, and take over what it shares with other processes."""
-    shim.record.waits = await freeze_settled(shim.pid, freezer, shim.tree_locks)
-    shim.record.freezer = freezer.to_json()
-    shim.step(State.FROZEN)
-    await shim.at("home-frozen")
-    until_asleep(freezer.family)
-    found = survey(shim.pid)
+    home.record.waits = await freeze_settled(home.pid, freezer, home.tree_locks)
+    home.record.freezer = freezer.to_json()
+    home.step(State.FROZEN)
+    await home.at("home-frozen")
+    until_asleep(freezer.tree)
+    found = survey(home.pid)
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
         raise _NotNow
-    shim.survey = _movable(shim.pid, found)
+    home.survey = _movable(home.pid, found)
     if reasons := flag_reasons((one.facts.pid for one in found.all_processes), precopy.areas):
-        raise CannotMove(shim.pid, reasons)
+        raise CannotMove(home.pid, reasons)
     if has_amx():
-        _refuse_amx(shim.pid, [one.facts.pid for one in found.all_processes], freezer)
-    shim.tree_locks.hold(one.facts.pid for one in shim.survey.members)
-    shim.descendants = Descendants.take(shim.survey, shim.tree_locks)
-    shim.record.members = shim.descendants.start_ticks
-    shim.relays.take(shim.survey)
-    for kind in shim.kinds:
+        _refuse_amx(home.pid, [one.facts.pid for one in found.all_processes], freezer)
+    home.tree_locks.hold(one.facts.pid for one in home.survey.members)
+    home.descendants = Descendants.take(home.survey, home.tree_locks)
+    home.record.members = home.descendants.start_ticks
+    home.relays.take(home.survey)
+    for kind in home.kinds:
         kind.take(freezer)
 
 
 async def _copy(
-    shim: HomeState,
+    home: HomeState,
     session: HostSession,
     move: Move,
     dump: Dump,
     last_pass: LastPass,
-    dispatcher: Dispatcher,
+    dispatcher: HomeDispatcher,
     progress: Progress,
 ) -> int:
     """Send images and memory, and wait until the copy is at the barrier.  Returns what the page stream has carried."""
     there = session.destination.address, session.pages_port, session.token
     async with last_pass.sending(*there) if session.streamed else contextlib.nullcontext():
         images = await dump
-        for kind in shim.kinds:
+        for kind in home.kinds:
             images = kind.edit_images(images, move)
-        await shim.at("home-dumped")
+        await home.at("home-dumped")
         await send_images(session.link, images)
         await progress({"phase": "restore"})
-        await shim.at("home-prepared")
+        await home.at("home-prepared")
         timeout_s = BARRIER_TIMEOUT_S + last_pass.planned_bytes / SLOWEST_BYTES_PER_S
-        ready = await shim.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
+        ready = await home.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
     return ready.streamed_bytes
 
 
-async def _commit(shim: HomeState, session: HostSession, move: Move, dispatcher: Dispatcher) -> None:
+async def _commit(home: HomeState, session: HostSession, move: Move, dispatcher: HomeDispatcher) -> None:
     """Journal the decision, tell the host to start the copy, and wait until it runs."""
-    shim.step(State.READY)
-    await shim.at("home-ready")
-    shim.cancellation.check()
-    shim.attach(session)
-    shim.lease.answered(now())
-    shim.record.epoch += 1
-    shim.lock.forget_effects()
-    shim.step(State.COMMITTED)
-    await shim.at("home-committed")
-    for kind in shim.kinds:
+    home.step(State.READY)
+    await home.at("home-ready")
+    home.cancellation.check()
+    home.attach(session)
+    home.lease.answered(now())
+    home.record.epoch += 1
+    home.lock.forget_effects()
+    home.step(State.COMMITTED)
+    await home.at("home-committed")
+    for kind in home.kinds:
         kind.committed(move)
     dispatcher.silence_timeout_s = None  # from now on the lease decides when the guest is lost
-    survive_outages(shim, session)
-    await session.link.send(Go(shim.record.epoch, shim.spec.lease_s, shim.spec.grace_s))
-    await shim.at("home-gone")
-    await until_running(shim, dispatcher)
-    await shim.at("home-running")
+    survive_outages(home, session)
+    await session.link.send(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
+    await home.at("home-gone")
+    await until_running(home, dispatcher)
+    await home.at("home-running")
 
 
-async def until_running(shim: HomeState, dispatcher: Dispatcher) -> None:
+async def until_running(home: HomeState, dispatcher: HomeDispatcher) -> None:
     """Wait until the host reports that the copy runs.  Raises MosixError, TimeoutError.
 
     A timeout is no error if the copy has had an effect at home, since that proves that it has run.
     """
     try:
-        await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(shim.spec.lease_s)))
+        await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(home.spec.lease_s)))
     except TimeoutError:
-        if not shim.lock.had_effect:
+        if not home.lock.had_effect:
             raise
 
 
-def _become_deputies(shim: HomeState, move: Move, freezer: Freezer) -> None:
-    shim.lock.effect()  # the copy runs: the original must never resume, not even in crash recovery
+def _become_deputies(home: HomeState, move: Move, freezer: Freezer) -> None:
+    home.lock.effect()  # the copy runs: the original must never resume, not even in crash recovery
 
     def fault(step: str) -> None:
-        fault_point_blocking(shim.spec.run_dir, f"home-hollow-{step}")
+        fault_point_blocking(home.spec.run_dir, f"home-deputy-{step}")
 
-    deputies = make_deputies([shim.pid, *shim.descendants.members], freezer, fault=fault)
-    shim.deputy = deputies[shim.pid]
-    shim.descendants.set_deputies(deputies)
-    for kind in shim.kinds:
+    deputies = make_deputies([home.pid, *home.descendants.members], freezer, fault=fault)
+    home.deputy = deputies[home.pid]
+    home.descendants.set_deputies(deputies)
+    for kind in home.kinds:
         kind.taken_over(move)
-    queued = zip(shim.deputy.pending, shim.deputy.pending_codes, strict=True)
-    shim.pending = PendingFilter(shim.signals_in_image, queued)
-    after_deputies_made(shim)
-    shim.record.freezer, shim.record.waits = None, []
-    shim.record.hollow = shim.deputy.to_json()
-    shim.record.moves += 1
-    shim.settle(State.AWAY)
-    shim.channel = DeputyChannel.open_first(shim.pid, shim.deputy)
-    shim.resume()
+    queued = zip(home.deputy.pending, home.deputy.pending_codes, strict=True)
+    home.pending = PendingFilter(home.signals_in_image, queued)
+    after_deputies_made(home)
+    home.record.freezer, home.record.waits = None, []
+    home.record.deputy = home.deputy.to_json()
+    home.record.moves += 1
+    home.settle(State.AWAY)
+    home.channel = DeputyChannel.open_first(home.pid, home.deputy)
+    home.resume()
 
 
 def _movable(pid: int, found: Survey) -> Survey:
@@ -342,41 +342,41 @@ def _refuse_amx(pid: int, tree_pids: list[int], freezer: Freezer) -> None:
         raise CannotMove(pid, [USES_AMX])
 
 
-async def _after_commit(shim: HomeState, session: HostSession, freezer: Freezer, failure: BaseException) -> None:
+async def _after_commit(home: HomeState, session: HostSession, freezer: Freezer, failure: BaseException) -> None:
     """Resolve an in-doubt commit: close the epoch, and wait until the copy is certain not to run.
 
     Returns if the copy has had no effect at home, so that the original may resume.  Otherwise kills the original and
     raises ProcessLost or ProcessGone.
     """
-    close_session(shim, session)
-    if not shim.lock.had_effect:
-        await ask_outcome(shim, session)
+    close_session(home, session)
+    if not home.lock.had_effect:
+        await ask_outcome(home, session)
         return
-    shim.close_resources()
-    shim.settle(State.DEAD)
-    _kill_originals(shim, freezer)
+    home.close_resources()
+    home.settle(State.DEAD)
+    _kill_originals(home, freezer)
     if isinstance(failure, ProcessGone):
         raise failure
-    raise ProcessLost(shim.pid, session.destination.node)
+    raise ProcessLost(home.pid, session.destination.node)
 
 
-def _kill_originals(shim: HomeState, freezer: Freezer) -> None:
+def _kill_originals(home: HomeState, freezer: Freezer) -> None:
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(shim.pidfd, signal.SIGKILL)
-    shim.descendants.kill()
+        signal.pidfd_send_signal(home.pidfd, signal.SIGKILL)
+    home.descendants.kill()
     freezer.thaw()
     freezer.release()
 
 
-def _undo(shim: HomeState, session: HostSession | None, freezer: Freezer) -> None:
+def _undo(home: HomeState, session: HostSession | None, freezer: Freezer) -> None:
     """Roll back to LOCAL: fence off the copy, if there is one, and resume the original."""
     if session is not None:
-        close_session(shim, session)
+        close_session(home, session)
     if freezer.frozen:
-        thaw_and_resume(freezer.family, freezer, shim.record.waits)
+        thaw_and_resume(freezer.tree, freezer, home.record.waits)
     freezer.release()
-    shim.close_resources()
-    shim.descendants.close()
-    shim.record.freezer, shim.record.members, shim.record.waits = None, {}, []
-    if shim.state is not State.LOCAL:
-        shim.settle(State.LOCAL)
+    home.close_resources()
+    home.descendants.close()
+    home.record.freezer, home.record.members, home.record.waits = None, {}, []
+    if home.state is not State.LOCAL:
+        home.settle(State.LOCAL)

@@ -33,12 +33,12 @@ class CopyOutcome(StrEnum):
 ENDED = frozenset({CopyOutcome.NEVER_RAN, CopyOutcome.RAN})
 
 
-async def ask_outcome(shim: HomeState, session: HostSession) -> CopyOutcome:
+async def ask_outcome(home: HomeState, session: HostSession) -> CopyOutcome:
     """Ask the host for the outcome.  The link must already be closed.  On return the copy no longer executes."""
     destination = session.destination
-    within_s = certain_after_s(shim.spec.lease_s)
+    within_s = certain_after_s(home.spec.lease_s)
     return await ask_node(
-        shim.identity, destination.address, destination.port, destination.node, session.migration_id, within_s
+        home.identity, destination.address, destination.port, destination.node, session.migration_id, within_s
     )
 
 

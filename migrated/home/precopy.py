@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from migrated.core import precopy_policy as policy
 from migrated.core.commit_states import State
-from migrated.home.dispatch import Dispatcher
+from migrated.home.dispatch import HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.reservation import Reservation
 from migrated.home.state import HomeState, MoveReport, Progress
@@ -48,73 +48,73 @@ class Rounds:
         return report
 
 
-def reason_against(shim: HomeState, layout: MemoryLayout) -> str:
+def reason_against(home: HomeState, layout: MemoryLayout) -> str:
     """Why this attempt gets no rounds; empty if it does."""
-    return policy.SHARED if not layout.can_stream else layout.why_not or shim.no_precopy
+    return policy.SHARED if not layout.can_stream else layout.why_not or home.no_precopy
 
 
 async def precopy_out(
-    shim: HomeState, reservation: Reservation, layout: MemoryLayout, precopy: Precopy, progress: Progress
+    home: HomeState, reservation: Reservation, layout: MemoryLayout, precopy: Precopy, progress: Progress
 ) -> Rounds:
     """Send the rounds from home.  The state is LOCAL before and after.  Raises MosixError."""
-    began, there = _begin(shim), reservation.destination
+    began, there = _begin(home), reservation.destination
     try:
-        await _start_tracking(shim, layout, precopy)
-        await shim.at("home-tracking")
+        await _start_tracking(home, layout, precopy)
+        await home.at("home-tracking")
 
         async def send() -> None:
             await stream.in_thread(lambda: stream.connect(there.address, reservation.ports.pages))
-            await precopy.run(stream, lambda status: _show(shim, status, progress))
+            await precopy.run(stream, lambda status: _show(home, status, progress))
 
-        with PageStream(reservation.hello.token, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(shim, "at home"):
-            await shim.cancellation.during(send())
-        await shim.at("home-precopied")
+        with PageStream(reservation.hello.token, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, "at home"):
+            await home.cancellation.during(send())
+        await home.at("home-precopied")
     finally:
-        if shim.state is not State.LOCAL:
-            shim.settle(State.LOCAL)
+        if home.state is not State.LOCAL:
+            home.settle(State.LOCAL)
     return _outcome(precopy.status, began)
 
 
-async def inspect_body(shim: HomeState, dispatcher: Dispatcher) -> MemoryLayout:
+async def inspect_body(home: HomeState, dispatcher: HomeDispatcher) -> MemoryLayout:
     """Ask the host how the body's memory can be sent.  Raises MosixError."""
-    assert shim.session is not None
-    shim.session.link.post(InspectMemory())
+    assert home.session is not None
+    home.session.link.post(InspectMemory())
     async with resuming_on_failure(dispatcher):
-        with _as_failed_copy(shim, f"on node {shim.session.node}"):
+        with _as_failed_copy(home, f"on node {home.session.node}"):
             return await dispatcher.answer(MemoryLayout, STALL_S)
 
 
 async def precopy_on(
-    shim: HomeState, dispatcher: Dispatcher, reservation: Reservation, layout: MemoryLayout, progress: Progress
+    home: HomeState, dispatcher: HomeDispatcher, reservation: Reservation, layout: MemoryLayout, progress: Progress
 ) -> Rounds:
     """Have the host send the rounds to the next host.  Raises MosixError."""
-    assert shim.session is not None
-    began, there = _begin(shim), reservation.destination
-    shim.session.link.post(StartRounds(layout.areas, reservation.hello.token, there.address, reservation.ports.pages))
-    with _as_failed_copy(shim, f"on node {shim.session.node}"):
-        return _outcome(await shim.cancellation.during(_follow(shim, dispatcher, progress)), began)
+    assert home.session is not None
+    began, there = _begin(home), reservation.destination
+    home.session.link.post(StartRounds(layout.areas, reservation.hello.token, there.address, reservation.ports.pages))
+    with _as_failed_copy(home, f"on node {home.session.node}"):
+        return _outcome(await home.cancellation.during(_follow(home, dispatcher, progress)), began)
 
 
-async def precopy_back(shim: HomeState, dispatcher: Dispatcher, memory: DeputyMemory, progress: Progress) -> Rounds:
+async def precopy_back(home: HomeState, dispatcher: HomeDispatcher, memory: DeputyMemory, progress: Progress) -> Rounds:
     """Receive the host's rounds into the deputies.  Raises MosixError."""
-    session = shim.session
+    session = home.session
     assert session is not None
-    if shim.no_precopy:
-        return Rounds(shim.no_precopy)
-    if (layout := await inspect_body(shim, dispatcher)).why_not:
+    if home.no_precopy:
+        return Rounds(home.no_precopy)
+    if (layout := await inspect_body(home, dispatcher)).why_not:
         return Rounds(layout.why_not)
-    if layout.would_multiply or not shim.deputies.keys() >= set(layout.pids):
+    if layout.would_multiply or not home.deputies.keys() >= set(layout.pids):
         return Rounds(policy.NOT_IN_PLACE)
-    began, secret = _begin(shim), secrets.token_hex(16)
-    if not (areas := memory.map_areas(layout.areas, shim.deputies)):
+    began, secret = _begin(home), secrets.token_hex(16)
+    if not (areas := memory.map_areas(layout.areas, home.deputies)):
         return Rounds(policy.NOT_IN_PLACE)
 
-    with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(shim, f"on node {session.node}"):
+    with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, f"on node {session.node}"):
         await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
         session.link.post(StartRounds(areas, secret))
         receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(memory)), name="rounds")
         try:
-            status = await shim.cancellation.during(_follow(shim, dispatcher, progress))
+            status = await home.cancellation.during(_follow(home, dispatcher, progress))
             await receiving
         finally:
             receiving.cancel()
@@ -123,7 +123,7 @@ async def precopy_back(shim: HomeState, dispatcher: Dispatcher, memory: DeputyMe
 
 
 @contextlib.asynccontextmanager
-async def resuming_on_failure(dispatcher: Dispatcher) -> AsyncIterator[None]:
+async def resuming_on_failure(dispatcher: HomeDispatcher) -> AsyncIterator[None]:
     """After a failure, make the host end its rounds and forget them."""
     try:
         yield
@@ -133,8 +133,8 @@ async def resuming_on_failure(dispatcher: Dispatcher) -> AsyncIterator[None]:
         raise
 
 
-def _begin(shim: HomeState) -> float:
-    shim.precopies += 1
+def _begin(home: HomeState) -> float:
+    home.precopies += 1
     return time.monotonic()
 
 
@@ -143,50 +143,50 @@ def _outcome(status: RoundsStatus, began: float) -> Rounds:
 
 
 @contextlib.contextmanager
-def _as_failed_copy(shim: HomeState, where: str) -> Iterator[None]:
+def _as_failed_copy(home: HomeState, where: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:  # TimeoutError is one
         why = error.strerror or str(error) or "no answer in time"
-        text = f"The memory of process {shim.pid} could not be copied ({why}); it stays {where}."
+        text = f"The memory of process {home.pid} could not be copied ({why}); it stays {where}."
         raise MosixError("pages-lost", text, 255) from error
 
 
-async def _start_tracking(shim: HomeState, layout: MemoryLayout, precopy: Precopy) -> None:
+async def _start_tracking(home: HomeState, layout: MemoryLayout, precopy: Precopy) -> None:
     """Take the step to OFFERED and start to track the tree's writes, which may need a brief freeze."""
     pids = {pid: pid for pid in layout.areas}
     if not needs_freeze():
-        shim.step(State.OFFERED)
+        home.step(State.OFFERED)
         precopy.track(layout.areas, pids, None)
         return
-    freezer = Freezer.create(shim.pid, f"{shim.pid}")
+    freezer = Freezer.create(home.pid, f"{home.pid}")
     try:
-        shim.record.freezer = freezer.to_json()
-        shim.step(State.OFFERED)
+        home.record.freezer = freezer.to_json()
+        home.step(State.OFFERED)
         await asyncio.to_thread(freezer.enter)
-        shim.record.waits = await freeze_settled(shim.pid, freezer, shim.tree_locks)
-        shim.record.freezer = freezer.to_json()
-        shim.journal.write(shim.record, sync=False)
-        until_asleep(freezer.family)
-        await shim.at("home-arming")
-        precopy.track(layout.areas, {pid: pid for pid in freezer.family}, freezer)
+        home.record.waits = await freeze_settled(home.pid, freezer, home.tree_locks)
+        home.record.freezer = freezer.to_json()
+        home.journal.write(home.record, sync=False)
+        until_asleep(freezer.tree)
+        await home.at("home-arming")
+        precopy.track(layout.areas, {pid: pid for pid in freezer.tree}, freezer)
         freezer.freeze(FREEZE_TIMEOUT_S)
     finally:
         if freezer.frozen:
-            thaw_and_resume(freezer.family, freezer, shim.record.waits)
+            thaw_and_resume(freezer.tree, freezer, home.record.waits)
         freezer.release()
-        shim.record.freezer, shim.record.waits = None, []
-    shim.journal.write(shim.record, sync=False)
+        home.record.freezer, home.record.waits = None, []
+    home.journal.write(home.record, sync=False)
 
 
-async def _follow(shim: HomeState, dispatcher: Dispatcher, progress: Progress) -> RoundsStatus:
+async def _follow(home: HomeState, dispatcher: HomeDispatcher, progress: Progress) -> RoundsStatus:
     while not (status := await dispatcher.answer(RoundsStatus, STALL_S)).is_over:
-        await _show(shim, status, progress)
-    await shim.at("home-precopied")
+        await _show(home, status, progress)
+    await home.at("home-precopied")
     return status
 
 
-async def _show(shim: HomeState, status: RoundsStatus, progress: Progress) -> None:
+async def _show(home: HomeState, status: RoundsStatus, progress: Progress) -> None:
     figures = {"round": status.rounds, "left_bytes": status.left_bytes, "bytes_per_s": round(status.bytes_per_s)}
     await progress({"phase": "pre-copy", **figures})
-    await shim.at("home-round")
+    await home.at("home-round")

@@ -38,18 +38,18 @@ _NAME_CHARACTERS: Final = 200
 _ENDED: Final = "the process that was moved has ended"
 
 
-async def ask_daemon(shim: HomeState, why: str, caller: int) -> None:
+async def ask_daemon(home: HomeState, why: str, caller: int) -> None:
     """Have the daemon bring the process home, so that it knows of the move and its reason.  Raises MosixError."""
-    order = {"pid": shim.pid, "to": "home", "recall": {"why": why, "pid": caller}}
-    paths = Paths(run_dir=Path(shim.spec.run_dir))
+    order = {"pid": home.pid, "to": "home", "recall": {"why": why, "pid": caller}}
+    paths = Paths(run_dir=Path(home.spec.run_dir))
     await asyncio.to_thread(control.request, "migrate", order, None, REQUEST_TIMEOUT_S, paths)
 
 
 class HomeRecalls:
     """Handles the recall requests of one process tree.  The lock `moving` is held during each of its moves."""
 
-    def __init__(self, shim: HomeState, moving: asyncio.Lock) -> None:
-        self._shim = shim
+    def __init__(self, home: HomeState, moving: asyncio.Lock) -> None:
+        self._home = home
         self._moving = moving
         self._failed_at = -_PAUSE_S
         self.is_under_way = False
@@ -57,7 +57,7 @@ class HomeRecalls:
     async def run(self) -> None:
         """Answer the guest's requests one by one.  Cancel to stop."""
         while True:
-            link, wanted, asked_at = await self._shim.recalls.get()
+            link, wanted, asked_at = await self._home.recalls.get()
             try:
                 needs_recall = await self._is_current(link) and await self._needs_recall(wanted)
                 error = await self._recall(link, wanted, asked_at) if needs_recall else 0
@@ -72,11 +72,11 @@ class HomeRecalls:
         if self._moving.locked():
             async with self._moving:
                 pass
-        session = self._shim.session
-        return self._shim.state is not State.HOME and session is not None and session.link is link
+        session = self._home.session
+        return self._home.state is not State.HOME and session is not None and session.link is link
 
     async def _needs_recall(self, wanted: RecallWanted) -> bool:
-        return not any([await kind.allows(wanted) for kind in self._shim.kinds])
+        return not any([await kind.allows(wanted) for kind in self._home.kinds])
 
     async def _recall(self, link: Link, wanted: RecallWanted, asked_at: float) -> int:
         """Bring the process home.  Returns the errno for the system call that caused the recall, or 0 to let it run."""
@@ -85,8 +85,8 @@ class HomeRecalls:
         retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional else RETRY_TIMEOUT_S
         deadline = asked_at + (retry_s if rule.is_retried else 0.0)
         obstacle = "an attempt has just failed"
-        while self._shim.state is not State.DEAD or wanted.cause is Cause.MAPPED:
-            if self._shim.state is State.DEAD:  # only orphans are left.  They never move, but may close the file
+        while self._home.state is not State.DEAD or wanted.cause is Cause.MAPPED:
+            if self._home.state is State.DEAD:  # only orphans are left.  They never move, but may close the file
                 obstacle = _ENDED
             elif now() >= self._failed_at + _PAUSE_S:
                 failure = await self._attempt(why, wanted)
@@ -108,26 +108,26 @@ class HomeRecalls:
         return self._give_up(wanted)
 
     def _give_up(self, wanted: RecallWanted) -> int:
-        for kind in self._shim.kinds:
+        for kind in self._home.kinds:
             kind.recall_failed(wanted)
         return RULES[wanted.cause].error
 
     async def _attempt(self, why: str, wanted: RecallWanted) -> MosixError | None:
         self.is_under_way = True
         try:
-            await ask_daemon(self._shim, why, wanted.pid)
+            await ask_daemon(self._home, why, wanted.pid)
         except MosixError as error:
             if error.code == "no-daemon" and wanted.cause is Cause.MAPPED:
-                return await _without_daemon(self._shim)
+                return await _without_daemon(self._home)
             return error
         finally:
             self.is_under_way = False
         return None
 
 
-async def _without_daemon(shim: HomeState) -> MosixError | None:
+async def _without_daemon(home: HomeState) -> MosixError | None:
     """Ask this shim for a restore in place.  Another process waits for that, and the daemon may never come back."""
-    reader, writer = await asyncio.open_unix_connection(shim.work_dir / "control")
+    reader, writer = await asyncio.open_unix_connection(home.work_dir / "control")
     with contextlib.closing(writer):
         writer.write(b'{"op": "rejoin"}\n')
         async for line in reader:

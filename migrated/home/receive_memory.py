@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.page_runs import largest, union, without
 from migrated.deputy.create import Deputy
-from migrated.home.dispatch import Dispatcher, GuestFailed
+from migrated.home.dispatch import GuestFailed, HomeDispatcher
 from migrated.home.state import HostSession
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.restore_tree import TreeRestore
@@ -31,7 +31,7 @@ PAGE_TIMEOUT_S = scaled(30.0)
 
 async def receive_memory(
     session: HostSession,
-    dispatcher: Dispatcher,
+    dispatcher: HomeDispatcher,
     restore: TreeRestore,
     memory: DeputyMemory,
     deputies: Mapping[int, Deputy],
@@ -60,7 +60,7 @@ async def receive_memory(
 
 async def _by_stream(
     session: HostSession,
-    dispatcher: Dispatcher,
+    dispatcher: HomeDispatcher,
     restore: TreeRestore,
     memory: DeputyMemory,
     stream: PageStream,
@@ -89,7 +89,7 @@ async def _by_stream(
     return end
 
 
-async def _by_link(dispatcher: Dispatcher, restore: TreeRestore, receiving: asyncio.Task[None] | None) -> PagesEnd:
+async def _by_link(dispatcher: HomeDispatcher, restore: TreeRestore, receiving: asyncio.Task[None] | None) -> PagesEnd:
     """Write the Pages that arrive.  The link may be silent for as long as `receiving` runs."""
     root = next(iter(restore.held))
     while True:

@@ -23,22 +23,22 @@ from omprotocol.errors import MosixError
 _log = logging.getLogger(__name__)
 
 
-def survive_outages(shim: HomeState, session: HostSession) -> None:
+def survive_outages(home: HomeState, session: HostSession) -> None:
     """Reconnect the link whenever it breaks from now on.  Call this just before sending Go."""
     there = session.destination
 
     async def recover() -> str:
         for pause_s in pauses():
             try:
-                await reconnect(session.link, there.address, session.control_port, shim.identity, there.node)
+                await reconnect(session.link, there.address, session.control_port, home.identity, there.node)
             except MosixError as error:
-                _log.debug("link.not_restored", extra={"pid": shim.pid, "node": there.node, "why": error.message})
+                _log.debug("link.not_restored", extra={"pid": home.pid, "node": there.node, "why": error.message})
             else:
-                _log.info("link.restored", extra={"pid": shim.pid, "node": there.node})
+                _log.info("link.restored", extra={"pid": home.pid, "node": there.node})
                 return ""
-            if await ask_once(shim.identity, there.address, there.port, there.node, session.migration_id) in ENDED:
+            if await ask_once(home.identity, there.address, there.port, there.node, session.migration_id) in ENDED:
                 return f"node {there.node} says that the guest has ended"
-            if shim.lease.certainly_gone(now()):
+            if home.lease.certainly_gone(now()):
                 break
             await asyncio.sleep(pause_s)
         return f"node {there.node} could not be reached within lease_s and grace_s"

@@ -38,12 +38,12 @@ _POLL_S = 0.2
 _Answer = TypeVar("_Answer")
 
 
-async def open_session(shim: HomeState, reservation: Reservation) -> HostSession:
+async def open_session(home: HomeState, reservation: Reservation) -> HostSession:
     """Connect to the guest shim.  Raises PeerUnreachable, PeerRefused; nothing stays open then."""
     destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
     invalidations = InvalidationOrder(ServerOptions().attr_timeout_s)
     try:
-        link = await connect(destination.address, ports.control, shim.identity, destination.node, hello, invalidations)
+        link = await connect(destination.address, ports.control, home.identity, destination.node, hello, invalidations)
     except BaseException:
         os.close(invalidations.tell)
         invalidations.close()
@@ -51,7 +51,7 @@ async def open_session(shim: HomeState, reservation: Reservation) -> HostSession
     session = HostSession(
         node=destination.node,
         link=link,
-        is_local=destination.node == shim.spec.node,
+        is_local=destination.node == home.spec.node,
         has_file_server=reservation.root == "mfs",
         destination=destination,
         migration_id=hello.migration_id,
@@ -62,15 +62,15 @@ async def open_session(shim: HomeState, reservation: Reservation) -> HostSession
         files_port=ports.files,
         streamed=reservation.streamed,
     )
-    for_server = [end for kind in shim.kinds for end in kind.open_session(session)]
+    for_server = [end for kind in home.kinds for end in kind.open_session(session)]
     if session.has_file_server:
-        keep = {shim.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
-        session.file_server = fork_child("files", keep, partial(_serve_files, shim, session, hello))
+        keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
+        session.file_server = fork_child("files", keep, partial(_serve_files, home, session, hello))
         invalidations.server_pid = session.file_server.pid
     for end in for_server:
         end.close()
     os.close(invalidations.tell)
-    shim.sessions = [*(other for other in shim.sessions if other.is_open), session]
+    home.sessions = [*(other for other in home.sessions if other.is_open), session]
     return session
 
 
@@ -87,17 +87,17 @@ async def while_served(session: HostSession, waiting: Coroutine[Any, Any, _Answe
         task.cancel()
 
 
-def file_server_of(shim: HomeState) -> int | None:
+def file_server_of(home: HomeState) -> int | None:
     """The PID of the body's current file server; None if it has none."""
-    session = shim.session
+    session = home.session
     return session.file_server.pid if session is not None and session.file_server is not None else None
 
 
-def close_session(shim: HomeState, session: HostSession) -> None:
+def close_session(home: HomeState, session: HostSession) -> None:
     """Drop the connections and the file server: from now on nothing of this epoch has any effect at home."""
     if session.file_server is not None:
         session.file_server.kill()
-    for kind in shim.kinds:
+    for kind in home.kinds:
         kind.close_session(session)
     session.link.close()
     session.invalidations.close()
@@ -111,31 +111,31 @@ def clear_directory(directory: Path) -> None:
         os.rmdir(directory)
 
 
-def _serve_files(shim: HomeState, session: HostSession, hello: Hello) -> int:
-    facts, destination, port = shim.tree.facts, session.destination, session.files_port
-    connection = notice_outages(dial(destination.address, port, shim.identity, destination.node, hello))
-    stream = ResumableStream(connection, partial(dial_again, destination, port, shim.identity, hello), leads=True)
+def _serve_files(home: HomeState, session: HostSession, hello: Hello) -> int:
+    facts, destination, port = home.tree.facts, session.destination, session.files_port
+    connection = notice_outages(dial(destination.address, port, home.identity, destination.node, hello))
+    stream = ResumableStream(connection, partial(dial_again, destination, port, home.identity, hello), leads=True)
     credentials = Credentials(*facts.file_ids, facts.groups)
     # Until it is frozen the process may open files and fork.  The first request arrives after the freeze.
     stream.wait_for_bytes()
-    in_use = [use for pid in (facts.pid, *descendants(facts.pid), *shim.local_pids()) for use in uses_of(pid)]
-    grants = Grants.collect(in_use, credentials.uid, credentials.gid, credentials.groups, file_server_of(shim))
+    in_use = [use for pid in (facts.pid, *descendants(facts.pid), *home.local_pids()) for use in uses_of(pid)]
+    grants = Grants.collect(in_use, credentials.uid, credentials.gid, credentials.groups, file_server_of(home))
     # The host probably has them too.
-    local = tuple(f"{directory}/" for directory in fingerprints(Path(shim.spec.run_dir)))
+    local = tuple(f"{directory}/" for directory in fingerprints(Path(home.spec.run_dir)))
     paths = [use.path for use in in_use if not (use.path.startswith(local) or use.path.endswith(DELETED))]
     foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
     options = ServerOptions(
-        heartbeat_s=shim.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True, may_tag_devices=True
+        heartbeat_s=home.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True, may_tag_devices=True
     )
     arguments = FileServerArguments()
-    for kind in shim.kinds:
+    for kind in home.kinds:
         arguments.update(kind.file_server_arguments(session))
     # Export the whole file system even for a chrooted process: its copy gets its root directory from the images.
     serve(
         stream,
         Export(credentials=credentials),
         options,
-        shim.lock.effect,
+        home.lock.effect,
         grants,
         news=session.invalidations,
         **arguments,

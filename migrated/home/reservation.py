@@ -19,7 +19,7 @@ from migrated.core.errors import Incompatible
 from migrated.home.state import Destination, HomeSpec
 from migrated.linux.credentials import account_name
 from migrated.memory.layout import can_be_streamed, is_small
-from migrated.probe.status import ProcessFacts, ProcessVanished, descendants, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
 from migrated.ptrace.guard_regions import read_guards
 from migrated.wire.link import connect
 from migrated.wire.messages import Hello, Refuse
@@ -56,8 +56,8 @@ class Reservation(msgspec.Struct, frozen=True):
 
 
 async def reserve(
-    home: HomeSpec,
-    facts: ProcessFacts,
+    spec: HomeSpec,
+    facts: ProcessStatus,
     hints: dict[str, Any],
     destination: Destination,
     *,
@@ -73,14 +73,14 @@ async def reserve(
     hello = Hello(migration_id=secrets.token_hex(16), token=secrets.token_hex(16), protocol=PROTOCOL)
     offer = {
         "protocol": PROTOCOL,
-        "profile": msgspec.to_builtins(home.profile),
-        "waived": home.waived,
+        "profile": msgspec.to_builtins(spec.profile),
+        "waived": spec.waived,
         "users": await asyncio.to_thread(_users, facts),
         "guard_regions": await asyncio.to_thread(_has_guard_regions, facts.pid),
         "migration_id": hello.migration_id,
         "token": hello.token,
         "root": root,
-        "pages_from": pages_from or home.node,
+        "pages_from": pages_from or spec.node,
         "pid": facts.pid,
         "uid": facts.uid,
         "command": facts.comm,
@@ -88,12 +88,12 @@ async def reserve(
         "hints": hints,
         "streamed": streamed,
         "may_precopy": may_precopy,
-        "silence_s": home.lease_s + home.grace_s,
+        "silence_s": spec.lease_s + spec.grace_s,
     }
-    where = destination.address, destination.port, home.identity, destination.node
+    where = destination.address, destination.port, spec.identity, destination.node
     answer = await call(*where, "guest-offer", offer, timeout_s=OFFER_TIMEOUT_S)
     if answer.get("protocol") != PROTOCOL:  # a node of FIRST_PROTOCOL accepts any offer
-        why = protocol_obstacle(home.node, PROTOCOL, destination.node, FIRST_PROTOCOL)
+        why = protocol_obstacle(spec.node, PROTOCOL, destination.node, FIRST_PROTOCOL)
         raise Incompatible(facts.pid, destination.node, why)
     try:
         return Reservation(destination, hello, msgspec.convert(answer, Ports), root, streamed, may_precopy)
@@ -101,7 +101,7 @@ async def reserve(
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
 
 
-def _users(facts: ProcessFacts) -> list[tuple[int, str]]:
+def _users(facts: ProcessStatus) -> list[tuple[int, str]]:
     """Every user id of the process and its descendants, with its name.  May block on the name service."""
     uids = set(facts.uids)
     for pid in descendants(facts.pid):
@@ -121,7 +121,7 @@ def _has_guard_regions(root: int) -> bool:
 
 @contextlib.asynccontextmanager
 async def reserving(
-    home: HomeSpec, facts: ProcessFacts, hints: dict[str, Any], destination: Destination
+    spec: HomeSpec, facts: ProcessStatus, hints: dict[str, Any], destination: Destination
 ) -> AsyncIterator[asyncio.Task[dict[str, Any]]]:
     """In the daemon: send the offer in the background.  The task's result is for `reservation_from_reply`.
 
@@ -131,7 +131,7 @@ async def reserving(
     async def ask() -> dict[str, Any]:
         try:
             streamed, is_large = can_be_streamed([facts]), not is_small([facts])
-            reservation = await reserve(home, facts, hints, destination, streamed=streamed, may_precopy=is_large)
+            reservation = await reserve(spec, facts, hints, destination, streamed=streamed, may_precopy=is_large)
         except MosixError as error:
             return {"refusal": error.to_wire()}
         return {"booking": msgspec.to_builtins(reservation)}
@@ -142,7 +142,7 @@ async def reserving(
     except MosixError:
         # Errors are harmless: an unreachable guest shim times out, and one that was used no longer listens.
         with contextlib.suppress(MosixError, TimeoutError):
-            await _cancel(home, reservation_from_reply(await asking))
+            await _cancel(spec, reservation_from_reply(await asking))
         raise
     finally:
         asking.cancel()
@@ -150,13 +150,13 @@ async def reserving(
 
 
 @contextlib.asynccontextmanager
-async def cancelling_on_failure(home: HomeSpec, reservation: Reservation) -> AsyncIterator[None]:
+async def cancelling_on_failure(spec: HomeSpec, reservation: Reservation) -> AsyncIterator[None]:
     """Cancel a reservation that is not used yet, so that the node frees what the rounds have sent."""
     try:
         yield
     except (MosixError, OSError):
         with contextlib.suppress(MosixError, TimeoutError):  # an unreachable guest shim times out
-            await _cancel(home, reservation)
+            await _cancel(spec, reservation)
         raise
 
 
@@ -167,11 +167,11 @@ def reservation_from_reply(reply: dict[str, Any]) -> Reservation:
     return msgspec.convert(reply["booking"], Reservation)
 
 
-async def _cancel(home: HomeSpec, reservation: Reservation) -> None:
+async def _cancel(spec: HomeSpec, reservation: Reservation) -> None:
     there = reservation.destination
     async with asyncio.timeout(_CANCEL_TIMEOUT_S):
         link = await connect(
-            there.address, reservation.ports.control, home.identity, there.node, reservation.hello, None
+            there.address, reservation.ports.control, spec.identity, there.node, reservation.hello, None
         )
         link.post(Refuse())
         await link.finish(_CANCEL_TIMEOUT_S)

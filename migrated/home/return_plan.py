@@ -17,23 +17,23 @@ from migrated.probe.tree import Survey
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
 
-def forked_on_host(shim: HomeState, back: Return) -> list[int]:
+def forked_on_host(home: HomeState, back: Return) -> list[int]:
     """The returning processes, living or zombie, that were forked on the host and so have no deputy."""
     zombies, living = back.captured.zombies, [state.pid for state in back.states]
-    for pid in shim.descendants.pids:
+    for pid in home.descendants.pids:
         if pid not in zombies and pid not in living:
-            shim.descendant_gone(pid)  # the message about it may still be queued
-    return [pid for pid in living if pid not in shim.deputies] + [
-        pid for pid in zombies if pid not in shim.descendants.pids
+            home.descendant_gone(pid)  # the message about it may still be queued
+    return [pid for pid in living if pid not in home.deputies] + [
+        pid for pid in zombies if pid not in home.descendants.pids
     ]
 
 
-def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren) -> TreeRestore:
+def plan_restore(home: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren) -> TreeRestore:
     """Plan the restore of a tree in which every process has a deputy.  Raises OSError, ProcessVanished."""
-    deputies, kin = shim.deputies | new_children.deputies, back.states[0].kin
+    deputies, kin = home.deputies | new_children.deputies, back.states[0].kin
     states = sorted(back.states, key=lambda state: state.pid in new_children.deputies)
     inherited = first_holders(states, new_children.deputies)
-    surveys = {one.facts.pid: one for one in shim.tree.all_processes}
+    surveys = {one.facts.pid: one for one in home.tree.all_processes}
     present = {state.pid: read_descriptors(state.pid) for state in states}
     mark_unshared(states, present)
     for side in sides:
@@ -43,7 +43,7 @@ def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], new_chi
         pid, original = state.pid, surveys[new_children.ancestors.get(state.pid, state.pid)]
         shared = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
         files = [file for file in state.files if file.fd not in shared]
-        process = ProcessReturn(state, original, present[pid], files, inherited, _relayed(shim, back, original))
+        process = ProcessReturn(state, original, present[pid], files, inherited, _relayed(home, back, original))
         _match(process, sides)
         restores[pid] = InPlaceRestore(
             pid,
@@ -51,20 +51,20 @@ def plan_restore(shim: HomeState, back: Return, sides: list[ReturnSide], new_chi
             state,
             process.kept,
             process.injected,
-            file_server_of(shim),
+            file_server_of(home),
             process.locks,
             process.mapped,
             shared,
         )
     ended = {pid: (deputies[pid], status) for pid, status in back.captured.zombies.items() if pid in deputies}
-    followed = {pid for pid, stop_state in shim.stop_states.items() if stop_state.follows_body}
+    followed = {pid for pid, stop_state in home.stop_states.items() if stop_state.follows_body}
     stops = {one.pid: BodyStop(one.stop_signal, kin[one.pid].is_stop_told, one.pid in followed) for one in states}
     return TreeRestore(restores, ended, kin, new_children.ancestors, stops)
 
 
-def _relayed(shim: HomeState, back: Return, original: Survey) -> dict[str, int]:
+def _relayed(home: HomeState, back: Return, original: Survey) -> dict[str, int]:
     """For each relay: its /proc/PID/fd link in the body -> the deputy's descriptor for it."""
-    numbers = {relay.number: relay.numbers.get(original.facts.pid) for relay in shim.relays.relays}
+    numbers = {relay.number: relay.numbers.get(original.facts.pid) for relay in home.relays.relays}
     return {link: fds[0] for number, link in back.captured.links.items() if (fds := numbers.get(number))}
 
 

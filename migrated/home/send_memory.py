@@ -28,7 +28,7 @@ _PART_BYTES = 64 << 10
 
 
 async def dump_leaving_memory(
-    shim: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper, last_pass: LastPass
+    home: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper, last_pass: LastPass
 ) -> None:
     """Dump the tree, send the few pages that are in the images, and leave the others to `last_pass`.
 
@@ -38,7 +38,7 @@ async def dump_leaving_memory(
     with ours, theirs:
         request.page_server_fd, request.leave_memory, request.unscanned = ours.fileno(), True, last_pass.unscanned()
         dumping = asyncio.create_task(asyncio.to_thread(run_dump, request, helper))
-        await fault_point(shim.spec.run_dir, "home-pages")
+        await fault_point(home.spec.run_dir, "home-pages")
         theirs.close()
         await dumping
     last_pass.plan(Path(request.images_dir))
@@ -50,11 +50,11 @@ async def dump_leaving_memory(
 
 
 async def dump_with_memory(
-    shim: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper
+    home: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper
 ) -> None:
     """Dump the process with all of its memory going to the guest's node.  Raises MosixError, TimeoutError."""
     ours, theirs = socket.socketpair()
-    pages = _stream_pages(shim, session, theirs)
+    pages = _stream_pages(home, session, theirs)
     try:
         request.page_server_fd = ours.fileno()
         await asyncio.to_thread(run_dump, request, helper)
@@ -62,21 +62,21 @@ async def dump_with_memory(
         if await pages.wait(PAGES_TIMEOUT_S) != 0:
             raise MosixError(
                 "pages-lost",
-                f"The memory of process {shim.pid} did not reach the other node; it goes on at home.",
+                f"The memory of process {home.pid} did not reach the other node; it goes on at home.",
             )
     finally:
         ours.close()
         pages.kill()
 
 
-def _stream_pages(shim: HomeState, session: HostSession, local: socket.socket) -> Child:
+def _stream_pages(home: HomeState, session: HostSession, local: socket.socket) -> Child:
     """Fork the process that forwards CRIU's page server traffic from `local` to the host.  Closes `local` here."""
     destination = session.destination
     hello = Hello(migration_id=session.migration_id, token=session.token, protocol=PROTOCOL)
 
     def carry() -> int:
-        fault_point_blocking(shim.spec.run_dir, "home-pages")
-        remote = dial(destination.address, session.pages_port, shim.identity, destination.node, hello)
+        fault_point_blocking(home.spec.run_dir, "home-pages")
+        remote = dial(destination.address, session.pages_port, home.identity, destination.node, hello)
         join(local, remote)
         remote.close()
         return 0

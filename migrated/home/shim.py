@@ -23,7 +23,7 @@ from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.recall import RUNS_32_BIT
 from migrated.criu.error import TRANSIENT_FAILURES
-from migrated.home.dispatch import Dispatcher, GuestFailed
+from migrated.home.dispatch import GuestFailed, HomeDispatcher
 from migrated.home.migrate_back import migrate_back
 from migrated.home.migrate_on import migrate_on, prepare_onward
 from migrated.home.migrate_out import migrate_out
@@ -57,12 +57,12 @@ _Move = Callable[[], Awaitable[dict[str, Any]]]
 class HomeShim:
     """Serves requests, and runs the moves and the supervisor on one HomeState."""
 
-    def __init__(self, shim: HomeState) -> None:
-        self._shim = shim
+    def __init__(self, home: HomeState) -> None:
+        self._home = home
         self._busy = asyncio.Lock()
-        self._supervisor = Supervisor(shim)
-        self._recalls = HomeRecalls(shim, self._busy)
-        self._dispatcher: Dispatcher | None = None
+        self._supervisor = Supervisor(home)
+        self._recalls = HomeRecalls(home, self._busy)
+        self._dispatcher: HomeDispatcher | None = None
         self._requests = 0
         self._over = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
@@ -94,58 +94,58 @@ class HomeShim:
                 await asyncio.wait(clients, timeout=_CLOSE_TIMEOUT_S)
 
     async def _shut_down(self) -> None:
-        await self._shim.at("home-over")
+        await self._home.at("home-over")
         # First release what a new shim for this process would need: this one may go on feeding a pipe for long.
         with contextlib.suppress(OSError):
-            self._shim.journal.remove(self._shim.pid)
-        clear_directory(self._shim.work_dir / "images")
-        self._shim.lock.release()
-        if self._shim.state is State.HOME:
-            for descendant in self._shim.descendants.members.values():
+            self._home.journal.remove(self._home.pid)
+        clear_directory(self._home.work_dir / "images")
+        self._home.lock.release()
+        if self._home.state is State.HOME:
+            for descendant in self._home.descendants.members.values():
                 descendant.close()
-        session = self._shim.session
-        if self._shim.state is State.DEAD:
-            for kind in self._shim.kinds:
+        session = self._home.session
+        if self._home.state is State.DEAD:
+            for kind in self._home.kinds:
                 await kind.flush()
         if session is not None:
             await session.link.finish(_CLOSE_TIMEOUT_S)
-            close_session(self._shim, session)
-        self._shim.close_resources()
-        self._shim.descendants.close()
-        if self._shim.channel is not None:
-            self._shim.channel.close()
-        await asyncio.gather(*(kind.linger() for kind in self._shim.kinds))
+            close_session(self._home, session)
+        self._home.close_resources()
+        self._home.descendants.close()
+        if self._home.channel is not None:
+            self._home.channel.close()
+        await asyncio.gather(*(kind.linger() for kind in self._home.kinds))
 
     async def _end_when_idle(self) -> None:
         """Exit if the process is at home and no request has arrived for IDLE_S."""
         while True:
             seen = self._requests
             await asyncio.sleep(IDLE_S)
-            if self._shim.state is State.LOCAL and seen == self._requests and not self._busy.locked():
+            if self._home.state is State.LOCAL and seen == self._requests and not self._busy.locked():
                 self._over.set()
 
     async def _recall_when_needed(self) -> None:
         """Whenever `recall_needed` is set, bring the process home.  This goes through the daemon, so that it knows."""
         while True:
-            await self._shim.recall_needed.wait()
+            await self._home.recall_needed.wait()
             if obstacle := await self._recall_for_input():
-                _log.warning("home.called_in_vain", extra={"pid": self._shim.pid, "why": obstacle})
-                self._shim.recall_needed.clear()  # a failed attempt has set it again
-                self._shim.relays.disable_recall()
+                _log.warning("home.called_in_vain", extra={"pid": self._home.pid, "why": obstacle})
+                self._home.recall_needed.clear()  # a failed attempt has set it again
+                self._home.relays.disable_recall()
 
     async def _recall_for_input(self) -> str:
         """Try for RETRY_TIMEOUT_S, not counting other moves and outages.  Returns the last obstacle, or ""."""
-        shim, deadline, obstacle = self._shim, now() + RETRY_TIMEOUT_S, ""
+        home, deadline, obstacle = self._home, now() + RETRY_TIMEOUT_S, ""
         while True:
             async with self._busy:  # wait for a move in progress
-                shim.recall_needed.clear()
-            if shim.state is State.HOME or (shim.session is not None and shim.session.is_local):
+                home.recall_needed.clear()
+            if home.state is State.HOME or (home.session is not None and home.session.is_local):
                 return ""
-            if now() >= deadline or shim.state is State.DEAD:
+            if now() >= deadline or home.state is State.DEAD:
                 return obstacle or "the process that was moved has ended"
             await asyncio.sleep(RECALL_PAUSE_S if obstacle else 0)
             try:
-                await ask_daemon(shim, "input waited for it that cannot be relayed", shim.pid)
+                await ask_daemon(home, "input waited for it that cannot be relayed", home.pid)
                 obstacle = "it cannot come any nearer"
             except MosixError as error:
                 obstacle = error.message
@@ -160,7 +160,7 @@ class HomeShim:
                 self._requests += 1
                 request = json.loads(line)
                 if request.get("has_sequel"):
-                    self._shim.pending_reservation = partial(_read_reservation, reader)
+                    self._home.pending_reservation = partial(_read_reservation, reader)
                 if "op" in request:  # otherwise it is the reservation for a request that was already refused
                     await self._answer(request, writer)
         except (ValueError, OSError):
@@ -179,11 +179,11 @@ class HomeShim:
         except MosixError as error:
             answer = {"ok": False, "error": self._cause_of(error).to_wire()}
         except Exception as error:
-            _log.exception("shim.request_failed", extra={"pid": self._shim.pid})
-            message = f"Moving process {self._shim.pid} failed ({error}); it is {self._location()}."
+            _log.exception("shim.request_failed", extra={"pid": self._home.pid})
+            message = f"Moving process {self._home.pid} failed ({error}); it is {self._location()}."
             answer = {"ok": False, "error": MosixError("internal", message, 255).to_wire()}
         is_supervised = self._supervising is not None and not self._supervising.done()  # then that ends the shim
-        ended = self._shim.state in (State.LOCAL, State.HOME, State.DEAD) and not is_supervised
+        ended = self._home.state in (State.LOCAL, State.HOME, State.DEAD) and not is_supervised
         over = ended and request.get("op") not in ("status", "cancel") and not self._busy.locked()
         if over:
             self._over.set()
@@ -193,32 +193,32 @@ class HomeShim:
 
     def _cause_of(self, error: MosixError) -> MosixError:
         """The daemon cannot see that a body has ended, since its deputy lives until the last output is read."""
-        shim = self._shim
-        if shim.state is not State.AWAY or self._dispatcher is None or not self._dispatcher.has_body_ended:
+        home = self._home
+        if home.state is not State.AWAY or self._dispatcher is None or not self._dispatcher.has_body_ended:
             return error
-        text = f"Process {shim.pid} has ended on node {shim.record.node}; it is listed until its output has been read."
+        text = f"Process {home.pid} has ended on node {home.record.node}; it is listed until its output has been read."
         return MosixError("ended", text, EXIT_NOT_FOUND)
 
     async def _do(self, request: dict[str, Any], progress: Any) -> dict[str, Any]:
         if request.get("op") == "status":
             return self._status()
         if request.get("op") == "cancel":
-            if not self._shim.is_recalled:
-                self._shim.cancellation.request()
+            if not self._home.is_recalled:
+                self._home.cancellation.request()
             return {}
         if self._busy.locked():
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
-            self._shim.cancellation.reset()
-            self._shim.is_recalled, self._shim.precopies = self._recalls.is_under_way, 0
+            self._home.cancellation.reset()
+            self._home.is_recalled, self._home.precopies = self._recalls.is_under_way, 0
             if request.get("op") == "rejoin":
                 return await self._when_unpinned(lambda: self._rejoin(progress))
             destination = msgspec.convert(request["destination"], Destination)
-            self._shim.hints = request.get("hints") or {}
+            self._home.hints = request.get("hints") or {}
             if request.get("op") == "home":
                 try:
                     return await self._when_unpinned(
-                        lambda: self._retry_transient(lambda: self._home(destination, progress))
+                        lambda: self._retry_transient(lambda: self._bring_home(destination, progress))
                     )
                 except Pinned:
                     return await self._home_as_guest(destination, progress)
@@ -245,41 +245,41 @@ class HomeShim:
         return await _retry(move, PINNED_TRIES, may_retry)
 
     async def _move(self, destination: Destination, progress: Any) -> dict[str, Any]:
-        if self._shim.state is not State.LOCAL:
+        if self._home.state is not State.LOCAL:
             return await self._move_on(destination, progress)
-        report = await migrate_out(self._shim, destination, self._dispatch, progress)
-        report.members = self._shim.descendants.start_ticks
+        report = await migrate_out(self._home, destination, self._dispatch, progress)
+        report.members = self._home.descendants.start_ticks
         self._start_supervisor()
         return _as_dict(report)
 
     async def _move_on(self, destination: Destination, progress: Any, root: str = "mfs") -> dict[str, Any]:
         old = self._current_dispatcher()
-        reservation, rounds = await prepare_onward(self._shim, destination, old, progress, root=root)
-        async with cancelling_on_failure(self._shim.spec, reservation), resuming_on_failure(old):
+        reservation, rounds = await prepare_onward(self._home, destination, old, progress, root=root)
+        async with cancelling_on_failure(self._home.spec, reservation), resuming_on_failure(old):
             self._current_dispatcher()  # the process may have ended meanwhile
         await self._stop_supervisor()
         try:
-            report = rounds.add_to(await migrate_on(self._shim, reservation, old, self._dispatch, progress))
+            report = rounds.add_to(await migrate_on(self._home, reservation, old, self._dispatch, progress))
         except BaseException:
             self._dispatcher = old
             self._start_supervisor()
             raise
-        report.members = self._shim.descendants.start_ticks
+        report.members = self._home.descendants.start_ticks
         self._start_supervisor()
         return _as_dict(report)
 
-    async def _home(self, here: Destination, progress: Any) -> dict[str, Any]:
+    async def _bring_home(self, here: Destination, progress: Any) -> dict[str, Any]:
         try:
             if self._recalls.is_under_way:
                 return await self._rejoin(progress)
             return await self._in_place(progress, with_new_children=False)
         except NotInPlace as reasons:
-            session = self._shim.session
-            needs_own_files = self._shim.is_recalled and session is not None and session.has_file_server
-            if self._shim.record.node == here.node and not needs_own_files:
+            session = self._home.session
+            needs_own_files = self._home.is_recalled and session is not None and session.has_file_server
+            if self._home.record.node == here.node and not needs_own_files:
                 # Already a local guest.
-                return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))
-            _log.info("home.behind_the_deputy", extra={"pid": self._shim.pid, "why": reasons.message})
+                return _as_dict(MoveReport(self._home.pid, here.node, here.node, in_place=False))
+            _log.info("home.behind_the_deputy", extra={"pid": self._home.pid, "why": reasons.message})
             return await self._move_on(here, progress, root="local")
 
     async def _rejoin(self, progress: Any) -> dict[str, Any]:
@@ -291,39 +291,39 @@ class HomeShim:
         return await _retry(lambda: self._in_place(progress, with_new_children=True), REJOIN_TRIES, may_retry)
 
     async def _in_place(self, progress: Any, *, with_new_children: bool) -> dict[str, Any]:
-        shim, dispatcher = self._shim, self._current_dispatcher()
+        home, dispatcher = self._home, self._current_dispatcher()
         with DeputyMemory() as memory:
             async with resuming_on_failure(dispatcher):
-                rounds = await precopy_back(shim, dispatcher, memory, progress)
+                rounds = await precopy_back(home, dispatcher, memory, progress)
                 self._current_dispatcher()  # the process may have ended meanwhile
             await self._stop_supervisor()
             try:
-                report = await migrate_back(shim, dispatcher, memory, progress, with_new_children=with_new_children)
+                report = await migrate_back(home, dispatcher, memory, progress, with_new_children=with_new_children)
             except BaseException as error:
                 self._start_supervisor()
                 for reason in (RUNS_32_BIT, SHARES_PASSED_FILE):
                     if isinstance(error, GuestFailed) and error.message.endswith(reason):
-                        raise NotInPlace(shim.pid, [reason]) from error
+                        raise NotInPlace(home.pid, [reason]) from error
                 raise
         return _as_dict(rounds.add_to(report))
 
     async def _home_as_guest(self, here: Destination, progress: Any) -> dict[str, Any]:
         """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""
-        if self._shim.record.node == here.node:
-            return _as_dict(MoveReport(self._shim.pid, here.node, here.node, in_place=False))
+        if self._home.record.node == here.node:
+            return _as_dict(MoveReport(self._home.pid, here.node, here.node, in_place=False))
         return await self._move_on(here, progress)
 
-    def _current_dispatcher(self) -> Dispatcher:
-        if self._shim.state is not State.AWAY or self._dispatcher is None:
-            raise MosixError("at-home", f"Process {self._shim.pid} is at home already.", 255)
-        if self._shim.is_waiting:
-            text = f"Process {self._shim.pid} waits on node {self._shim.record.node}, which cannot be reached"
+    def _current_dispatcher(self) -> HomeDispatcher:
+        if self._home.state is not State.AWAY or self._dispatcher is None:
+            raise MosixError("at-home", f"Process {self._home.pid} is at home already.", 255)
+        if self._home.is_waiting:
+            text = f"Process {self._home.pid} waits on node {self._home.record.node}, which cannot be reached"
             raise MosixError("waiting", f"{text}; it goes on by itself when the network is back.", 255)
         return self._dispatcher
 
-    def _dispatch(self, session: HostSession) -> Dispatcher:
+    def _dispatch(self, session: HostSession) -> HomeDispatcher:
         assert self._tasks is not None
-        dispatcher = Dispatcher(self._shim, session)
+        dispatcher = HomeDispatcher(self._home, session)
         self._tasks.create_task(dispatcher.run(), name=f"dispatcher with node {session.destination.node}")
         self._dispatcher = dispatcher
         return dispatcher
@@ -333,7 +333,7 @@ class HomeShim:
         assert self._dispatcher is not None
         self._supervising = self._tasks.create_task(self._supervise(self._dispatcher), name="away")
 
-    async def _supervise(self, dispatcher: Dispatcher) -> None:
+    async def _supervise(self, dispatcher: HomeDispatcher) -> None:
         await self._supervisor.run(dispatcher)
         self._over.set()
 
@@ -344,31 +344,31 @@ class HomeShim:
             self._supervising = None
 
     def _status(self) -> dict[str, Any]:
-        shim = self._shim
-        facts = shim.survey.facts if shim.survey is not None else None
+        home = self._home
+        facts = home.survey.facts if home.survey is not None else None
         return {
-            "pid": shim.pid,
-            "state": str(shim.state),
-            "node": shim.session.destination.node if shim.session is not None else 0,
-            "address": shim.session.destination.address if shim.session is not None else "",
-            "moves": shim.record.moves,
-            "members": shim.descendants.start_ticks,
-            "uid": shim.record.uid,
-            "command": facts.comm if facts is not None else shim.record.command,
-            "cpu_s": shim.usage.cpu_s,
-            "rss_bytes": shim.usage.rss_bytes,
-            "run_delay_s": shim.usage.run_delay_s,
-            "member_uses": {str(pid): use for pid, use in shim.usage.members.items()},
+            "pid": home.pid,
+            "state": str(home.state),
+            "node": home.session.destination.node if home.session is not None else 0,
+            "address": home.session.destination.address if home.session is not None else "",
+            "moves": home.record.moves,
+            "members": home.descendants.start_ticks,
+            "uid": home.record.uid,
+            "command": facts.comm if facts is not None else home.record.command,
+            "cpu_s": home.usage.cpu_s,
+            "rss_bytes": home.usage.rss_bytes,
+            "run_delay_s": home.usage.run_delay_s,
+            "member_uses": {str(pid): use for pid, use in home.usage.members.items()},
             "shim_pid": os.getpid(),
             "protocol": PROTOCOL,
-            "waiting": shim.is_waiting,
-            "migrations": [session.migration_id for session in shim.sessions if session.is_open],
+            "waiting": home.is_waiting,
+            "migrations": [session.migration_id for session in home.sessions if session.is_open],
         }
 
     def _location(self) -> str:
-        node = self._shim.session.destination.node if self._shim.session is not None else 0
+        node = self._home.session.destination.node if self._home.session is not None else 0
         words = {State.AWAY: f"running on node {node}", State.DEAD: "gone"}
-        return words.get(self._shim.state, "running at home")
+        return words.get(self._home.state, "running at home")
 
 
 async def _retry(move: _Move, times: int, may_retry: Callable[[MosixError], Awaitable[bool]]) -> dict[str, Any]:

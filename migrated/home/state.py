@@ -45,7 +45,7 @@ from migrated.resources.interface.home import Session
 from migrated.resources.interface.home_side import HomeSide
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
-from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, DescendantGone, DescendantStopped, Usage
+from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, DescendantGone, DescendantStopped, UsageReport
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
@@ -150,7 +150,7 @@ class HomeState:
     stopped_in_image: set[int] = field(default_factory=set)
     signals_in_image: list[int] = field(default_factory=list)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
-    usage: Usage = field(default_factory=lambda: Usage(0.0, 0))
+    usage: UsageReport = field(default_factory=lambda: UsageReport(0.0, 0))
     remote_children: RemoteChildren = field(init=False)
     remote_pids: range = field(default_factory=unused_pid_range)
     events: asyncio.Queue[Event] = field(default_factory=asyncio.Queue)

@@ -21,9 +21,9 @@ from migrated.ptrace.seize import release_all, seize_all
 _SI_QUEUE = -1
 
 
-def stopped_of(shim: HomeState) -> list[int]:
+def stopped_of(home: HomeState) -> list[int]:
     """The PIDs that were stopped at the last survey."""
-    return [one.facts.pid for one in shim.tree.all_processes if one.facts.state == "T"]
+    return [one.facts.pid for one in home.tree.all_processes if one.facts.state == "T"]
 
 
 def stop_reasons(stopped: Iterable[int]) -> list[str]:
@@ -51,12 +51,12 @@ def after_dump(stopped: Iterable[int]) -> None:
             _send_sigcont(pid)
 
 
-def after_deputies_made(shim: HomeState) -> None:
+def after_deputies_made(home: HomeState) -> None:
     """Record which bodies were restored stopped, and repeat any SIGCONT that came too late for the images."""
-    stop_states, deputies = shim.stop_states, shim.deputies
-    for pid in shim.stopped_in_image & deputies.keys():
+    stop_states, deputies = home.stop_states, home.deputies
+    for pid in home.stopped_in_image & deputies.keys():
         stop_states[pid].body(stopped=True)
-        (shim.pending if pid == shim.pid else shim.descendants.members[pid].pending).forget_stops()
+        (home.pending if pid == home.pid else home.descendants.members[pid].pending).forget_stops()
         if not deputies[pid].was_stopped and signal.SIGCONT not in deputies[pid].pending:
             _send_sigcont(pid)
 

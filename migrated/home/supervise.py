@@ -16,7 +16,7 @@ from migrated.core.commit_states import State
 from migrated.deputy.core_dump import core_directory
 from migrated.deputy.remote_calls import give_foreground
 from migrated.home.descendants import is_ours
-from migrated.home.dispatch import Dispatcher
+from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
 from migrated.home.state import Event, HomeState
 from migrated.linux.clock import now
@@ -45,8 +45,8 @@ _TERMINAL_STOPS = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 class Supervisor:
     """Supervises one process tree.  `ended` is set when nothing is left to supervise."""
 
-    def __init__(self, shim: HomeState) -> None:
-        self._shim = shim
+    def __init__(self, home: HomeState) -> None:
+        self._home = home
         self._killed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._pidfd = -1
@@ -59,27 +59,27 @@ class Supervisor:
         self._was_waiting = False
         self.ended = asyncio.Event()
 
-    async def run(self, dispatcher: Dispatcher) -> None:
+    async def run(self, dispatcher: HomeDispatcher) -> None:
         """Supervise the process on its current host until it ends.  Cancel this before a move."""
-        assert self._shim.channel is not None
+        assert self._home.channel is not None
         self._turn = 0
-        self._pidfd = os.dup(self._shim.pidfd)
+        self._pidfd = os.dup(self._home.pidfd)
         self._loop.add_reader(self._pidfd, self._original_gone)
-        self._loop.add_reader(self._shim.channel.fileno(), self._signals)
+        self._loop.add_reader(self._home.channel.fileno(), self._signals)
         self._signals()
-        assert self._shim.session is not None
-        self._shim.descendants.watch(
-            self._shim.session.link.post, self._note_sigcont, self._shim.channel, self._signals
+        assert self._home.session is not None
+        self._home.descendants.watch(
+            self._home.session.link.post, self._note_sigcont, self._home.channel, self._signals
         )
         try:
             await self._until_over(dispatcher)
         finally:
-            self._shim.descendants.unwatch()
+            self._home.descendants.unwatch()
             self._loop.remove_reader(self._pidfd)
-            self._loop.remove_reader(self._shim.channel.fileno())
+            self._loop.remove_reader(self._home.channel.fileno())
             os.close(self._pidfd)
 
-    async def _until_over(self, dispatcher: Dispatcher) -> None:
+    async def _until_over(self, dispatcher: HomeDispatcher) -> None:
         lost = asyncio.create_task(dispatcher.lost.wait(), name="link lost")
         killed = asyncio.create_task(self._killed.wait(), name="original killed")
         event: asyncio.Task[Event] | None = None
@@ -94,7 +94,7 @@ class Supervisor:
                     event = self._begun = None
                     if is_over:
                         return None
-                elif self._begun is None and (lost.done() or self._shim.lease.certainly_gone(now())):
+                elif self._begun is None and (lost.done() or self._home.lease.certainly_gone(now())):
                     return await self._guest_lost(dispatcher.why_lost)
                 self._log_waiting()
                 await self._watch_original()
@@ -105,45 +105,45 @@ class Supervisor:
                     task.cancel()
 
     def _log_waiting(self) -> None:
-        if self._shim.is_waiting != self._was_waiting:
+        if self._home.is_waiting != self._was_waiting:
             self._was_waiting = not self._was_waiting
             event = "process.waiting_for_host" if self._was_waiting else "process.resumed"
-            _log.warning(event, extra={"pid": self._shim.pid, "node": self._shim.record.node})
+            _log.warning(event, extra={"pid": self._home.pid, "node": self._home.record.node})
 
     async def _next_event(self) -> Event:
         """The next event.  One whose handling a move interrupted is returned again: it may be the process's exit."""
         if self._begun is None:
-            self._begun = await self._shim.events.get()
+            self._begun = await self._home.events.get()
         return self._begun
 
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
-        if not self._shim.descendants.members and self._shim.state is State.AWAY:
-            for kind in self._shim.kinds:
+        if not self._home.descendants.members and self._home.state is State.AWAY:
+            for kind in self._home.kinds:
                 kind.killed()
         self._killed.set()
 
     def _signals(self) -> None:
-        channel, session = self._shim.channel, self._shim.session
+        channel, session = self._home.channel, self._home.session
         if channel is None or session is None:
             return
         has_continued = False
         for forwarded in channel.receive():
-            if is_ours(forwarded) or not self._shim.pending.passes(forwarded.signo, forwarded.code):
+            if is_ours(forwarded) or not self._home.pending.passes(forwarded.signo, forwarded.code):
                 continue
-            if any(kind.intercept(forwarded) for kind in self._shim.kinds):
+            if any(kind.intercept(forwarded) for kind in self._home.kinds):
                 continue
             for_group = forwarded.is_from_key
-            if for_group and not self._shim.descendants.forwards_for_group(self._shim.pid):
+            if for_group and not self._home.descendants.forwards_for_group(self._home.pid):
                 continue
             self._is_job_stopped |= for_group and forwarded.signo == signal.SIGTSTP
             turn = 0
             with contextlib.suppress(LinkLost):
-                if self._shim.is_parent_death_signal(forwarded):
+                if self._home.is_parent_death_signal(forwarded):
                     session.link.post(Orphaned())
                     continue
                 if forwarded.signo == signal.SIGCONT:
-                    for_group = self._shim.descendants.take_group_sigcont(self._shim.pid) or self._is_job_stopped
+                    for_group = self._home.descendants.take_group_sigcont(self._home.pid) or self._is_job_stopped
                     has_continued |= for_group
                     turn = self._note_sigcont(True)
                 elif forwarded.signo in _TERMINAL_STOPS:
@@ -154,10 +154,10 @@ class Supervisor:
             self._loop.remove_reader(channel.fileno())
 
     def _signal_remote_children(self, but: int = 0) -> None:
-        for message in self._shim.remote_children.signals():
-            if self._shim.session is not None and message.signo != but:
+        for message in self._home.remote_children.signals():
+            if self._home.session is not None and message.signo != but:
                 self._before_continue()
-                self._shim.session.link.post(message)
+                self._home.session.link.post(message)
 
     def _note_sigcont(self, itself: bool) -> int:
         """Prepare to forward a SIGCONT to the root (`itself`) or to a descendant.
@@ -166,25 +166,25 @@ class Supervisor:
         """
         if itself:
             self._turn += 1
-            self._shim.stop_state.continued()
+            self._home.stop_state.continued()
             self._stopped_by_group = self._is_job_stopped = False
         self._before_continue()
         return self._turn
 
-    async def _body_event(self, event: Event, dispatcher: Dispatcher) -> bool:
+    async def _body_event(self, event: Event, dispatcher: HomeDispatcher) -> bool:
         match event:
             case BodyEnded():
                 await self._body_ended(event, dispatcher)
                 return True
             case BodyStopped(signo=signo, turn=turn):
-                await self._shim.relays.written(_LAST_OUTPUT_S)
+                await self._home.relays.written(_LAST_OUTPUT_S)
                 self._body_stopped(signo, turn)
             case BodyContinued():
-                self._shim.stop_state.body(stopped=False)
+                self._home.stop_state.body(stopped=False)
             case DescendantStopped(pid=pid, stopped=stopped):
-                self._shim.descendants.body_stopped(pid, self._keep_foreground, stopped=stopped)
+                self._home.descendants.body_stopped(pid, self._keep_foreground, stopped=stopped)
             case DescendantGone(pid=pid):
-                self._shim.descendant_gone(pid)
+                self._home.descendant_gone(pid)
                 self._keep_foreground()
             case EndOfInput(relay=number) | Broken(relay=number) | Closed(relay=number):
                 self._closed.add(number)
@@ -194,62 +194,62 @@ class Supervisor:
 
     def _body_stopped(self, signo: int, turn: int) -> None:
         """Stop the deputy too, unless a SIGCONT has reached it meanwhile, which the stop would undo."""
-        channel = self._shim.channel
+        channel = self._home.channel
         assert channel is not None
         channel.fetch()
         self._signals()
         if turn < self._turn:
             return
         is_in_background = signo in _TERMINAL_STOPS and not self._stopped_by_group
-        if is_in_background and self._shim.is_in_foreground() and self._shim.session is not None:
+        if is_in_background and self._home.is_in_foreground() and self._home.session is not None:
             # The job stopped on a background access to the terminal, but is in the foreground by now: continue it.
             turn = self._note_sigcont(True)
-            self._shim.session.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
+            self._home.session.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
             return
-        if self._shim.stop_state.body(stopped=True):
+        if self._home.stop_state.body(stopped=True):
             channel.stop(signo)
         if is_in_background:
             self._is_job_stopped = True
             with contextlib.suppress(ProcessLookupError):  # stop the job's other processes too
-                os.killpg(os.getpgid(self._shim.pid), signo)
+                os.killpg(os.getpgid(self._home.pid), signo)
 
     def _keep_foreground(self) -> bool:
         """If the root leads its session and the foreground group is gone or stopped, make the root's group foreground.
 
         Returns whether that was the case.
         """
-        relay, deputy = self._shim.relays.terminal, self._shim.deputy
+        relay, deputy = self._home.relays.terminal, self._home.deputy
         with contextlib.suppress(ProcessVanished):
-            facts = read_facts(self._shim.pid)
-            if facts.sid != facts.pid or self._shim.descendants.has_group(facts.foreground_pgid):
+            facts = read_facts(self._home.pid)
+            if facts.sid != facts.pid or self._home.descendants.has_group(facts.foreground_pgid):
                 return False
             if relay is not None and deputy is not None and (numbers := relay.numbers.get(facts.pid)):
                 give_foreground(facts.pid, deputy, numbers[0], facts.pgid)
         return True
 
-    async def _body_ended(self, event: BodyEnded, dispatcher: Dispatcher) -> None:
-        writing = asyncio.create_task(self._shim.relays.written(None), name="last output")
+    async def _body_ended(self, event: BodyEnded, dispatcher: HomeDispatcher) -> None:
+        writing = asyncio.create_task(self._home.relays.written(None), name="last output")
         killed = asyncio.create_task(self._killed.wait(), name="original killed")
         await asyncio.wait({writing, killed}, return_when=asyncio.FIRST_COMPLETED)
         writing.cancel()
         killed.cancel()
-        for kind in self._shim.kinds:
+        for kind in self._home.kinds:
             await kind.before_exit(event)
-        for kind in self._shim.kinds:
+        for kind in self._home.kinds:
             kind.exited(event)
-        self._shim.record.ending = Ending(event.how == "exit", event.status)
-        self._shim.settle(State.DEAD)
-        for kind in self._shim.kinds:
+        self._home.record.ending = Ending(event.how == "exit", event.status)
+        self._home.settle(State.DEAD)
+        for kind in self._home.kinds:
             kind.before_deputy_exit(event)
-        channel = self._shim.channel
+        channel = self._home.channel
         assert channel is not None
         if not event.orphans:
-            self._shim.remote_children.close()
-            self._shim.relays.close()
-            self._shim.descendants.kill()
+            self._home.remote_children.close()
+            self._home.relays.close()
+            self._home.descendants.kill()
         else:
-            self._shim.remote_children.orphaned()
-        with core_directory(self._shim.run_dir, self._shim.pid, event.how) as core_dir:
+            self._home.remote_children.orphaned()
+        with core_directory(self._home.run_dir, self._home.pid, event.how) as core_dir:
             if event.how == "exit":
                 channel.exit(event.status & 0xFF)
             else:
@@ -259,56 +259,56 @@ class Supervisor:
             await self._serve_orphans(dispatcher)
         self.ended.set()
 
-    async def _serve_orphans(self, dispatcher: Dispatcher) -> None:
+    async def _serve_orphans(self, dispatcher: HomeDispatcher) -> None:
         """Keep serving the pipes, files and deputies of the root's orphans on the host until they have ended."""
-        if not self._shim.descendants.members:
-            self._shim.journal.remove(self._shim.pid)
-        while not (dispatcher.lost.is_set() or self._shim.lease.certainly_gone(now())):
+        if not self._home.descendants.members:
+            self._home.journal.remove(self._home.pid)
+        while not (dispatcher.lost.is_set() or self._home.lease.certainly_gone(now())):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_WATCH_S):
-                    event = await self._shim.events.get()
+                    event = await self._home.events.get()
                     if isinstance(event, DescendantGone):
-                        self._shim.descendant_gone(event.pid)
+                        self._home.descendant_gone(event.pid)
                     elif isinstance(event, EndOfInput | Broken | Closed):
                         self._closed.add(event.relay)
             self._close_what_the_body_closed()
-            self._shim.descendants.poll()
+            self._home.descendants.poll()
             self._signal_remote_children()
-        await self._shim.relays.written(_LAST_OUTPUT_S)
-        self._shim.descendants.kill()
+        await self._home.relays.written(_LAST_OUTPUT_S)
+        self._home.descendants.kill()
 
-    async def _original_killed(self, dispatcher: Dispatcher) -> None:
-        self._shim.settle(State.DEAD)
-        if self._shim.descendants.members and self._shim.session is not None:
+    async def _original_killed(self, dispatcher: HomeDispatcher) -> None:
+        self._home.settle(State.DEAD)
+        if self._home.descendants.members and self._home.session is not None:
             # Kill only the root: its children live on, as they would at home.
-            self._shim.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
+            self._home.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
             await self._serve_orphans(dispatcher)
-        elif self._shim.session is not None:
-            self._shim.session.link.post(Finish())
+        elif self._home.session is not None:
+            self._home.session.link.post(Finish())
         self.ended.set()
 
     async def _guest_lost(self, why: str) -> None:
-        session = self._shim.session
+        session = self._home.session
         assert session is not None
         _log.error(
             "process.lost",
             extra={
-                "pid": self._shim.pid,
+                "pid": self._home.pid,
                 "node": session.destination.node,
                 "why": why or "no sign of life",
             },
         )
-        await self._shim.relays.written(_LAST_OUTPUT_S)
-        self._shim.settle(State.DEAD)
+        await self._home.relays.written(_LAST_OUTPUT_S)
+        self._home.settle(State.DEAD)
         if session.file_server is not None:
             session.file_server.kill()
-        self._shim.close_resources()
-        self._shim.descendants.kill()
+        self._home.close_resources()
+        self._home.descendants.kill()
         await self._wait_for_original(is_killed=True)
         self.ended.set()
 
     async def _wait_for_original(self, *, is_killed: bool) -> None:
-        if is_killed or self._shim.stop_state.follows_body:  # a stopped deputy cannot act on the order to exit
+        if is_killed or self._home.stop_state.follows_body:  # a stopped deputy cannot act on the order to exit
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(self._pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
         with contextlib.suppress(TimeoutError):
@@ -317,34 +317,34 @@ class Supervisor:
 
     def _close_what_the_body_closed(self) -> None:
         """Close in the deputies what the body has closed, so that the other end of a pipe gets EOF or EPIPE."""
-        assert self._shim.deputy is not None
+        assert self._home.deputy is not None
         for number in sorted(self._closed):
-            relay = self._shim.relays.find(number)
+            relay = self._home.relays.find(number)
             if relay is None or relay.is_terminal:
                 self._closed.discard(number)
             elif relay.is_finished:
                 self._closed.discard(number)
-                self._shim.close_in_deputies(self._shim.relays.release(relay))
-        for kind in self._shim.kinds:
+                self._home.close_in_deputies(self._home.relays.release(relay))
+        for kind in self._home.kinds:
             kind.release_closed()
 
     async def _watch_original(self) -> None:
         """Poll for what the deputy cannot report: a SIGSTOP, a new foreground group, or its parent's death."""
-        session = self._shim.session
-        if session is not None and self._shim.has_new_parent():
+        session = self._home.session
+        if session is not None and self._home.has_new_parent():
             session.link.post(Orphaned())
-        match self._shim.stop_state.seen(stopped=state_of(self._shim.pid) == "T"):
+        match self._home.stop_state.seen(stopped=state_of(self._home.pid) == "T"):
             case signal.SIGSTOP if session is not None:
                 session.link.post(Signal(signo=signal.SIGSTOP, info=b""))
             case signal.SIGCONT:
                 signal.pidfd_send_signal(self._pidfd, signal.SIGCONT)
-            case signal.SIGTSTP if self._shim.channel is not None:
-                self._shim.channel.stop(signal.SIGTSTP)
-        self._shim.descendants.poll()
-        for kind in self._shim.kinds:
+            case signal.SIGTSTP if self._home.channel is not None:
+                self._home.channel.stop(signal.SIGTSTP)
+        self._home.descendants.poll()
+        for kind in self._home.kinds:
             kind.poll()
         self._signal_remote_children()
 
     def _before_continue(self) -> None:
-        for kind in self._shim.kinds:
+        for kind in self._home.kinds:
             kind.before_continue()

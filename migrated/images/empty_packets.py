@@ -26,13 +26,13 @@ EmptyPackets = dict[int, list[bytes]]
 _IMAGE = "sk-queues.img"
 
 
-def find_empty_packets(family: Iterable[int], outer: Container[int]) -> EmptyPackets:
+def find_empty_packets(pids: Iterable[int], outer: Container[int]) -> EmptyPackets:
     """Before the dump, return the queues that hold an empty packet, by the inode of their unix socket.
 
-    `family`: the PIDs of the frozen processes.  `outer`: the inodes of sockets to skip.
+    `pids`: the PIDs of the frozen processes.  `outer`: the inodes of sockets to skip.
     """
     found = {}
-    holders = {link: (pid, fd) for pid in family for link, fd in socket_links(pid).items()}
+    holders = {link: (pid, fd) for pid in pids for link, fd in socket_links(pid).items()}
     for pid, fd in holders.values():
         with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:  # it listens, or is not connected
             inode = os.fstat(sock.fileno()).st_ino

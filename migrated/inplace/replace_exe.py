@@ -46,11 +46,11 @@ def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
     return Program(path, _bounds(pid), read_auxv(pid), versions)
 
 
-def is_other_program(hollow: Deputy, program: Program) -> bool:
+def is_other_program(deputy: Deputy, program: Program) -> bool:
     """Whether the deputy's layout or auxiliary vector differs from `program`. Raises OSError, ProcessGone."""
-    bounds = _bounds(hollow.pid)
-    bounds[_ARGUMENTS] = hollow.arguments  # the deputy may be showing its body's command line
-    return bounds != program.bounds or read_auxv(hollow.pid) != program.vector
+    bounds = _bounds(deputy.pid)
+    bounds[_ARGUMENTS] = deputy.arguments  # the deputy may be showing its body's command line
+    return bounds != program.bounds or read_auxv(deputy.pid) != program.vector
 
 
 def program_reasons(pid: int, program: Program) -> list[str]:
@@ -76,7 +76,7 @@ def kept_mappings(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping
     ]
 
 
-def become_program(main: Tracee, hollow: Deputy, present: list[Mapping], state: BodyState) -> None:
+def become_program(main: Tracee, deputy: Deputy, present: list[Mapping], state: BodyState) -> None:
     """Make the prepared deputy the program of `state`, with an empty stack.
 
     Of `present`, its mappings without the deputy's own pages, only the kernel's remain. Raises OSError, ProcessGone,
@@ -92,7 +92,7 @@ def become_program(main: Tracee, hollow: Deputy, present: list[Mapping], state: 
     for one in state.mappings:
         if one.name == "[stack]":
             main.call(Call.MMAP, one.start, one.end - one.start, one.protection, _STACK, WORD, 0)
-    _set_mm_map(main, hollow.stack, state)
+    _set_mm_map(main, deputy.stack, state)
 
 
 def _set_mm_map(main: Tracee, scratch: int, state: BodyState) -> None:

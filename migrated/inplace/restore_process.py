@@ -76,7 +76,7 @@ class InPlaceRestore:
     def __init__(
         self,
         pid: int,
-        hollow: Deputy,
+        deputy: Deputy,
         state: BodyState,
         relays: Table[str, int] | None = None,
         gifts: Table[int, int] | None = None,
@@ -94,7 +94,7 @@ class InPlaceRestore:
         number -> (PID, fd) of the same open file in a process that is restored earlier.
         """
         self.pid = pid
-        self._deputy = hollow
+        self._deputy = deputy
         self._state = state
         self._relays = relays
         links = {entry.fd: entry.link for entry in state.files}

@@ -101,7 +101,7 @@ class TreeRestore:
     def write_pages(self, pid: int, address: int, data: bytes) -> None:
         """Write pages of the body into the process `pid`. Raises InPlaceRestoreFailed."""
         if pid not in self._restores:
-            raise InPlaceRestoreFailed(self._root, f"process {pid} is none of its family")
+            raise InPlaceRestoreFailed(self._root, f"process {pid} is not in its tree")
         self._restores[pid].write_pages(address, data)
 
     def put(self, fd: int, holders: Mapping[int, list[int]]) -> None:

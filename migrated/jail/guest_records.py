@@ -41,7 +41,7 @@ class Away(msgspec.Struct, frozen=True):
         return tuple(pid for pid, start_ticks in self.members.items() if _is_alive(pid, start_ticks))
 
 
-class Guest(msgspec.Struct, frozen=True):
+class GuestRecord(msgspec.Struct, frozen=True):
     """A process from another node that runs here.  `pid` is its PID at home, `host_pid` its PID here (0: unknown)."""
 
     migration_id: str
@@ -80,7 +80,7 @@ def _is_alive(pid: int, start_ticks: int) -> bool:
         return False
 
 
-def read_guests(run_dir: Path) -> list[Guest]:
+def read_guests(run_dir: Path) -> list[GuestRecord]:
     """Return the guests that have started to run and whose shim is alive, sorted by home and PID.
 
     Unreadable records are skipped.
@@ -88,7 +88,7 @@ def read_guests(run_dir: Path) -> list[Guest]:
     return [guest for guest in known_guests(run_dir) if (run_dir / "guests" / guest.migration_id / "ran").exists()]
 
 
-def known_guests(run_dir: Path) -> list[Guest]:
+def known_guests(run_dir: Path) -> list[GuestRecord]:
     """Like `read_guests`, but include guests that are still arriving."""
     found = []
     try:
@@ -103,12 +103,12 @@ def known_guests(run_dir: Path) -> list[Guest]:
     return sorted(found, key=lambda guest: (guest.home, guest.pid))
 
 
-def read_guest(directory: Path) -> Guest | None:
+def read_guest(directory: Path) -> GuestRecord | None:
     """Read the guest record in `directory`; None if there is none or its shim has exited.  Raises UnreadableRecord."""
     entry = read_record(directory / "guest.json", _GuestFile, GUEST_FILE_VERSION)
     if entry is None or not _is_alive(entry.shim_pid, entry.shim_start_ticks):
         return None
-    return Guest(
+    return GuestRecord(
         migration_id=directory.name,
         pid=entry.pid,
         home=entry.home,

@@ -148,18 +148,18 @@ class GuestLimits:
             return None
         return os.open(os.path.join(self._jails["memory"], _JOB, "cgroup.procs"), os.O_WRONLY | os.O_CLOEXEC)
 
-    def enforce(self, family: Collection[int]) -> None:
+    def enforce(self, pids: Collection[int]) -> None:
         """Put the restored processes, and no others, under the job's limits.  Raises MosixError, OSError."""
         wanted = self._wanted
         jobs = {name: os.path.join(self._jails[name], _JOB) for name in _controllers(wanted) if name in self._jails}
-        if not family and wanted.deliberate != _NO_LIMITS:
+        if not pids and wanted.deliberate != _NO_LIMITS:
             raise _refusal("its limits cannot be enforced here (no cgroup freezer)")
         for job in set(jobs.values()):
             present = set(map(int, read_words(job, "cgroup.procs")))
-            for pid in present.difference(family):
+            for pid in present.difference(pids):
                 with contextlib.suppress(ProcessLookupError):
                     write_file(os.path.join(os.path.dirname(job), _HELPERS), "cgroup.procs", pid)
-            for pid in set(family) - present if job != self.freezer_parent else ():
+            for pid in set(pids) - present if job != self.freezer_parent else ():
                 write_file(job, "cgroup.procs", pid)
         if "pids" in jobs:
             write_file(jobs["pids"], "pids.max", wanted.tasks)

@@ -26,10 +26,10 @@ Tracked = Callable[[int], Sequence[Run]]
 """PID -> the ranges whose writes the present move tracks."""
 
 
-def mapping_reasons(pid: int, family: set[int]) -> list[str]:
+def mapping_reasons(pid: int, pids: set[int]) -> list[str]:
     """Return the refusal reasons, as `cantmove` names them, for the mappings of `pid`.  Raises ProcessVanished.
 
-    `family` holds the PIDs of its process tree.
+    `pids` holds the PIDs of its process tree.
     """
     try:
         lines = maps_lines(pid)
@@ -50,7 +50,7 @@ def mapping_reasons(pid: int, family: set[int]) -> list[str]:
                 reasons.append("mmap_dev")
         elif shared and name.startswith(("/memfd:", "/dev/zero")):
             reasons.append("monkey")
-    if own_memory and _mapped_elsewhere(family, own_memory):
+    if own_memory and _mapped_elsewhere(pids, own_memory):
         reasons.append("monkey")
     return reasons
 
@@ -110,11 +110,11 @@ def _moves_if_internal(name: str, *, is_written: bool) -> bool:
     return name.startswith("/dev/shm/") or (is_file and is_written)
 
 
-def _mapped_elsewhere(family: set[int], wanted: set[tuple[str, str]]) -> bool:
+def _mapped_elsewhere(pids: set[int], wanted: set[tuple[str, str]]) -> bool:
     """Whether a process outside the tree maps one of `wanted`, given as (device, inode) as in /proc/PID/maps."""
     for name in os.listdir("/proc"):
-        if name.isdigit() and int(name) not in family:
+        if name.isdigit() and int(name) not in pids:
             with contextlib.suppress(OSError):  # the process has exited
-                if maps_any_of(int(name), wanted) and is_outside(int(name), family):
+                if maps_any_of(int(name), wanted) and is_outside(int(name), pids):
                     return True
     return False

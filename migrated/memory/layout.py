@@ -14,26 +14,26 @@ from migrated.memory.pages import extents, is_plain, used_runs
 from migrated.memory.tracking import can_track
 from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import heap_start, read_flagged, read_layout
-from migrated.probe.status import ProcessFacts, ProcessVanished, is_32_bit, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, is_32_bit, read_facts
 from migrated.wire.memory_messages import Area, MemoryLayout
 
 NO_RESERVE, HUGE_PAGES = "nr", "hg"
 _IMAGED_LIMIT_BYTES: Final = 16 << 20
 
 
-def can_be_streamed(tree: Iterable[ProcessFacts]) -> bool:
+def can_be_streamed(tree: Iterable[ProcessStatus]) -> bool:
     """Whether a tree can use the page stream: it has little shared or locked memory, which a dump puts into images."""
     return sum(facts.shared_bytes + facts.locked_bytes for facts in tree) <= _IMAGED_LIMIT_BYTES
 
 
-def is_small(tree: Iterable[ProcessFacts]) -> bool:
+def is_small(tree: Iterable[ProcessStatus]) -> bool:
     """Whether a tree is certainly too small for pre-copy."""
     return sum(facts.rss_bytes for facts in tree) < policy.SMALL_BYTES
 
 
 def inspect_memory(pids: Mapping[int, int]) -> MemoryLayout:
     """Look at a running tree.  `pids`: PID at home -> PID on this machine.  Walks the page tables of a large one."""
-    tree: dict[int, ProcessFacts] = {}
+    tree: dict[int, ProcessStatus] = {}
     for name, pid in pids.items():
         with contextlib.suppress(ProcessVanished):
             tree[name] = read_facts(pid)
@@ -58,7 +58,7 @@ def ranges_of(areas: Iterable[Area]) -> list[Run]:
     return [(area.start, area.end - area.start) for area in areas]
 
 
-def _obstacle(tree: Sequence[ProcessFacts]) -> str:
+def _obstacle(tree: Sequence[ProcessStatus]) -> str:
     if is_small(tree):
         return policy.SMALL
     if any(facts.state == "T" for facts in tree):

@@ -90,7 +90,7 @@ class Sent:
     zeros: dict[int, list[Run]] = field(default_factory=lambda: defaultdict(list))
 
 
-class Sink(Protocol):
+class PageSink(Protocol):
     """Where received pages go.  Called from several threads."""
 
     def is_ready(self, pid: int) -> bool:
@@ -177,7 +177,7 @@ class PageStream:
         for connection in self._connections:
             connection.socket.recv(1)
 
-    def receive(self, sink: Sink) -> None:
+    def receive(self, sink: PageSink) -> None:
         """Receive until the sender has finished, and then end the stream, for which the sender waits."""
 
         def receive_share(connection: _Connection) -> None:
@@ -276,7 +276,7 @@ class _Connection:
             raise StreamBroken("the other node takes no more of its memory") from None
         self.carried_bytes += end
 
-    def receive_round(self, sink: Sink) -> bool:
+    def receive_round(self, sink: PageSink) -> bool:
         """Pass the records of one round to `sink`.  Returns False at the end of the stream."""
         spare, slot = _spare_buffers(), self._plain
         waiting: list[tuple[int, list[Run], memoryview]] = []

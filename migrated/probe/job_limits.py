@@ -23,11 +23,11 @@ def limits_of(pid: int) -> JobLimits:
     return _limits(_groups(pid), groups_of())
 
 
-def limit_reasons(family: Collection[int], head: int) -> list[str]:
+def limit_reasons(pids: Collection[int], head: int) -> list[str]:
     """Why a tree's limits could not be kept on another node.  Raises ProcessVanished if its root, `head`, has ended."""
     own, groups = groups_of(), _groups(head)
     limits = _limits(groups, own).deliberate
-    for pid in family:
+    for pid in pids:
         try:
             if pid != head and (theirs := _groups(pid)) != groups and _limits(theirs, own).deliberate != limits:
                 return [f"its child process {pid} has other cgroup limits"]
@@ -35,7 +35,7 @@ def limit_reasons(family: Collection[int], head: int) -> list[str]:
             continue
     for controller, what, limit_in in (("memory", "memory limit", _memory), ("cpu", "CPU quota", _cpu)):
         for path in _path(groups, own, controller):
-            if _is_one_job(path) and limit_in(path) is not None and (other := _other_process(path, family, head)):
+            if _is_one_job(path) and limit_in(path) is not None and (other := _other_process(path, pids, head)):
                 return [f"it shares the {what} of {os.path.basename(path)} with process {other}"]
     return []
 

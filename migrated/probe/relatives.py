@@ -10,7 +10,7 @@ from collections.abc import Collection, Container
 from migrated.linux.libc import libc
 from migrated.probe.status import (
     EXIT_SIGNAL,
-    ProcessFacts,
+    ProcessStatus,
     ProcessVanished,
     children,
     children_or_empty,
@@ -34,7 +34,7 @@ _WAITING = ([61], [130], [247])
 """The system calls of a process whose only thread is in wait4, rt_sigsuspend or waitid."""
 
 
-def tree_reasons(root: ProcessFacts, members: list[ProcessFacts]) -> list[str]:
+def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[str]:
     """Why `root` and its living descendants cannot leave home together; empty if they can."""
     reasons = []
     tree = {root.pid, *(one.pid for one in members)}
@@ -73,7 +73,7 @@ def thread_reason(pid: int) -> str:
     return ""
 
 
-def sharing_reasons(facts: ProcessFacts) -> list[str]:
+def sharing_reasons(facts: ProcessStatus) -> list[str]:
     """Refusal reasons for a descriptor table or cwd that is shared with the parent, or not shared by all threads."""
     shared = [what for kind, what in _TABLES.items() if libc.syscall(_SYS_KCMP, facts.pid, facts.ppid, kind, 0, 0) == 0]
     reasons = [f"it has one {what} with its parent" for what in shared]
@@ -99,8 +99,8 @@ def _groups_with_outsiders(groups: set[int], tree: set[int]) -> set[int]:
     return groups & found
 
 
-def is_outside(pid: int, family: Container[int]) -> bool:
-    """Whether a process exists, and neither is in `family` nor descends from it.
+def is_outside(pid: int, pids: Container[int]) -> bool:
+    """Whether a process exists, and neither is in `pids` nor descends from it.
 
     A running tree may have forked since its PIDs were listed.
     """
@@ -109,16 +109,14 @@ def is_outside(pid: int, family: Container[int]) -> bool:
     except ProcessVanished:
         return False
     with contextlib.suppress(ProcessVanished):  # an ancestor has ended, and left it an orphan
-        while ancestor and ancestor not in family:
+        while ancestor and ancestor not in pids:
             ancestor = parent_of(ancestor)
-    return pid not in family and ancestor not in family
+    return pid not in pids and ancestor not in pids
 
 
-def has_forked(family: Collection[int]) -> bool:
-    """Whether a process of `family` has a living child that is not in it."""
-    return any(
-        child not in family and state_of(child) not in "ZX" for pid in family for child in children_or_empty(pid)
-    )
+def has_forked(pids: Collection[int]) -> bool:
+    """Whether a process of `pids` has a living child that is not in it."""
+    return any(child not in pids and state_of(child) not in "ZX" for pid in pids for child in children_or_empty(pid))
 
 
 def is_exiting(pid: int) -> bool:
@@ -129,8 +127,8 @@ def is_exiting(pid: int) -> bool:
     return False
 
 
-def only_waits_for(pid: int, family: Container[int]) -> bool:
-    """Whether `pid` only waits for a process in `family`, directly or through a chain of waiting processes.
+def only_waits_for(pid: int, pids: Container[int]) -> bool:
+    """Whether `pid` only waits for a process in `pids`, directly or through a chain of waiting processes.
 
     Each waiting process must have one thread and one child.
     """
@@ -138,7 +136,7 @@ def only_waits_for(pid: int, family: Container[int]) -> bool:
         while [read_syscall(f"{pid}/task/{tid}").number for tid in os.listdir(f"/proc/{pid}/task")] in _WAITING:
             if len(found := children(pid)) != 1:
                 break
-            if (pid := found[0]) in family:
+            if (pid := found[0]) in pids:
                 return True
     return False
 

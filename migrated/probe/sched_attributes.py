@@ -38,7 +38,7 @@ class Attributes(msgspec.Struct, omit_defaults=True):
     is_stop_told: bool = False
 
 
-class Settings(msgspec.Struct, omit_defaults=True):
+class SchedulerSettings(msgspec.Struct, omit_defaults=True):
     """The settings of a process that `renice`, `taskset` and `prlimit` can change from outside.
 
     `processors`: the CPU affinity by thread id.  `limits`: (soft, hard) by RLIMIT_ number.

@@ -67,9 +67,9 @@ def find_socket(inode: int) -> socket.socket | None:
     return None
 
 
-def sockets_of(family: Iterable[int], protocol: int) -> Iterator[socket.socket]:
+def sockets_of(pids: Iterable[int], protocol: int) -> Iterator[socket.socket]:
     """Yield a duplicate of each TCP or UDP socket of these processes.  Each is closed before the next is yielded."""
-    holders = {link: (pid, number) for pid in family for link, number in socket_links(pid).items()}
+    holders = {link: (pid, number) for pid in pids for link, number in socket_links(pid).items()}
     for pid, number in holders.values():
         with copy_socket(pid, number) as sock:
             if is_tcp_or_udp(sock) and sock.proto == protocol:

@@ -54,7 +54,7 @@ class ProcessVanished(MosixError):
         super().__init__("no-such-process", f"No such process ({pid}).", 255)
 
 
-class ProcessFacts(msgspec.Struct, frozen=True):
+class ProcessStatus(msgspec.Struct, frozen=True):
     """The ids, state and resource use of one process.  `start_ticks` tells apart processes with the same PID."""
 
     pid: int
@@ -133,14 +133,14 @@ class SyscallState(NamedTuple):
         return int(self.registers[-1], 16)
 
 
-def read_facts(pid: int) -> ProcessFacts:
+def read_facts(pid: int) -> ProcessStatus:
     """Read the facts of `pid`.  Raises ProcessVanished."""
     try:
         name, fields = read_stat_line(pid)
         status = status_fields(pid)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
-    return ProcessFacts(
+    return ProcessStatus(
         pid=pid,
         start_ticks=int(fields[19]),
         comm=name.decode(errors="replace"),

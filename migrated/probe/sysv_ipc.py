@@ -23,7 +23,7 @@ from migrated.linux import syscalls
 from migrated.linux.libc import libc
 from migrated.probe.maps import maps_lines
 from migrated.probe.relatives import has_forked, is_outside
-from migrated.probe.status import ProcessFacts, ProcessVanished, layout_of, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, layout_of, read_facts
 
 KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
 """The tables of proc_sysvipc(5), and the name of the id column in each."""
@@ -49,22 +49,22 @@ class IpcIds(msgspec.Struct, frozen=True):
         return self.certain + self.likely
 
 
-def own_semaphores(family: Collection[ProcessFacts]) -> IpcIds:
-    """The semaphore sets of a tree, and the refusal reasons that they cause.  The root must come first in `family`."""
+def own_semaphores(tree: Collection[ProcessStatus]) -> IpcIds:
+    """The semaphore sets of a tree, and the refusal reasons that they cause.  The root must come first in `tree`."""
     rows = _table("sem")
     users = {row["semid"]: _last_users(row["semid"], row["nsems"]) for row in rows}
-    return _own(family, rows, "semid", users, "System V semaphores")
+    return _own(tree, rows, "semid", users, "System V semaphores")
 
 
-def own_queues(family: Collection[ProcessFacts]) -> IpcIds:
+def own_queues(tree: Collection[ProcessStatus]) -> IpcIds:
     """Like `own_semaphores`, for message queues."""
     rows = _table("msg")
     users = {row["msqid"]: {row["lspid"], row["lrpid"]} for row in rows}
-    return _own(family, rows, "msqid", users, "System V message queue")
+    return _own(tree, rows, "msqid", users, "System V message queue")
 
 
 def _own(
-    tree: Collection[ProcessFacts], rows: list[dict[str, int]], name: str, users: dict[int, set[int]], what: str
+    tree: Collection[ProcessStatus], rows: list[dict[str, int]], name: str, users: dict[int, set[int]], what: str
 ) -> IpcIds:
     found = IpcIds([], [], [])
     if not rows:
@@ -87,7 +87,7 @@ def _own(
     return found
 
 
-def _of_the_same_program(tree: set[int]) -> dict[int, ProcessFacts]:
+def _of_the_same_program(tree: set[int]) -> dict[int, ProcessStatus]:
     """The processes outside the tree that were forked from the same program, recognised by their memory layout."""
     layouts = set()
     for pid in tree:
@@ -111,12 +111,12 @@ def attached_segments(pids: Iterable[int]) -> Counter[int]:
     return found
 
 
-def shared_memory_reasons(family: Collection[int]) -> list[str]:
+def shared_memory_reasons(pids: Collection[int]) -> list[str]:
     """Refusal reasons for a tree's shared memory; empty unless a segment has a key or is attached outside the tree."""
-    own = attached_segments(family)
+    own = attached_segments(pids)
     shared = [row for row in _table("shm") if row["shmid"] in own] if own else []
     # Further attachments may be those of new children.  The survey of the frozen tree then decides.
-    has_others = any(row["nattch"] > own[row["shmid"]] for row in shared) and not has_forked(family)
+    has_others = any(row["nattch"] > own[row["shmid"]] for row in shared) and not has_forked(pids)
     return ["monkey"] if has_others or any(row["key"] for row in shared) else []
 
 
@@ -164,7 +164,7 @@ def _in_our_namespace(pid: int) -> bool:
     return os.stat(f"/proc/{pid}/ns/ipc").st_ino == os.stat("/proc/self/ns/ipc").st_ino
 
 
-def _started_s(facts: ProcessFacts) -> float:
+def _started_s(facts: ProcessStatus) -> float:
     boot_s = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
     return boot_s + facts.start_ticks / os.sysconf("SC_CLK_TCK")
 

@@ -7,7 +7,7 @@ import os
 import msgspec
 
 from migrated.probe.fds import Descriptor
-from migrated.probe.status import ProcessFacts
+from migrated.probe.status import ProcessStatus
 
 PIPES = ("pipe", "fifo")
 
@@ -18,7 +18,7 @@ class Survey(msgspec.Struct, frozen=True):
     `zombies`: descendants that have ended and have not been reaped yet.
     """
 
-    facts: ProcessFacts
+    facts: ProcessStatus
     descriptors: list[Descriptor]
     reasons: list[str]
     members: list[Survey] = []

@@ -110,7 +110,7 @@ class Freezer:
         return self.path_exists() and self._is_frozen()
 
     @property
-    def family(self) -> list[int]:
+    def tree(self) -> list[int]:
         """The PIDs in the cgroup, including children forked inside it; the root comes first."""
         return sorted(self._members(), key=lambda pid: pid != self.pids[0])
 

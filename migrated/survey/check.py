@@ -19,7 +19,7 @@ from migrated.probe.job_limits import limit_reasons
 from migrated.probe.relatives import PROXY_CHILD_NAME, sharing_reasons, tree_reasons
 from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.status import (
-    ProcessFacts,
+    ProcessStatus,
     ProcessVanished,
     descendants,
     is_32_bit,
@@ -87,7 +87,7 @@ def survey(pid: int) -> Survey:
     )
 
 
-def _relatives(pid: int) -> tuple[list[ProcessFacts], list[int]]:
+def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
     """The facts of the living descendants, parents first, and the PIDs of the zombies."""
     living, ended = [], []
     for child in descendants(pid):
@@ -100,7 +100,7 @@ def _relatives(pid: int) -> tuple[list[ProcessFacts], list[int]]:
     return living, ended
 
 
-def _own_reasons(facts: ProcessFacts, tables: Tables, checks: list[Check]) -> list[str]:
+def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> list[str]:
     if facts.state in "ZX":
         return [_MAIN_THREAD_ENDED]
     descriptors = tables[facts.pid]
@@ -115,7 +115,7 @@ def _own_reasons(facts: ProcessFacts, tables: Tables, checks: list[Check]) -> li
     ]
 
 
-def _class_reasons(facts: ProcessFacts) -> list[str]:
+def _class_reasons(facts: ProcessStatus) -> list[str]:
     reasons = []
     if facts.tracer_pid and facts.comm == PROXY_CHILD_NAME:
         return [f"it only stands for children that are away with process {facts.ppid}"]
@@ -170,7 +170,7 @@ def _execution_reasons(pid: int) -> list[str]:
     return reasons
 
 
-def _descriptor_reasons(facts: ProcessFacts, descriptors: list[Descriptor], checks: list[Check]) -> list[str]:
+def _descriptor_reasons(facts: ProcessStatus, descriptors: list[Descriptor], checks: list[Check]) -> list[str]:
     reasons = [reason] if (reason := descriptor_limit_reason(facts.pid)) else []
     known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # a chrooted process sees only some mounts
     for entry in descriptors:

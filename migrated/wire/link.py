@@ -19,7 +19,7 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, dial
 from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
-from migrated.wire.messages import BadMessage, Hello, LeaseAsked, LeaseGranted, Message, Running
+from migrated.wire.messages import BadMessage, Hello, LeaseGranted, LeaseRequest, Message, Running
 from migrated.wire.tls_streams import notice_outages, tune
 from migrated.wire.write_barrier import WriteBarrier
 from omprotocol.certificates import Identity
@@ -32,7 +32,7 @@ SEND_TIMEOUT_S = scaled(30.0)
 _FULL_BYTES = 1 << 20
 _ACKNOWLEDGED_BYTES = 512 << 10
 """An acknowledgement is sent after this many received bytes."""
-_NEVER_HELD = (LeaseAsked, LeaseGranted, Running)
+_NEVER_HELD = (LeaseRequest, LeaseGranted, Running)
 """The messages that do not wait for file operations.  Home cannot release a deputy's lock until it has Running."""
 Recover = Callable[[], Coroutine[Any, Any, str]]
 """Runs while the link is disconnected, and is cancelled on reconnection.  Returns the reason to give up, if any."""

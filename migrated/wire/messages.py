@@ -15,7 +15,7 @@ from typing import Any, ClassVar, TypeVar, cast
 import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
-from migrated.probe.sched_attributes import Attributes, Settings
+from migrated.probe.sched_attributes import Attributes, SchedulerSettings
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.errors import MosixError
 
@@ -149,7 +149,7 @@ class Failed(Message, tag="Failed"):
     why: str
 
 
-class LeaseAsked(Message, tag="LeaseAsked"):
+class LeaseRequest(Message, tag="LeaseAsked"):
     """The guest asks for a lease, and home answers with the same number.  Number 0 is a heartbeat, with no answer."""
 
     is_effect = False
@@ -164,7 +164,7 @@ class LeaseGranted(Message, tag="LeaseGranted"):
 
     delivery = Delivery.URGENT
     number: int
-    changes: dict[int, Settings] = {}
+    changes: dict[int, SchedulerSettings] = {}
 
 
 class Signal(Message, tag="Signal"):
@@ -230,7 +230,7 @@ class BodyContinued(Message, tag="BodyContinued"):
     """From the host: the root was continued."""
 
 
-class Usage(Message, tag="Usage"):
+class UsageReport(Message, tag="Usage"):
     """From the host: the root's CPU time, resident memory and run queue delay.
 
     `members`: the CPU seconds and resident bytes of each descendant, by PID.

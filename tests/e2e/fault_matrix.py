@@ -1,7 +1,7 @@
 """`make faults`: injects every fault at every step of a move, and prints one line per case.
 
 The exit status is 1 if a case has a wrong outcome.  `python -m tests.e2e.fault_matrix [word ...]` runs the cases that
-contain a word.  If the first word is "family", a parent and its child are moved.
+contain a word.  If the first word is "tree", a parent and its child are moved.
 
 The expected outcomes follow from docs/dev/commit-protocol.md: before COMMIT the process continues at home; after it
 there is one copy or a reported death.  No process stays frozen, nothing runs twice, nothing is left behind.
@@ -26,7 +26,7 @@ from tests.support.fault_lab import LEASE_S, FaultLab, Program, held, resetting
 HOME, AWAY, KILLED, CLEAN = "at home", "away", "killed", "the host is clean"
 BEFORE = ("home-offered", "home-accepted", "home-frozen", "home-dumped", "home-prepared", "home-ready")
 DECIDED = ("home-committed", "home-gone")
-RUNS = ("home-running", "home-hollow-prepare", "home-hollow-pages", "home-hollow-ready", "home-away")
+RUNS = ("home-running", "home-deputy-prepare", "home-deputy-pages", "home-deputy-ready", "home-away")
 ARRIVING = ("guest-prepare", "guest-gate", "guest-go")
 ARRIVED = ("guest-ran", "guest-running")
 RETURN = ("home-returning", "home-captured", "home-refilling", "home-refilled", "home-home")
@@ -84,7 +84,7 @@ def cases() -> Iterator[Case]:
             yield Case(step, fault, frozenset({AWAY} if step in RUNS else {HOME, AWAY}), quiet=False)
     for step in RUNS:
         for fault in ("home shim", "guest shim", "cable"):
-            if not (step.startswith("home-hollow") and fault == "cable"):
+            if not (step.startswith("home-deputy") and fault == "cable"):
                 # The body is known to run, but may not have had an effect yet.
                 early = step == "home-running" and fault == "home shim"
                 yield Case(step, fault, frozenset({HOME, KILLED} if early else {KILLED}), quiet=False)
@@ -119,11 +119,11 @@ def _live_cases() -> Iterator[Case]:
         yield from (case(BACK, step, fault, HOME, AWAY) for fault in ("reset", "outage"))
 
 
-def run(lab: FaultLab, case: Case, *, family: bool = False) -> str:
+def run(lab: FaultLab, case: Case, *, tree: bool = False) -> str:
     """Inject the fault and return the outcome.  Raises AssertionError if anything is duplicated, lost or left over."""
     returns = case.step in RETURN or case.step == "guest-captured" or case.live == BACK
     node = lab.host if case.step.startswith("guest") else lab.home
-    with Program(lab, "sequence", quiet=case.quiet, family=family, large=bool(case.live)) as program:
+    with Program(lab, "sequence", quiet=case.quiet, tree=tree, large=bool(case.live)) as program:
         program.ask()
         if returns:
             moved = program.move().result()
@@ -131,7 +131,7 @@ def run(lab: FaultLab, case: Case, *, family: bool = False) -> str:
         with held(node, case.step) as reached:
             mover = program.move("home" if returns else 2)
             at = reached()
-            if not family:
+            if not tree:
                 lab.wait_for_both_shims(case.step)
             mend = make(lab, case, program, at)
         program.message = mover.result().stderr.strip()
@@ -284,7 +284,7 @@ def node_deaths() -> int:
 def main() -> int:
     """Run the cases named; 1 when one ended wrongly."""
     words = sys.argv[1:]
-    if family := words[:1] == ["family"]:
+    if tree := words[:1] == ["tree"]:
         del words[0]
     wrong = 0
     chosen = [case for case in cases() if not words or any(word in case.name for word in words)]
@@ -296,7 +296,7 @@ def main() -> int:
                 lab = FaultLab(lab_cluster, brief=(1,))
             began = time.monotonic()
             try:
-                seen = run(lab, case, family=family)
+                seen = run(lab, case, tree=tree)
             except Exception as error:
                 seen = f"{type(error).__name__}: {str(error)[:300]}"
                 if os.environ.get("FAULTS_VERBOSE"):
@@ -317,7 +317,7 @@ def main() -> int:
         if lab_cluster is not None:
             lab_cluster.down()
     count = len(chosen)
-    if (not words and not family) or "nodes" in words:
+    if (not words and not tree) or "nodes" in words:
         wrong += node_deaths()
         count += len(NODE_DEATHS)
     print(f"{count} cases, {wrong} wrong")

@@ -86,7 +86,7 @@ def test_the_reservation_for_an_unmovable_process_is_released(lab: FaultLab) -> 
 @pytest.mark.parametrize(("node", "step"), [("home", "home-frozen"), ("home", "home-committed"), ("host", "guest-go")])
 def test_a_process_tree_stays_intact_at_home(lab: FaultLab, node: str, step: str) -> None:
     there = lab.home if node == "home" else lab.host
-    with Program(lab, step, family=True) as program:
+    with Program(lab, step, tree=True) as program:
         with held(there, step) as reached:
             mover = program.move()
             lab.kill(there, reached())
@@ -95,7 +95,7 @@ def test_a_process_tree_stays_intact_at_home(lab: FaultLab, node: str, step: str
         program.ends()
 
 
-@pytest.mark.parametrize("step", ["home-hollow-pages", "home-away"])
+@pytest.mark.parametrize("step", ["home-deputy-pages", "home-away"])
 def test_a_home_shim_killed_afterwards_is_a_death_that_is_reported(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         with held(lab.home, step) as reached:
@@ -296,7 +296,7 @@ def test_an_unreachable_guest_is_frozen_and_resumes_when_home_is_back(lab: Fault
 
 def test_a_move_may_take_longer_than_lease_and_grace_time(lab: FaultLab) -> None:
     brief = lab.at_home_on(3)
-    with Program(brief, "on", family=True) as going_on, Program(brief, "back") as coming_home:
+    with Program(brief, "on", tree=True) as going_on, Program(brief, "back") as coming_home:
         for program in (going_on, coming_home):
             assert program.move().result().returncode == 0
         with held(lab.host, "guest-dumping") as dumping, held(lab.host, "guest-captured") as captured:

@@ -95,7 +95,7 @@ def test_the_size_of_the_window_follows(home: Node, screen: Screen) -> None:
 
 @pytest.mark.parametrize("back", [False, True])
 def test_a_job_of_several_processes(home: Node, screen: Screen, back: bool) -> None:
-    screen.type("(/usr/bin/python3 /tmp/family.py /tmp/family-job; echo over)\n")
+    screen.type("(/usr/bin/python3 /tmp/process_tree.py /tmp/tree-job; echo over)\n")
     screen.expect("ready")
     screen.type("?\n")
     pid = int(re.findall(r"(\d+)<", screen.expect("<"))[-1])
@@ -103,8 +103,8 @@ def test_a_job_of_several_processes(home: Node, screen: Screen, back: bool) -> N
     home.run(["migrate", str(shell), "2"])
     if back:
         home.run(["migrate", str(shell), "home"])
-    family = [int(word) for word in home.run(["pgrep", "-g", str(shell)]).stdout.split()]
-    assert len(family) == 4
+    tree = [int(word) for word in home.run(["pgrep", "-g", str(shell)]).stdout.split()]
+    assert len(tree) == 4
     for way in ("fg", "bg"):
         screen.type("?\n")
         screen.expect(f"{pid}<")
@@ -112,12 +112,12 @@ def test_a_job_of_several_processes(home: Node, screen: Screen, back: bool) -> N
         screen.expect("Stopped")
         screen.expect(PROMPT)
         # The shell waits only for its child.  A descendant that is not yet stopped would read the next input.
-        home.wait_for(lambda: {state(home, each) for each in family} == {"T"}, "the stop of all")
+        home.wait_for(lambda: {state(home, each) for each in tree} == {"T"}, "the stop of all")
         before = switches(home, pid)
         screen.type(f"{way}\n")
         screen.expect("over )")
     # At home the kernel continues the processes in turn: those after a fast reader miss the stop that it causes.
-    stopped = [pid] if back else family
+    stopped = [pid] if back else tree
     home.wait_for(lambda: switches(home, pid) > before, "the background reader")
     home.wait_for(lambda: {state(home, each) for each in stopped} == {"T"}, "the stop of a background reader")
     screen.type("fg\n")

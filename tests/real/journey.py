@@ -148,10 +148,10 @@ def _until_used(node: Node, pid: int, wanted_s: float, what: str) -> None:
 
 def _used_s(node: Node, pid: int) -> float:
     """Processor time of the process, its living descendants, and those it has waited for."""
-    return sum(ticks for _, ticks in family_at(node, pid)) / 100
+    return sum(ticks for _, ticks in tree_at(node, pid)) / 100
 
 
-def family_at(node: Node, pid: int) -> list[tuple[int, int]]:
+def tree_at(node: Node, pid: int) -> list[tuple[int, int]]:
     """The PIDs of the process and its descendants, if they exist, and their CPU time in hundredths of a second."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}
@@ -162,10 +162,10 @@ def family_at(node: Node, pid: int) -> list[tuple[int, int]]:
             continue
         parents[process] = int(fields[1])
         ticks[process] = sum(map(int, fields[11:15]))
-    family = [pid]
-    for member in family:
-        family += [child for child, parent in parents.items() if parent == member]
-    return [(member, ticks[member]) for member in family if member in ticks]
+    tree = [pid]
+    for member in tree:
+        tree += [child for child, parent in parents.items() if parent == member]
+    return [(member, ticks[member]) for member in tree if member in ticks]
 
 
 def _difference(alone: Result, moved: Result) -> str:

@@ -11,7 +11,7 @@ from collections import Counter
 
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.real.journey import RUN_TIMEOUT_S, Failed, Travel, family_at, migrate
+from tests.real.journey import RUN_TIMEOUT_S, Failed, Travel, migrate, tree_at
 
 
 def wandering(seed: int, every_s: float) -> Travel:
@@ -29,9 +29,9 @@ def wandering(seed: int, every_s: float) -> Travel:
             if time.monotonic() > end:
                 raise Failed(f"does not end ({_told(answers)})")
             time.sleep(min(rng.expovariate(1 / every_s), 10 * every_s))
-            family = [member for member, _ in family_at(nodes[1], process.pid)]
-            if family:
-                who = rng.choice([process.pid, rng.choice(family)])
+            tree = [member for member, _ in tree_at(nodes[1], process.pid)]
+            if tree:
+                who = rng.choice([process.pid, rng.choice(tree)])
                 answers[migrate(nodes[1], who, rng.choice(places)) or "moved"] += 1
         return _told(answers)
 

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from subprocess import TimeoutExpired
 
-from tests.real.journey import family_at
+from tests.real.journey import tree_at
 from tests.soak.jobs import Jobs
 from tests.support.fault_lab import FaultLab, resetting
 
@@ -29,7 +29,7 @@ class Disturbances:
     def move_at_random(self) -> None:
         rng, home = random.Random(f"moves {self._seed}"), self._jobs.home
         while not self.over.wait(rng.expovariate(1 / MOVE_EVERY_S)):
-            pids = [pid for shell in sorted(self._jobs.running) for pid, _ in family_at(home, shell)]
+            pids = [pid for shell in sorted(self._jobs.running) for pid, _ in tree_at(home, shell)]
             if not pids:
                 continue
             command = ["migrate", str(rng.choice(pids)), rng.choice(["home", "2", "3"])]

@@ -188,7 +188,7 @@ class Gone(AssertionError):
 
 
 class Program:
-    """Runs sequence.py, which logs consecutive numbers, on the home node. With `family` it also has a child."""
+    """Runs sequence.py, which logs consecutive numbers, on the home node. With `tree` it also has a child."""
 
     def __init__(
         self,
@@ -197,7 +197,7 @@ class Program:
         *,
         quiet: bool = False,
         user: str | None = None,
-        family: bool = False,
+        tree: bool = False,
         large: bool = False,
     ) -> None:
         self.lab = lab
@@ -208,7 +208,7 @@ class Program:
             "/tmp/sequence.py",
             f"/tmp/{name}",
             *["quiet"] * quiet,
-            *["family"] * family,
+            *["tree"] * tree,
             *["large"] * large,
         ]
         self.process = lab.home.popen(argv, user=user, stdin=PIPE, stdout=PIPE, directory="/tmp")

@@ -53,7 +53,7 @@ def ids():
     return dict(pid=os.getpid(), ppid=os.getppid(), pgid=os.getpgid(0), sid=os.getsid(0), uids=os.getresuid(),
                 gids=os.getresgid(), groups=sorted(os.getgroups()), threads=len(os.listdir("/proc/self/task")),
                 host=os.uname().nodename, nice=os.nice(0))
-def family():
+def fork_tree():
     # A child in a session of its own that ends with 5 when told, and a child of that, which outlives it.
     global child, grandchild, tell
     reader, tell = os.pipe()

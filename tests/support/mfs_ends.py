@@ -14,9 +14,9 @@ from migrated.mfs.client.connection import ProxyConnection
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, request
-from migrated.mfs.server.dispatch import Connection
+from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.impersonation import Impersonator
-from migrated.mfs.server.session import ServerOptions, Session
+from migrated.mfs.server.session import ServerOptions, ServerSession
 
 _BYTES = 1 << 20
 
@@ -42,11 +42,11 @@ class Ends:
 
     def __init__(self, root: Path, *, for_everybody: bool = False, believed_s: float = 600.0) -> None:
         options = ServerOptions(believed_s, believed_s, watch=not for_everybody)
-        self.session = Session(
+        self.session = ServerSession(
             os.open(root, os.O_PATH), options, flush=False, asker=Impersonator() if for_everybody else None
         )
         os.chdir("/proc/self/fd")
-        self.connection = Connection(self.session)
+        self.connection = ServedConnection(self.session)
         self._kernel, self._device = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._home, stream = socket.socketpair()
         for end in (self._kernel, self._home, stream):

@@ -62,13 +62,13 @@ class Lab:
         options: ServerOptions | None = None,
         stall_s: float | None = None,
         locks: Locks | None = None,
-        doors: socket.socket | None = None,
+        socket_files: socket.socket | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
         at_home, at_guest = _tls_pair(tls) if tls else _pair()
         view = view or Export(root=str(HOME), credentials=credentials)
-        self.server_pid = fork_server(at_home, view, options, locks, doors)
+        self.server_pid = fork_server(at_home, view, options, locks, socket_files)
         at_home.close()
         fuse_fd = open_device()
         away.mkdir(exist_ok=True)

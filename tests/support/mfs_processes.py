@@ -36,19 +36,19 @@ def fork_server(
     view: Export,
     options: ServerOptions | None = None,
     locks: Locks | None = None,
-    doors: socket.socket | None = None,
+    socket_files: socket.socket | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
 
     The child exits with 0 when the client disconnects, and with 1 if it cannot enter the export. The caller must close
-    its own copies of `stream` and `doors`. Raises OSError if fork fails.
+    its own copies of `stream` and `socket_files`. Raises OSError if fork fails.
     """
 
     def work() -> int:
-        serve(stream, view, options, locks=locks, doors=doors)
+        serve(stream, view, options, locks=locks, socket_files=socket_files)
         return 0
 
-    return _fork([stream.fileno(), *([] if doors is None else [doors.fileno()])], work)
+    return _fork([stream.fileno(), *([] if socket_files is None else [socket_files.fileno()])], work)
 
 
 def fork_pump(

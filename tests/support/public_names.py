@@ -104,7 +104,12 @@ def _signature(found: object) -> str:
         parameters = inspect.signature(found).parameters.values()
     except ValueError:  # a class that inherits its constructor from a built-in one
         return ""
-    bare = [Parameter(one.name, one.kind, default=one.empty if one.default is one.empty else 0) for one in parameters]
+    aliases = getattr(found.__init__ if isinstance(found, type) else found, "old_keywords", {})  # see alias_finder.py
+    old = {new: old for old, new in aliases.items()}
+    bare = [
+        Parameter(old.get(one.name, one.name), one.kind, default=one.empty if one.default is one.empty else 0)
+        for one in parameters
+    ]
     text = str(inspect.Signature(bare)).replace("=0", "=").replace(" ", "")
     return f"async{text}" if inspect.iscoroutinefunction(found) else text
 

@@ -1,5 +1,6 @@
 """The public Python names of every release still exist, and take the arguments that they took."""
 
+import os
 import socket
 
 import pytest
@@ -67,9 +68,20 @@ async def test_names_whose_successors_take_other_arguments(tmp_path):
     assert ShimOver(7).code == "busy"
 
 
+def test_a_renamed_argument_keeps_its_old_keyword():
+    from migrated.mfs.server.inotify_backlog import InotifyBacklog
+    from migrated.probe.relatives import only_waits_for
+
+    with pytest.warns(DeprecationWarning, match="family of only_waits_for is now pids"):
+        assert only_waits_for(os.getpid(), family=[]) is False
+    assert not InotifyBacklog.take(family=[]).descriptors
+
+
 def test_every_shim_message_of_the_last_release_keeps_its_tag_and_fields():
     today = {
-        kind.__struct_config__.tag: {name for part in (kind, *sections_of(kind)) for name in part.__struct_fields__}
+        kind.__struct_config__.tag: {
+            name for part in (kind, *sections_of(kind)) for name in part.__struct_encode_fields__
+        }
         for kind in message_types()
     }
     for tag, *fields in map(str.split, (TESTS / "samples/0.2.0/shim-messages.txt").read_text().splitlines()):

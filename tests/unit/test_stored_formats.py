@@ -44,7 +44,7 @@ def test_journal_record(release, tmp_path):
     shutil.copy(release / "journal.json", tmp_path / f"{sample['pid']}.json")
     (record,) = Journal(tmp_path).records()
     assert holds_all_of(sample, record)
-    assert holds_all_of(sample["hollow"], Deputy.from_json(record.hollow).to_json())
+    assert holds_all_of(sample["hollow"], Deputy.from_json(record.deputy).to_json())
 
 
 def test_guest_record(release, tmp_path):

@@ -22,7 +22,7 @@ from typing import Final
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import GETXATTR_IN, GETXATTR_OUT, Buffer
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, error_reply, notification, reply
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 
 NO_XATTRS: Final = 1 << 16
 """Code of the message that lists what files lack. The proxy consumes it."""
@@ -39,7 +39,7 @@ _REMEMBERED_MAX: Final = 1 << 16
 _KINDS: Final = (stat.S_IFDIR, stat.S_IFREG)
 
 
-def keeps_labels(root: Node) -> bool:
+def keeps_labels(root: Inode) -> bool:
     """Whether SELinux is, or once was, in use on the files below `root`."""
     try:
         return bool(os.getxattr(b"%d" % root.fd, SELINUX))
@@ -47,7 +47,7 @@ def keeps_labels(root: Node) -> bool:
         return False
 
 
-def lacking(files: Iterable[tuple[Node, float]], *, has_labels: bool) -> bytes:
+def lacking(files: Iterable[tuple[Inode, float]], *, has_labels: bool) -> bytes:
     """Build the message of which extended attributes the nodes lack, where that is known.
 
     `files` pairs each node with the seconds for which this may be cached. `has_labels` is the result of `keeps_labels`.
@@ -59,12 +59,12 @@ def lacking(files: Iterable[tuple[Node, float]], *, has_labels: bool) -> bytes:
     return notification(NO_XATTRS, b"".join(records)) if records else b""
 
 
-def may_have_acl(node: Node) -> bool:
+def may_have_acl(node: Inode) -> bool:
     """False if the node is known to have no ACL."""
     return not (_lacked(node) or 0) & LACKS_ACL
 
 
-def _lacked(node: Node) -> int | None:
+def _lacked(node: Inode) -> int | None:
     if node.kind not in _KINDS:
         return None
     try:

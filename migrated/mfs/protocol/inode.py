@@ -7,7 +7,7 @@ import os
 Key = tuple[int, int]
 
 
-class Node:
+class Inode:
     """One inode.
 
     `fd` is -1 while the node is closed. `refs` counts the kernel's lookups plus closed children, and `handles` counts
@@ -19,7 +19,7 @@ class Node:
         "refs", "sent", "used", "used_fd",
     )  # fmt: skip
 
-    def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Node | None, name: bytes) -> None:
+    def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
         self.id = number
         self.fd = fd
         self.key = key

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_name
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.inode_table import NodeTable
 
 ATTR_LEASE_S: Final = 20
@@ -44,7 +44,7 @@ _facts: Final[Callable[[os.stat_result], Facts]] = operator.attrgetter(
 )
 
 
-def _slot_of(node: Node) -> Slot:
+def _slot_of(node: Inode) -> Slot:
     return 0 if node.parent is None else node.parent.id, node.name
 
 
@@ -53,7 +53,7 @@ class _Lease:
 
     __slots__ = ("facts", "node", "until_s")
 
-    def __init__(self, node: Node, facts: Facts, until_s: float) -> None:
+    def __init__(self, node: Inode, facts: Facts, until_s: float) -> None:
         self.node = node
         self.facts = facts
         self.until_s = until_s
@@ -71,7 +71,7 @@ class AttrLeases:
         self._due: deque[tuple[float, Slot]] = deque()  # one item per slot in `_leases`, by time of next check
         self._invalidations = bytearray()
 
-    def record(self, node: Node, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
+    def record(self, node: Inode, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
         """Record that the kernel is being sent `node` with `status`. Returns whether the reply gets a lease.
 
         `found_at` is the name, or None if it must not be leased. A file that the guest has open gets no lease, since it
@@ -92,7 +92,7 @@ class AttrLeases:
             lease.facts, lease.until_s = _facts(status), now + ATTR_LEASE_S
         return is_leased
 
-    def record_attributes(self, node: Node, status: os.stat_result, now: float) -> bool:
+    def record_attributes(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
         slot = _slot_of(node)
         return self.node_at(slot) == node.id and self.record(node, status, slot, now)
@@ -102,7 +102,7 @@ class AttrLeases:
         lease = self._leases.get(slot)
         return None if lease is None else lease.node.id
 
-    def left_s(self, node: Node, now: float) -> float:
+    def left_s(self, node: Inode, now: float) -> float:
         """Seconds left on the lease for the attributes of `node`; 0 if there is none."""
         lease = self._leases.get(_slot_of(node))
         return max(0.0, lease.until_s - now) if lease and lease.node is node and lease.facts else 0.0

@@ -24,12 +24,12 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.dir_leases import User, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.invalidation import Invalidator
-from migrated.mfs.server.socket_files import DIRECTORY as DOORS
+from migrated.mfs.server.socket_files import DIRECTORY as SOCKET_FILES
 
 _MISSES_MIN, _FILES_MIN = 4, 2
 _BYTES_PER_TRIP, _FILES_PER_TRIP = 4096, 8
@@ -41,7 +41,7 @@ _LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F520
 """ext2 to ext4, XFS, btrfs, F2FS, tmpfs: their listings are complete, and only this kernel changes them."""
 _GET_FLAGS: Final = 0x80086601
 _UNLISTED_NAME_FLAGS: Final = 0x40000800  # FS_CASEFOLD_FL, FS_ENCRYPT_FL
-_UNLISTED: Final = (b".", b"..", INNER_ROOT.encode(), KERNEL_DIRECTORY.encode(), DOORS)
+_UNLISTED: Final = (b".", b"..", INNER_ROOT.encode(), KERNEL_DIRECTORY.encode(), SOCKET_FILES)
 
 
 class GrantOptions(Protocol):
@@ -61,7 +61,7 @@ class GrantOptions(Protocol):
 
 
 class GrantSession(Protocol):
-    """What granting a directory lease uses of the `session.Session` that owns it."""
+    """What granting a directory lease uses of the `session.ServerSession` that owns it."""
 
     nodes: NodeTable
     attr_leases: AttrLeases
@@ -79,13 +79,13 @@ class GrantSession(Protocol):
     def attributes(self, st: os.stat_result) -> tuple[int, ...]:
         """The fields of a FUSE attribute record."""
 
-    def cache_s(self, node: Node) -> float:
+    def cache_s(self, node: Inode) -> float:
         """How long the host's kernel may cache what it is sent about `node` now."""
 
-    def may_lease(self, directory: Node) -> bool:
+    def may_lease(self, directory: Inode) -> bool:
         """Whether names in the directory may get attribute leases."""
 
-    def remembers_missing(self, directory: Node) -> bool:
+    def remembers_missing(self, directory: Inode) -> bool:
         """Whether the host's kernel caches failed lookups in the directory."""
 
 
@@ -115,7 +115,7 @@ class DirLeaseGranter:
         self._session = session
         self._tallies: dict[tuple[int, User], _Tally] = {}
 
-    def missed(self, directory: Node, user: User, name: bytes, now: float) -> None:
+    def missed(self, directory: Inode, user: User, name: bytes, now: float) -> None:
         """Count a failed lookup that the kernel will not cache, and grant a lease if that is worthwhile."""
         tally = self._tally(directory, user, now)
         if not tally.has_names:
@@ -123,7 +123,7 @@ class DirLeaseGranter:
             if _is_worthwhile(tally, directory, len(tally.missing), _MISSES_MIN):
                 self._grant(directory, user, tally, now, may_have_files=False)
 
-    def found(self, directory: Node, user: User, now: float) -> None:
+    def found(self, directory: Inode, user: User, now: float) -> None:
         """Count the lookup of a file that is new to the kernel, and grant a lease if that is worthwhile."""
         tally = self._tally(directory, user, now)
         tally.found += 1
@@ -135,7 +135,7 @@ class DirLeaseGranter:
         if is_due:
             self._grant(directory, user, tally, now, may_have_files=True)
 
-    def watch_for_changes(self, directory: Node, now: float) -> Callable[[], bool]:
+    def watch_for_changes(self, directory: Inode, now: float) -> Callable[[], bool]:
         """Watch a directory, and return a function that says whether its names and files are still unchanged.
 
         The function always returns False if the directory cannot be watched reliably. Raises OSError.
@@ -151,13 +151,13 @@ class DirLeaseGranter:
 
         return is_quiet
 
-    def _can_watch(self, directory: Node) -> bool:
+    def _can_watch(self, directory: Inode) -> bool:
         watch = self._session.watch
         return (watch is None or watch.enter(directory)) and fs_syscalls.file_system_type(
             directory.fd
         ) in _LOCAL_FILE_SYSTEMS
 
-    def _tally(self, directory: Node, user: User, now: float) -> _Tally:
+    def _tally(self, directory: Inode, user: User, now: float) -> _Tally:
         tally = self._tallies.get((directory.id, user))
         if tally is None or now >= tally.until_s:
             if len(self._tallies) >= _TALLIES_MAX:
@@ -165,7 +165,7 @@ class DirLeaseGranter:
             tally = self._tallies[directory.id, user] = _Tally(now + self.table.held_s)
         return tally
 
-    def _grant(self, directory: Node, user: User, tally: _Tally, now: float, *, may_have_files: bool) -> None:
+    def _grant(self, directory: Inode, user: User, tally: _Tally, now: float, *, may_have_files: bool) -> None:
         session, keeper = self._session, self.table
         tally.has_names, tally.files_at, tally.until_s = True, math.inf, now + keeper.held_s
         try:
@@ -186,7 +186,7 @@ class DirLeaseGranter:
             lease_message(directory.id, user, keeper.held_s, () if is_remembered else [*names, *_UNLISTED], entries)
         )
 
-    def _entries(self, directory: Node, names: list[bytes]) -> dict[bytes, bytes]:
+    def _entries(self, directory: Inode, names: list[bytes]) -> dict[bytes, bytes]:
         """LOOKUP replies for the files that are not changing, and whose changes the directory's watch will report."""
         session, held_s, now = self._session, self.table.held_s, time.monotonic()
         options, leases, may_promise = session.options, session.attr_leases, session.may_lease(directory)
@@ -219,7 +219,7 @@ class DirLeaseGranter:
         return entries
 
 
-def _is_worthwhile(tally: _Tally, directory: Node, lookups: int, least: int) -> bool:
+def _is_worthwhile(tally: _Tally, directory: Inode, lookups: int, least: int) -> bool:
     """Whether enough lookups have happened to justify reading the directory."""
     if lookups < least:
         return False
@@ -228,7 +228,7 @@ def _is_worthwhile(tally: _Tally, directory: Node, lookups: int, least: int) -> 
     return tally.size <= _DIRECTORY_BYTES_MAX and lookups >= least + tally.size // _BYTES_PER_TRIP
 
 
-def _names_in(directory: Node) -> list[bytes]:
+def _names_in(directory: Inode) -> list[bytes]:
     """List the directory. Raises OSError, also if it is too large or has names that a listing omits."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
     try:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.dir_leases import amendment, revocation
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 
 MAX_DIR_LEASES: Final = 256
 _OF_NAMES: Final = 0x20000184  # IN_MASK_ADD; IN_ATTRIB, IN_MOVED_TO, IN_CREATE
@@ -66,7 +66,7 @@ class DirLeaseTable:
         if self.owns_fd:
             os.close(self.fd)
 
-    def begin(self, directory: Node, now: float, *, with_files: bool) -> GrantedLease:
+    def begin(self, directory: Inode, now: float, *, with_files: bool) -> GrantedLease:
         """Start tracking changes for a new lease, and revoke the directory's previous one. Raises OSError."""
         number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), _OF_FILES if with_files else _OF_NAMES)
         if (earlier := self.given.pop(number, None)) is not None:

@@ -42,7 +42,7 @@ from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
 from migrated.mfs.server.lookup_prefetch import prefetch_directory, prefetch_paths
-from migrated.mfs.server.session import AnsweredLater, Operation, Session
+from migrated.mfs.server.session import AnsweredLater, Operation, ServerSession
 
 FLAGS: Final = (
     InitFlag.ASYNC_READ
@@ -81,10 +81,10 @@ _OPERATIONS: Final[dict[int, Operation]] = {
 }
 
 
-class Connection:
+class ServedConnection:
     """Turns the requests of one session into replies. The caller does the network I/O."""
 
-    def __init__(self, session: Session, before_change: Callable[[], None] | None = None) -> None:
+    def __init__(self, session: ServerSession, before_change: Callable[[], None] | None = None) -> None:
         self.session = session
         self.before_change = before_change
         self.ended = False

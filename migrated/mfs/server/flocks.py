@@ -13,7 +13,7 @@ from typing import Final
 
 from migrated.core.file_locks import NONE, READ, WRITE
 from migrated.mfs.protocol.fuse_structs import LockIn
-from migrated.mfs.server.open_file import OpenFile
+from migrated.mfs.server.open_file import ServedFile
 
 _OPERATIONS: Final = {READ: fcntl.LOCK_SH, WRITE: fcntl.LOCK_EX, NONE: fcntl.LOCK_UN}
 _REOPEN_FLAGS: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
@@ -24,18 +24,18 @@ class Flocks:
 
     def __init__(self, home: int) -> None:
         self._home = home
-        self._held: dict[OpenFile, tuple[int, int]] = {}  # the descriptor, and the PID that took the lock
+        self._held: dict[ServedFile, tuple[int, int]] = {}  # the descriptor, and the PID that took the lock
 
     def holders(self) -> dict[int, int]:
         """The PID that took each lock, by the descriptor that holds it."""
         return dict(self._held.values())
 
-    def adopt(self, file: OpenFile, lock: LockIn, fd: int) -> None:
+    def adopt(self, file: ServedFile, lock: LockIn, fd: int) -> None:
         """Take over a lock that `fd` already holds. Takes ownership of `fd`."""
         self.released(file)
         self._held[file] = fd, lock.pid
 
-    def change(self, file: OpenFile, lock: LockIn) -> None:
+    def change(self, file: ServedFile, lock: LockIn) -> None:
         """Acquire, convert or release a lock without waiting.
 
         Raises OSError, EAGAIN on a conflict. A failed conversion loses the lock, as it does in the kernel.
@@ -53,7 +53,7 @@ class Flocks:
             fcntl.flock(fd, fcntl.LOCK_UN)  # explicitly, since another process may share the description
             os.close(fd)
 
-    def released(self, file: OpenFile) -> None:
+    def released(self, file: ServedFile) -> None:
         """Drop the lock of a file whose last descriptor the guest has closed."""
         fd, _ = self._held.pop(file, (-1, 0))
         if fd >= 0:
@@ -64,7 +64,7 @@ class Flocks:
         for file in list(self._held):
             self.released(file)
 
-    def _open_again(self, file: OpenFile) -> int:
+    def _open_again(self, file: ServedFile) -> int:
         mode = fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE
         if self._home >= 0:
             try:

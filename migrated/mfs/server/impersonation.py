@@ -14,7 +14,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.empty_xattrs import may_have_acl
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 
 REMEMBERED_S: Final = 60.0
 """How long a user's groups are cached."""
@@ -22,7 +22,7 @@ MAX_REMEMBERED: Final = 4096
 NO_GROUP: Final = 65534
 
 
-def is_searched_by_mode(directory: Node) -> bool:
+def is_searched_by_mode(directory: Inode) -> bool:
     """Whether another node can check search permission on the directory without knowing this node's groups."""
     searchers = os.stat(directory.fd).st_mode & (stat.S_IXGRP | stat.S_IXOTH)
     return not searchers or (searchers == stat.S_IXGRP | stat.S_IXOTH and not may_have_acl(directory))

@@ -18,7 +18,7 @@ from itertools import chain
 from typing import Final
 
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
-from migrated.mfs.protocol.inode import Key, Node
+from migrated.mfs.protocol.inode import Inode, Key
 from migrated.mfs.server.open_fd_access import Grants
 
 MAX_NODES: Final = 2_000_000
@@ -48,15 +48,15 @@ class NodeTable:
     ) -> None:
         status = os.stat(root_fd)
         key = (status.st_dev, status.st_ino)
-        self.root = Node(first_id + 1, root_fd, key, status.st_mode & 0o170000, None, b"")
+        self.root = Inode(first_id + 1, root_fd, key, status.st_mode & 0o170000, None, b"")
         self.root_dev = status.st_dev
         self._limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         self.max_fds = self._limit if max_fds is None else max_fds
         self.max_nodes = max_nodes
         self._by_id = {first_id: self.root, self.root.id: self.root}
         self._by_key = {key: self.root}
-        self._open: dict[int, Node] = {}
-        self._closed_names: dict[tuple[int, bytes], Node] = {}
+        self._open: dict[int, Inode] = {}
+        self._closed_names: dict[tuple[int, bytes], Inode] = {}
         self._next = self.root.id + 1
         self._making_room = False
         self.grants = Grants()
@@ -71,7 +71,7 @@ class NodeTable:
         """Whether the descriptor limit is reached, so that a bulk request should open no more nodes."""
         return len(self._open) >= self.max_fds
 
-    def get(self, number: int) -> Node:
+    def get(self, number: int) -> Inode:
         """Return the node with this id, reopening it if it is closed.
 
         Raises OSError ESTALE if the id is unknown or the node cannot be reopened.
@@ -84,7 +84,7 @@ class NodeTable:
         node.used = True
         return node
 
-    def known(self, number: int) -> Node | None:
+    def known(self, number: int) -> Inode | None:
         """Return the node with this id without opening it, or None if the id is unknown."""
         return self._by_id.get(number)
 
@@ -96,7 +96,7 @@ class NodeTable:
         """Path of the inode itself (also when it is a symbolic link), relative to /proc/self/fd."""
         return str(self.get(number).fd)
 
-    def lookup(self, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+    def lookup(self, parent: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         """Look up `name` in `parent` and increment the node's lookup count. Raises OSError.
 
         Only directories get a descriptor at once, since a working directory must survive being renamed at home.
@@ -126,7 +126,7 @@ class NodeTable:
             self._move_closed(node, parent, name)
         return node, status
 
-    def hold(self, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+    def hold(self, parent: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         """Like `lookup`, but opens the node, so that it stays usable if the name changes."""
         return self._adopt(self._open_path(name, parent.fd), parent, name)
 
@@ -154,7 +154,7 @@ class NodeTable:
         os.close(fd)
         return None
 
-    def adopt_open(self, fd: int, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+    def adopt_open(self, fd: int, parent: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         """Like `lookup`, for a file that is already open as `fd`. `name` is empty if the file has no name."""
         status = os.stat(fd)
         key = (status.st_dev, status.st_ino)
@@ -162,24 +162,24 @@ class NodeTable:
             return self._add_closed(key, _REGULAR, parent, name), status
         return self._adopt(os.open(str(fd), os.O_PATH | os.O_CLOEXEC), parent, name)
 
-    def add_unknown(self, status: os.stat_result, parent: Node, name: bytes) -> Node | None:
+    def add_unknown(self, status: os.stat_result, parent: Inode, name: bytes) -> Inode | None:
         """Like `lookup`, for a regular file whose `status` is at hand. Returns None if the inode or name is known."""
         key = (status.st_dev, status.st_ino)
         return None if self._is_known(key, parent, name) else self._add_closed(key, _REGULAR, parent, name)
 
-    def again(self, node: Node) -> tuple[Node, os.stat_result]:
+    def again(self, node: Inode) -> tuple[Inode, os.stat_result]:
         """Count one more lookup of a node that is known."""
         status = os.stat(node.fd)
         node.refs += 1
         return node, status
 
-    def second(self, directory: Node) -> Node:
+    def second(self, directory: Inode) -> Inode:
         """Create a second node for a directory, which the kernel treats as a separate inode. It is never forgotten."""
         return self.permanent(os.dup(directory.fd), _DIRECTORY)
 
-    def permanent(self, fd: int, kind: int) -> Node:
+    def permanent(self, fd: int, kind: int) -> Inode:
         """Create a node that owns `fd`, has no name at home, and is never closed or forgotten."""
-        node = Node(self._next, fd, (0, 0), kind, None, b"")
+        node = Inode(self._next, fd, (0, 0), kind, None, b"")
         node.refs = _FOR_EVER
         self._next += 1
         self._by_id[node.id] = node
@@ -191,7 +191,7 @@ class NodeTable:
         if node is not None and node is not self.root:
             self._unref(node, count)
 
-    def name_changes(self, parent: Node, name: bytes) -> None:
+    def name_changes(self, parent: Inode, name: bytes) -> None:
         """Must be called before `name` in `parent` is removed or replaced: a closed node there is opened first."""
         node = self._closed_names.get((parent.id, name))
         if node is not None:
@@ -200,12 +200,12 @@ class NodeTable:
             except OSError:
                 return
 
-    def unused(self, parent: Node, name: bytes) -> Node | None:
+    def unused(self, parent: Inode, name: bytes) -> Inode | None:
         """The node at this name if it is a closed regular file without handles, and so reachable only by the name."""
         node = self._closed_names.get((parent.id, name))
         return node if node is not None and node.kind == _REGULAR and not node.handles else None
 
-    def removed(self, node: Node) -> None:
+    def removed(self, node: Inode) -> None:
         """Record that an unused node was unlinked, so that a file which reuses its inode number gets a new node."""
         parent = node.parent
         if parent is None:
@@ -258,25 +258,25 @@ class NodeTable:
         finally:
             self._making_room = False
 
-    def _is_known(self, key: Key, parent: Node, name: bytes) -> bool:
+    def _is_known(self, key: Key, parent: Inode, name: bytes) -> bool:
         return key in self._by_key or (parent.id, name) in self._closed_names
 
-    def _add_closed(self, key: Key, kind: int, parent: Node, name: bytes) -> Node:
+    def _add_closed(self, key: Key, kind: int, parent: Inode, name: bytes) -> Inode:
         node = self._add(-1, key, kind, parent, name)
         self._closed_names[parent.id, name] = node
         parent.refs += 1
         return node
 
-    def _add(self, fd: int, key: Key, kind: int, parent: Node | None, name: bytes) -> Node:
+    def _add(self, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> Inode:
         if len(self._by_id) >= self.max_nodes:
             raise OSError(errno.ENFILE, "too many nodes")
-        node = Node(self._next, fd, key, kind, parent, name)
+        node = Inode(self._next, fd, key, kind, parent, name)
         self._next += 1
         self._by_id[node.id] = node
         self._by_key[key] = node
         return node
 
-    def _adopt(self, fd: int, parent: Node, name: bytes) -> tuple[Node, os.stat_result]:
+    def _adopt(self, fd: int, parent: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         try:
             status = os.stat(fd)
             kind = status.st_mode & 0o170000
@@ -299,7 +299,7 @@ class NodeTable:
             node.name = name
         return node, status
 
-    def _move_closed(self, node: Node, parent: Node, name: bytes) -> None:
+    def _move_closed(self, node: Inode, parent: Inode, name: bytes) -> None:
         """Update a closed node that has been found under another name."""
         before = node.parent
         parent.refs += 1
@@ -318,7 +318,7 @@ class NodeTable:
                 raise
             return os.open(name, _PATH_FLAGS, dir_fd=dir_fd)
 
-    def _shut(self, node: Node) -> None:
+    def _shut(self, node: Inode) -> None:
         """Close the node's descriptor if its name still leads to it."""
         parent = node.parent
         if parent is None or self._by_id.get(parent.id) is not parent:
@@ -339,7 +339,7 @@ class NodeTable:
         parent.refs += 1
         self._closed_names[parent.id, node.name] = node
 
-    def _reopen(self, node: Node) -> None:
+    def _reopen(self, node: Inode) -> None:
         """Open a closed node again by its name; parents first, without recursion."""
         path = [node]
         while (parent := path[-1].parent) is not None and parent.fd < 0:
@@ -354,7 +354,7 @@ class NodeTable:
             self._opened(item, self._find_again(item, above))
             item.used = True
 
-    def _find_again(self, node: Node, above: Node) -> int:
+    def _find_again(self, node: Inode, above: Inode) -> int:
         """Open a node by name or, if that fails, through a handle that the guest has open."""
         with contextlib.suppress(FileNotFoundError if node.used_fd < 0 else OSError):
             fd = self._open_path(node.name, above.fd)
@@ -366,7 +366,7 @@ class NodeTable:
             raise OSError(errno.ESTALE, "the file has moved")
         return os.open(str(node.used_fd), os.O_PATH | os.O_CLOEXEC)
 
-    def _opened(self, node: Node, fd: int) -> None:
+    def _opened(self, node: Inode, fd: int) -> None:
         parent = node.parent
         node.fd = fd
         self._open[node.id] = node
@@ -374,7 +374,7 @@ class NodeTable:
             self._closed_names.pop((parent.id, node.name), None)
             self._unref(parent, 1)
 
-    def _unref(self, node: Node, count: int) -> None:
+    def _unref(self, node: Inode, count: int) -> None:
         while True:
             node.refs -= count
             if node.refs > 0 or node is self.root:

@@ -15,7 +15,7 @@ from itertools import pairwise
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.inotify_backlog import REPLAYED, Event, InotifyBacklog
 
@@ -28,7 +28,7 @@ FETCH_MAX: Final = 200
 _MOVE_SELF, _OVERFLOW = 0x800, 0x4000
 _LOOK_S: Final = 0.5
 
-_IsOwn = Callable[[Node | None, int, bytes], bool]
+_IsOwn = Callable[[Inode | None, int, bytes], bool]
 """Decides from the watched node, mask and name whether the guest itself caused an event."""
 
 
@@ -43,7 +43,7 @@ class InotifyLog:
         self.old = InotifyBacklog()
         self._nodes = nodes
         self._fd = -1
-        self._watched: dict[int, Node] = {}  # by watch descriptor
+        self._watched: dict[int, Inode] = {}  # by watch descriptor
         self._events: list[Event] = []  # files identified by node id
         self._inherited: list[Event] | None = []  # files identified by inode number
         self._has_read = False
@@ -156,7 +156,7 @@ class InotifyLog:
         file = None if event[3] else self._nodes.known(event[0])
         return file is not None and file.parent is not None and before == (file.parent.id, *event[1:3], file.name)
 
-    def _is_about(self, file: Node, watched: Node | None, name: bytes) -> bool:
+    def _is_about(self, file: Inode, watched: Inode | None, name: bytes) -> bool:
         if not name:
             return watched is file or watched is None
         if name == file.name or watched is None:

@@ -19,7 +19,7 @@ from migrated.mfs.protocol.fuse_structs import GETXATTR_IN, OPEN_OUT, RENAME_IN,
 from migrated.mfs.protocol.fuse_wire import changed_names, name_at, pack_attr_out, pack_entry
 from migrated.mfs.server import ops_attributes
 from migrated.mfs.server.inotify_log import InotifyLog
-from migrated.mfs.server.session import DIRECTORY, REGULAR, Operation, Session, checked_name
+from migrated.mfs.server.session import DIRECTORY, REGULAR, Operation, ServerSession, checked_name
 
 REPLAY_UID: Final = 0xFFFFFFE0
 """The uid of replay requests. Their gid is this value combined with the flags below."""
@@ -53,7 +53,7 @@ class ReplayOperations:
             Opcode.GETXATTR: self._getxattr,
         }
 
-    def _lookup(self, session: Session, header: Header, body: memoryview) -> bytes:
+    def _lookup(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
         name, _ = checked_name(body, 0)
         if name == b".":  # open by handle, of a node that the kernel has forgotten
             raise OSError(errno.ESTALE, "nobody watches it")
@@ -65,13 +65,13 @@ class ReplayOperations:
         self._phantom_names.add((header.nodeid, name))
         return self._phantom(header)
 
-    def _create(self, session: Session, header: Header, body: memoryview) -> bytes:
+    def _create(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
         self._phantom_names.clear()
         if header.gid & FAIL_CREATE:
             raise OSError(errno.ECANCELED, "the kernel has forgotten the name, and that is all")
         return self._phantom(header)
 
-    def _remove(self, session: Session, header: Header, body: memoryview) -> bytes:
+    def _remove(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
         directories = [header.nodeid, *([RENAME_IN.unpack(body).value] if header.opcode == Opcode.RENAME else [])]
         phantom_names, self._phantom_names = self._phantom_names, set()
         if not phantom_names.issuperset(zip(directories, changed_names(header.opcode, body), strict=True)):
@@ -83,7 +83,7 @@ class ReplayOperations:
         number = self._last | header.gid & OF_DIRECTORY
         return pack_entry(number, 0, 0, _FOR_LONG_S, 0, 0, *_attributes_of_phantom(number))
 
-    def _getxattr(self, session: Session, header: Header, body: memoryview) -> bytes:
+    def _getxattr(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
         name = name_at(body, GETXATTR_IN.size)[0].decode()
         match name.removeprefix(CONTROL_XATTR_PREFIX).split(".") if header.nodeid >= _PHANTOM else None:
             case ["watch", node_id, is_late]:
@@ -99,7 +99,7 @@ class ReplayOperations:
         return b""
 
 
-def _attributes(session: Session, header: Header, body: memoryview) -> bytes:
+def _attributes(session: ServerSession, header: Header, body: memoryview) -> bytes:
     if header.nodeid >= _PHANTOM:
         return pack_attr_out(_FOR_LONG_S, 0, *_attributes_of_phantom(header.nodeid))
     if header.opcode == Opcode.GETATTR:

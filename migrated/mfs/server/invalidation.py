@@ -16,7 +16,7 @@ from typing import Final
 from migrated.linux import fs_syscalls
 from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.attr_leases import AttrLeases
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
@@ -74,7 +74,7 @@ class Invalidator:
         self.poll()
         self._invalidations += order.answer(question)
 
-    def record(self, node: Node) -> None:
+    def record(self, node: Inode) -> None:
         """Record that `node` has just been sent to the kernel, and watch its directory."""
         self._written.discard(node.id)
         parent = node.parent
@@ -84,7 +84,7 @@ class Invalidator:
             self._add(parent)
         self._sent[parent.id, node.name] = node.id
 
-    def enter(self, directory: Node) -> bool:
+    def enter(self, directory: Inode) -> bool:
         """Watch a directory before its contents are sent to the host. Returns whether it is watched."""
         if directory.id not in self._watched:
             self._add(directory)
@@ -98,7 +98,7 @@ class Invalidator:
         self._written.difference_update(told.values())
         self._sent.update(told)
 
-    def awaits(self, directory: Node, name: bytes) -> bool:
+    def awaits(self, directory: Inode, name: bytes) -> bool:
         """Record a failed lookup. Returns whether the name will be invalidated when it appears."""
         if directory.id not in self._watched:
             self._add(directory)
@@ -107,7 +107,7 @@ class Invalidator:
         self._sent[directory.id, name] = _MISSING
         return self._watched[directory.id]
 
-    def record_prefetched(self, node: Node, held_s: float) -> None:
+    def record_prefetched(self, node: Inode, held_s: float) -> None:
         """Record that `node` was prefetched, so that the proxy may pass it to the kernel within `held_s`."""
         if node.parent is not None:
             self._prefetched[node.parent.id, node.name] = node.id
@@ -188,7 +188,7 @@ class Invalidator:
         if node_id is not None and len(self._changed) < MAX_CHANGED_FILES:
             self._changed.add(node_id)
 
-    def _add(self, directory: Node) -> None:
+    def _add(self, directory: Inode) -> None:
         if directory.fd < 0:
             return
         self._watched[directory.id] = False

@@ -44,7 +44,7 @@ from migrated.mfs.protocol.fuse_constants import LK_FLOCK
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.flocks import Flocks
-from migrated.mfs.server.open_file import OpenFile
+from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.record_locks import OwnerAndFile, RecordLocks
 from omprotocol.timeouts import scaled
 
@@ -68,7 +68,7 @@ class _DeputyLock(NamedTuple):
     """The locks that the deputy holds for one owner on one file, and the body's open file to which they belong."""
 
     original: FileLock
-    file: OpenFile
+    file: ServedFile
 
 
 class _Request:
@@ -76,7 +76,9 @@ class _Request:
 
     __slots__ = ("asked", "due_s", "file", "interrupted", "lock", "pause_s", "tests", "unique", "waits")
 
-    def __init__(self, unique: int, file: OpenFile, lock: LockIn, *, waits: bool = False, tests: bool = False) -> None:
+    def __init__(
+        self, unique: int, file: ServedFile, lock: LockIn, *, waits: bool = False, tests: bool = False
+    ) -> None:
         self.unique = unique
         self.file = file
         self.lock = lock
@@ -124,11 +126,11 @@ class Locks:
         self._flocks.close()
         self._publish_holders()
 
-    def change(self, unique: int, file: OpenFile, lock: LockIn, *, waits: bool) -> None:
+    def change(self, unique: int, file: ServedFile, lock: LockIn, *, waits: bool) -> None:
         """Acquire, convert or release a lock. `take` returns the reply."""
         self._begin(_Request(unique, file, lock, waits=waits))
 
-    def test(self, unique: int, file: OpenFile, lock: LockIn) -> None:
+    def test(self, unique: int, file: ServedFile, lock: LockIn) -> None:
         """Test whether a lock could be acquired. `take` returns the reply."""
         self._begin(_Request(unique, file, lock, tests=True))
 
@@ -142,7 +144,7 @@ class Locks:
         else:
             self._finish(request, errno.EINTR)
 
-    def closes(self, unique: int, file: OpenFile, owner: int) -> bool:
+    def closes(self, unique: int, file: ServedFile, owner: int) -> bool:
         """Release an owner's record locks because it closes the file.
 
         Returns True if the reply will come from `take`.
@@ -153,11 +155,11 @@ class Locks:
         self._publish_holders()
         return self._release_deputy_lock(unique, file, place)
 
-    def opened(self, file: OpenFile) -> None:
+    def opened(self, file: ServedFile) -> None:
         """Register a newly opened file. If it is opened during the restore, the deputy may have it open too."""
         file.is_restored = self.is_arriving
 
-    def released(self, file: OpenFile) -> None:
+    def released(self, file: ServedFile) -> None:
         """Release the locks of an open file after the guest's last close. Call this before closing `file.fd`."""
         self._pinned_mtimes_ns.pop(file.node.key, None)
         self._flocks.released(file)
@@ -191,7 +193,7 @@ class Locks:
         return results
 
     def _release_deputy_lock(
-        self, unique: int, file: OpenFile, place: OwnerAndFile, asked: LockOperation = LockOperation.CHANGE
+        self, unique: int, file: ServedFile, place: OwnerAndFile, asked: LockOperation = LockOperation.CHANGE
     ) -> bool:
         """Have the deputy release this owner's locks. Returns False if it holds none."""
         kept = self._deputy_locks.pop(place, None)
@@ -261,7 +263,7 @@ class Locks:
             self._results.append(LockResult(request.unique, error, body, request.file.node.id if is_new else 0))
         self._publish_holders()
 
-    def _changed(self, file: OpenFile, kind: int) -> None:
+    def _changed(self, file: ServedFile, kind: int) -> None:
         if kind != WRITE:  # the write lock may remain on another range; unpinning is safe
             self._pinned_mtimes_ns.pop(file.node.key, None)
         elif file.node.key not in self._pinned_mtimes_ns:

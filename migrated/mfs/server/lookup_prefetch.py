@@ -31,8 +31,8 @@ from migrated.mfs.protocol.prefetched_replies import (
 from migrated.mfs.server.socket_files import SOCKET
 
 if TYPE_CHECKING:
-    from migrated.mfs.protocol.inode import Node
-    from migrated.mfs.server.session import Session
+    from migrated.mfs.protocol.inode import Inode
+    from migrated.mfs.server.session import ServerSession
 
 JAIL_PATHS: Final = (
     "/proc", "/sys", "/dev/shm", "/usr", "/mfs", "/run/criu.kdat", "/selinux", "/etc/ld.so.preload",
@@ -44,7 +44,7 @@ PREFETCH_BUDGET: Final = 32
 """After this many prefetches, the kernel must ask again for prefetching to continue."""
 
 
-def prefetch_paths(session: Session, paths: Iterable[str]) -> None:
+def prefetch_paths(session: ServerSession, paths: Iterable[str]) -> None:
     """Prefetch the root and every component of these absolute paths."""
     nodes, root = session.nodes, session.nodes.root
 
@@ -53,9 +53,9 @@ def prefetch_paths(session: Session, paths: Iterable[str]) -> None:
 
     prefetch(ROOT_ID, ATTRIBUTES, 0, session.attr_out(os.stat(root.fd)))
     prefetch(ROOT_ID, INNER_ROOT.encode(), 0, session.entry(*nodes.again(root)))
-    resolved: dict[tuple[int, bytes], Node | None] = {}
+    resolved: dict[tuple[int, bytes], Inode | None] = {}
     for path in list(paths)[:_PATHS_MAX]:
-        node: Node | None = root
+        node: Inode | None = root
         for name in os.fsencode(path).split(b"/")[1:]:
             if node is None or not name:
                 break
@@ -78,7 +78,7 @@ def prefetch_paths(session: Session, paths: Iterable[str]) -> None:
             node = resolved[slot]
 
 
-def prefetch_directory(session: Session, node_id: int) -> None:
+def prefetch_directory(session: ServerSession, node_id: int) -> None:
     """Prefetch the attributes of a directory in which the current request changes a name."""
     node = session.nodes.known(node_id)
     if node is not None and node.fd >= 0:
@@ -86,12 +86,12 @@ def prefetch_directory(session: Session, node_id: int) -> None:
         session.ahead += prefetch_message(node_id, ATTRIBUTES, 0, session.attr_out(os.stat(node.fd)), TOUCHED_S)
 
 
-def prefetch_end(session: Session, node_id: int, handle: int, offset: int) -> None:
+def prefetch_end(session: ServerSession, node_id: int, handle: int, offset: int) -> None:
     """Prefetch the fact that an open directory has no entries after `offset`."""
     session.ahead += prefetch_message(node_id, END_OF_DIRECTORY, 0, READDIR_POSITION.pack(handle, offset), TOUCHED_S)
 
 
-def prefetch_target(session: Session, link: Node) -> None:
+def prefetch_target(session: ServerSession, link: Inode) -> None:
     """Prefetch the target of a symbolic link, which never changes."""
     with contextlib.suppress(OSError):  # the kernel's own request will get the error
         session.ahead += prefetch_message(

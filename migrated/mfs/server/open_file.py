@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.shared_descriptions import SharedDescription
 
 
-class OpenFile:
+class ServedFile:
     """A regular file that the guest has open.
 
     `is_restored` means that the deputy may have it open too. `late_error` is the errno of a failed write-behind write.
@@ -17,7 +17,7 @@ class OpenFile:
 
     __slots__ = ("fd", "is_restored", "late_error", "log", "node")
 
-    def __init__(self, fd: int, node: Node) -> None:
+    def __init__(self, fd: int, node: Inode) -> None:
         self.fd = fd
         self.node = node
         self.is_restored = False

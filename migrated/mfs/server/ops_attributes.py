@@ -24,7 +24,7 @@ from migrated.mfs.protocol.fuse_structs import (
 )
 from migrated.mfs.protocol.fuse_wire import name_at
 from migrated.mfs.server.lookup_prefetch import PREFETCH_BUDGET
-from migrated.mfs.server.session import Operation, Session
+from migrated.mfs.server.session import Operation, ServerSession
 
 _TIMES: Final = SetattrValid.ATIME | SetattrValid.MTIME | SetattrValid.ATIME_NOW | SetattrValid.MTIME_NOW
 _OWNER: Final = SetattrValid.UID | SetattrValid.GID
@@ -34,7 +34,7 @@ _SIGN: Final = 1 << 63
 _V: Final = SetattrValid
 
 
-def getattr_(session: Session, header: Header, body: memoryview) -> bytes:
+def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = GETATTR_IN.unpack(body)
     file = session.files.get(args.fh) if args.flags & GETATTR_FH else None
     node = session.nodes.known(header.nodeid)
@@ -46,7 +46,7 @@ def getattr_(session: Session, header: Header, body: memoryview) -> bytes:
     return answer
 
 
-def setattr_(session: Session, header: Header, body: memoryview) -> bytes:
+def setattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = SETATTR_IN.unpack(body)
     valid = args.valid
     node = session.nodes.get(header.nodeid)
@@ -85,7 +85,7 @@ def _times(args: SetattrIn) -> tuple[tuple[int, int], tuple[int, int]]:
     return atime, mtime
 
 
-def kill_suidgid(session: Session, path: str | int) -> None:
+def kill_suidgid(session: ServerSession, path: str | int) -> None:
     """Clear set-uid and set-gid as an unprivileged write would. For an unprivileged server the kernel has done so."""
     if not session.privileged:
         return
@@ -97,12 +97,12 @@ def kill_suidgid(session: Session, path: str | int) -> None:
         os.chmod(path, kept & 0o7777)
 
 
-def statfs(session: Session, header: Header, body: memoryview) -> bytes:
+def statfs(session: ServerSession, header: Header, body: memoryview) -> bytes:
     v = os.statvfs(session.nodes.get(header.nodeid).fd)
     return STATFS_OUT.pack(v.f_blocks, v.f_bfree, v.f_bavail, v.f_files, v.f_ffree, v.f_bsize, v.f_namemax, v.f_frsize)
 
 
-def _report_missing_xattrs(session: Session, node_id: int) -> None:
+def _report_missing_xattrs(session: ServerSession, node_id: int) -> None:
     """Report which xattrs this file and the files listed with it lack, so that the proxy can answer next time."""
     if node_id in session.listed and (node := session.nodes.known(node_id)) is not None:
         session.listed.remove(node_id)
@@ -112,7 +112,7 @@ def _report_missing_xattrs(session: Session, node_id: int) -> None:
     session.report_missing_xattrs()
 
 
-def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
+def getxattr(session: ServerSession, header: Header, body: memoryview) -> bytes:
     size = GETXATTR_IN.unpack(body).value
     name, _ = name_at(body, GETXATTR_IN.size)
     _report_missing_xattrs(session, header.nodeid)
@@ -127,7 +127,7 @@ def getxattr(session: Session, header: Header, body: memoryview) -> bytes:
         raise
 
 
-def listxattr(session: Session, header: Header, body: memoryview) -> bytes:
+def listxattr(session: ServerSession, header: Header, body: memoryview) -> bytes:
     size = GETXATTR_IN.unpack(body).value
     _report_missing_xattrs(session, header.nodeid)
     names = os.listxattr(session.nodes.path(header.nodeid))
@@ -142,7 +142,7 @@ def _sized(value: bytes, size: int) -> bytes:
     return value
 
 
-def setxattr(session: Session, header: Header, body: memoryview) -> bytes:
+def setxattr(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = SETXATTR_IN.unpack(body)
     name, end = name_at(body, SETXATTR_IN.size)
     value = bytes(body[end : end + args.size])
@@ -153,7 +153,7 @@ def setxattr(session: Session, header: Header, body: memoryview) -> bytes:
     return b""
 
 
-def removexattr(session: Session, header: Header, body: memoryview) -> bytes:
+def removexattr(session: ServerSession, header: Header, body: memoryview) -> bytes:
     name, _ = name_at(body)
     os.removexattr(session.nodes.path(header.nodeid), name)
     return b""

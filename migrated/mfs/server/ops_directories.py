@@ -17,12 +17,12 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
 from migrated.mfs.protocol.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from migrated.mfs.server.lookup_prefetch import prefetch_end
-from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, Listing, PrefetchedListing
+from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, DirectoryListing, PrefetchedListing
 from migrated.mfs.server.readdirplus import look_up_all
-from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, OpenDirectory, Operation, Session
+from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, OpenDirectory, Operation, ServerSession
 
 _GETDENTS_BYTES: Final = 32 << 10
 _MAX_READ_BYTES: Final = 1 << 20
@@ -31,7 +31,7 @@ _DT_DIR: Final = 4
 _SAMPLE: Final = 9
 
 
-def opendir(session: Session, header: Header, body: memoryview) -> bytes:
+def opendir(session: ServerSession, header: Header, body: memoryview) -> bytes:
     node = session.nodes.get(header.nodeid)
     try:
         fd = session.open_retrying(str(node.fd), os.O_RDONLY | os.O_DIRECTORY)
@@ -51,7 +51,7 @@ def opendir(session: Session, header: Header, body: memoryview) -> bytes:
     return OPEN_OUT.pack(handle, caching, 0)
 
 
-def _caching(session: Session, node: Node) -> int:
+def _caching(session: ServerSession, node: Inode) -> int:
     """Return the flags of an OPENDIR reply that say whether the kernel may cache the listing and keep an older one.
 
     A cached listing must not outlive its entries' attributes, or the kernel would request those one by one.
@@ -66,14 +66,14 @@ def _caching(session: Session, node: Node) -> int:
     return OpenReply.CACHE_DIR
 
 
-def releasedir(session: Session, header: Header, body: memoryview) -> bytes:
+def releasedir(session: ServerSession, header: Header, body: memoryview) -> bytes:
     directory = session.directories.pop(RELEASE_IN.unpack(body).fh, None)
     if directory is not None:
         os.close(directory.fd)
     return b""
 
 
-def fsyncdir(session: Session, header: Header, body: memoryview) -> bytes:
+def fsyncdir(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = FSYNC_IN.unpack(body)
     fd = session.directory(args.fh).fd
     if args.fsync_flags & FSYNC_FDATASYNC:
@@ -83,12 +83,12 @@ def fsyncdir(session: Session, header: Header, body: memoryview) -> bytes:
     return b""
 
 
-def readdir(session: Session, header: Header, body: memoryview) -> bytes:
+def readdir(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args, directory = _parse_read(session, body)
     return b"".join(dirent(*entry) for entry in _read(session, args, directory, 0)[0])
 
 
-def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
+def readdirplus(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args, directory = _parse_read(session, body)
     parent, walk = session.nodes.get(directory.node.id), session.walk
     may_promise = session.may_lease(parent)
@@ -117,7 +117,7 @@ def readdirplus(session: Session, header: Header, body: memoryview) -> bytes:
     return listing.body
 
 
-def prefetch_listing(session: Session) -> None:
+def prefetch_listing(session: ServerSession) -> None:
     """Prefetch the listing that a tree walk will ask for next (see readdir_prefetch). Blocks to read the directory."""
     walk, node_id = session.walk, session.walk.next
     walk.next = None
@@ -143,7 +143,7 @@ def prefetch_listing(session: Session) -> None:
         walk.keep(PrefetchedListing(parent, status, may_promise, listing, directory.position, is_end, is_quiet), now)
 
 
-def _expect_xattr_requests(session: Session, listing: Listing) -> None:
+def _expect_xattr_requests(session: ServerSession, listing: DirectoryListing) -> None:
     queue = session.listed
     if listing.nodes and session.xattr_report_budget:
         session.xattr_report_budget -= 1
@@ -151,7 +151,7 @@ def _expect_xattr_requests(session: Session, listing: Listing) -> None:
     queue.extend(listing.ids.values())
 
 
-def _parse_read(session: Session, body: memoryview) -> tuple[ReadIn, OpenDirectory]:
+def _parse_read(session: ServerSession, body: memoryview) -> tuple[ReadIn, OpenDirectory]:
     """Parse a READDIR request and seek its directory to the requested offset. Raises OSError."""
     args = READ_IN.unpack(body)
     if args.size > _MAX_READ_BYTES:
@@ -162,7 +162,7 @@ def _parse_read(session: Session, body: memoryview) -> tuple[ReadIn, OpenDirecto
     return args, directory
 
 
-def _read(session: Session, args: ReadIn, directory: OpenDirectory, extra_bytes: int) -> tuple[list[Entry], bool]:
+def _read(session: ServerSession, args: ReadIn, directory: OpenDirectory, extra_bytes: int) -> tuple[list[Entry], bool]:
     entries, is_end = _fitting(session, directory, args.size, extra_bytes)
     if entries and is_end:
         prefetch_end(session, directory.node.id, args.fh, directory.position)
@@ -177,7 +177,9 @@ def _seek(directory: OpenDirectory, position: int) -> None:
     directory.position = position
 
 
-def _fitting(session: Session, directory: OpenDirectory, room_bytes: int, extra_bytes: int) -> tuple[list[Entry], bool]:
+def _fitting(
+    session: ServerSession, directory: OpenDirectory, room_bytes: int, extra_bytes: int
+) -> tuple[list[Entry], bool]:
     """Take the next directory entries that fit into `room_bytes`. Returns them, and whether they are the last.
 
     Each entry counts as its own size plus `extra_bytes`.
@@ -203,7 +205,7 @@ def _fitting(session: Session, directory: OpenDirectory, room_bytes: int, extra_
             return entries, False
 
 
-def _next_entries(session: Session, directory: OpenDirectory) -> list[Entry]:
+def _next_entries(session: ServerSession, directory: OpenDirectory) -> list[Entry]:
     buffer = ctypes.create_string_buffer(_GETDENTS_BYTES)
     filled = fs_syscalls.getdents(directory.fd, buffer)
     data = ctypes.string_at(buffer, filled)

@@ -44,11 +44,11 @@ from migrated.mfs.protocol.fuse_structs import (
     WriteIn,
 )
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, notification, pack_entry
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.write_behind import ANSWERED
-from migrated.mfs.server.open_file import OpenFile
+from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
-from migrated.mfs.server.session import REGULAR, AnsweredLater, Operation, Session, checked_name
+from migrated.mfs.server.session import REGULAR, AnsweredLater, Operation, ServerSession, checked_name
 
 _DROPPED: Final = (
     os.O_CREAT
@@ -69,20 +69,20 @@ COPY_MAX_BYTES: Final = 64 << 20
 """One COPY_FILE_RANGE request copies at most this much, so that it ends in a reasonable time."""
 
 
-def _home_flags(session: Session, flags: int) -> int:
+def _home_flags(session: ServerSession, flags: int) -> int:
     flags &= ~_DROPPED
     if session.options.writeback and flags & os.O_ACCMODE == os.O_WRONLY:
         flags = flags & ~os.O_ACCMODE | os.O_RDWR
     return flags
 
 
-def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
+def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     try:
         handle = session.new_handle()
     except OSError:
         os.close(fd)
         raise
-    session.files[handle] = file = OpenFile(fd, node)
+    session.files[handle] = file = ServedFile(fd, node)
     if session.locks is not None:
         session.locks.opened(file)
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
@@ -103,7 +103,7 @@ def _opened(session: Session, fd: int, node: Node, flags: int) -> bytes:
     return OPEN_OUT.pack(handle, how, 0)
 
 
-def _bypasses_cache(session: Session, file: OpenFile, flags: int) -> bool:
+def _bypasses_cache(session: ServerSession, file: ServedFile, flags: int) -> bool:
     """Decide whether a file being opened bypasses the host's page cache.
 
     The cache would split an append at a page boundary, letting other writers' data in between. But a cached read
@@ -121,7 +121,7 @@ def _bypasses_cache(session: Session, file: OpenFile, flags: int) -> bool:
     return bypasses
 
 
-def _push_contents(session: Session, fd: int, node: Node) -> None:
+def _push_contents(session: ServerSession, fd: int, node: Inode) -> None:
     """Push a small file's contents into the host's page cache before the OPEN reply, since a read usually follows.
 
     The guest must not have the file open already: the kernel could block on a pending read and deadlock.
@@ -138,17 +138,17 @@ def _push_contents(session: Session, fd: int, node: Node) -> None:
         node.sent = version
 
 
-def _open_kernel_file(session: Session, node: Node, flags: int) -> bytes:
+def _open_kernel_file(session: ServerSession, node: Inode, flags: int) -> bytes:
     """Open one of `session.kernel_files`. Each read must reach home: the size says nothing about the contents."""
     if flags & (os.O_ACCMODE | os.O_TRUNC):
         raise OSError(errno.EROFS, "kernel files are served for reading only")
     handle = session.new_handle()
-    session.files[handle] = OpenFile(os.dup(node.fd), node)
+    session.files[handle] = ServedFile(os.dup(node.fd), node)
     node.handles += 1
     return OPEN_OUT.pack(handle, OpenReply.DIRECT_IO | OpenReply.NOFLUSH, 0)
 
 
-def open_(session: Session, header: Header, body: memoryview) -> bytes:
+def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = OPEN_IN.unpack(body)
     flags = _home_flags(session, args.flags)
     asked = flags | args.flags & (FMODE_EXEC | os.O_APPEND)
@@ -177,7 +177,7 @@ def open_(session: Session, header: Header, body: memoryview) -> bytes:
     return _opened(session, fd, node, asked)
 
 
-def create(session: Session, header: Header, body: memoryview) -> bytes:
+def create(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = CREATE_IN.unpack(body)
     name, _ = checked_name(body, CREATE_IN.size)
     parent = session.nodes.get(header.nodeid)
@@ -200,7 +200,7 @@ def _with_root_as_owner(answer: bytes) -> bytes:
     return pack_entry(*head, *attributes) + answer[ENTRY_BYTES:]
 
 
-def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:
+def tmpfile(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = CREATE_IN.unpack(body)
     parent = session.nodes.get(header.nodeid)
     if session.socket_files is not None and parent is session.socket_files.directory:
@@ -211,7 +211,7 @@ def tmpfile(session: Session, header: Header, body: memoryview) -> bytes:
     return _created(session, fd, parent, b"", flags)
 
 
-def _tmpfile_again(session: Session, parent: Node) -> bytes:
+def _tmpfile_again(session: ServerSession, parent: Inode) -> bytes:
     """Answer TMPFILE with the next O_TMPFILE file that the guest had before the move.
 
     The kernel allows linking such a file only if it has seen it being created.
@@ -223,7 +223,7 @@ def _tmpfile_again(session: Session, parent: Node) -> bytes:
     return _created(session, os.dup(file.fd), parent, b"", os.O_RDWR)
 
 
-def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -> bytes:
+def _created(session: ServerSession, fd: int, parent: Inode, name: bytes, flags: int) -> bytes:
     try:
         node, status = session.nodes.adopt_open(fd, parent, name)
         if node.kind != REGULAR:
@@ -239,7 +239,7 @@ def _created(session: Session, fd: int, parent: Node, name: bytes, flags: int) -
         raise
 
 
-def read_into(session: Session, body: memoryview, room: memoryview) -> int:
+def read_into(session: ServerSession, body: memoryview, room: memoryview) -> int:
     """Carry out a READ directly into `room`, and return the byte count. Raises WireError if it cannot fit."""
     args = READ_IN.unpack(body)
     if args.size > len(room):
@@ -254,7 +254,7 @@ def _data_of(args: WriteIn, body: memoryview) -> memoryview:
     return data
 
 
-def write_answered(session: Session, header: Header, body: memoryview) -> bool:
+def write_answered(session: ServerSession, header: Header, body: memoryview) -> bool:
     """Carry out a WRITE if the proxy has already acknowledged it, and return whether it had. Never raises."""
     try:
         args = WRITE_IN.unpack(body)
@@ -278,7 +278,7 @@ def write_answered(session: Session, header: Header, body: memoryview) -> bool:
     return True
 
 
-def write(session: Session, header: Header, body: memoryview) -> bytes:
+def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = WRITE_IN.unpack(body)
     data, file = _data_of(args, body), session.file(args.fh)
     file.raise_late_error()
@@ -298,7 +298,7 @@ def write(session: Session, header: Header, body: memoryview) -> bytes:
     return WRITE_OUT.pack(written)
 
 
-def flush(session: Session, header: Header, body: memoryview) -> bytes:
+def flush(session: ServerSession, header: Header, body: memoryview) -> bytes:
     """Handle the close of a guest's descriptor: report delayed write errors and release the owner's record locks."""
     if not session.flush:
         raise OSError(errno.ENOSYS, "closing needs no word from home")
@@ -312,7 +312,7 @@ def flush(session: Session, header: Header, body: memoryview) -> bytes:
     return b""
 
 
-def release(session: Session, header: Header, body: memoryview) -> bytes:
+def release(session: ServerSession, header: Header, body: memoryview) -> bytes:
     file = session.files.pop(RELEASE_IN.unpack(body).fh, None)
     if file is not None:
         if session.locks is not None:
@@ -328,7 +328,7 @@ def release(session: Session, header: Header, body: memoryview) -> bytes:
     return b""
 
 
-def fsync(session: Session, header: Header, body: memoryview) -> bytes:
+def fsync(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = FSYNC_IN.unpack(body)
     file = session.file(args.fh)
     file.raise_late_error()
@@ -340,18 +340,18 @@ def fsync(session: Session, header: Header, body: memoryview) -> bytes:
     return b""
 
 
-def fallocate(session: Session, header: Header, body: memoryview) -> bytes:
+def fallocate(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = FALLOCATE_IN.unpack(body)
     fs_syscalls.fallocate(session.file(args.fh).fd, args.mode, args.offset, args.length)
     return b""
 
 
-def lseek(session: Session, header: Header, body: memoryview) -> bytes:
+def lseek(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = LSEEK_IN.unpack(body)
     return LSEEK_OUT.pack(os.lseek(session.file(args.fh).fd, args.offset, args.whence))
 
 
-def copy_file_range(session: Session, header: Header, body: memoryview) -> bytes:
+def copy_file_range(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = COPY_FILE_RANGE_IN.unpack(body)
     source, target = session.file(args.fh_in), session.file(args.fh_out)
     size = min(args.length, COPY_MAX_BYTES)

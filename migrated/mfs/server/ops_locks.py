@@ -9,22 +9,22 @@ from migrated.core.file_locks import NONE, READ, TO_THE_END, WRITE
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import INTERRUPT_IN, LOCK_IN, Header, LockIn
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import AnsweredLater, Operation, Session
+from migrated.mfs.server.session import AnsweredLater, Operation, ServerSession
 
 
-def getlk(session: Session, header: Header, body: memoryview) -> NoReturn:
+def getlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
     lock = _lock(body)
     _locks(session).test(header.unique, session.file(lock.fh), lock)
     raise AnsweredLater
 
 
-def setlk(session: Session, header: Header, body: memoryview) -> NoReturn:
+def setlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
     lock = _lock(body)
     _locks(session).change(header.unique, session.file(lock.fh), lock, waits=header.opcode == Opcode.SETLKW)
     raise AnsweredLater
 
 
-def interrupt(session: Session, header: Header, body: memoryview) -> bytes:
+def interrupt(session: ServerSession, header: Header, body: memoryview) -> bytes:
     """Interrupt a blocking lock request. Any other request has been answered by the time this arrives."""
     if session.locks is not None:
         session.locks.interrupt(INTERRUPT_IN.unpack(body).value)
@@ -38,7 +38,7 @@ def _lock(body: memoryview) -> LockIn:
     return lock
 
 
-def _locks(session: Session) -> Locks:
+def _locks(session: ServerSession) -> Locks:
     if session.locks is None:
         raise OSError(errno.ENOSYS, "the guest's kernel keeps the locks")
     return session.locks

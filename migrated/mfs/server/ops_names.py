@@ -15,19 +15,19 @@ from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKNOD_IN, RENAME2_IN, RENAME_IN, Header
 from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at
 from migrated.mfs.server.lookup_prefetch import prefetch_target
-from migrated.mfs.server.session import AnsweredLater, Operation, Session, checked_name
+from migrated.mfs.server.session import AnsweredLater, Operation, ServerSession, checked_name
 from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
 
 
-def lookup(session: Session, header: Header, body: memoryview) -> bytes:
+def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
     name, _ = checked_name(body, 0)
     nodes = session.nodes
     parent = nodes.get(header.nodeid)
-    doors = session.socket_files
-    if doors is not None and doors.has(parent):
-        return session.entry(*doors.lookup(parent, name))
-    if doors is not None and name == DIRECTORY and parent is nodes.root:
-        return session.entry(*nodes.again(doors.directory))
+    socket_files = session.socket_files
+    if socket_files is not None and socket_files.has(parent):
+        return session.entry(*socket_files.lookup(parent, name))
+    if socket_files is not None and name == DIRECTORY and parent is nodes.root:
+        return session.entry(*nodes.again(socket_files.directory))
     if session.kernel_directory is not None and parent is nodes.root and name == KERNEL_DIRECTORY.encode():
         return session.entry(*nodes.again(session.kernel_directory))
     if parent is session.kernel_directory:
@@ -56,27 +56,27 @@ def lookup(session: Session, header: Header, body: memoryview) -> bytes:
         prefetch_target(session, node)
     elif node.kind == stat.S_IFREG and node.refs == 1 and session.dir_leases is not None:
         session.dir_leases.found(parent, (header.uid, header.gid), time.monotonic())
-    if doors is not None and node.kind == SOCKET and not doors.is_ready(header.unique, node, entry):
+    if socket_files is not None and node.kind == SOCKET and not socket_files.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry
 
 
-def forget(session: Session, header: Header, body: memoryview) -> bytes:
+def forget(session: ServerSession, header: Header, body: memoryview) -> bytes:
     session.nodes.forget(header.nodeid, FORGET_IN.unpack(body).value)
     return b""
 
 
-def batch_forget(session: Session, header: Header, body: memoryview) -> bytes:
+def batch_forget(session: ServerSession, header: Header, body: memoryview) -> bytes:
     for one in forgets(body):
         session.nodes.forget(one.nodeid, one.nlookup)
     return b""
 
 
-def readlink(session: Session, header: Header, body: memoryview) -> bytes:
+def readlink(session: ServerSession, header: Header, body: memoryview) -> bytes:
     return os.readlink(b"", dir_fd=session.nodes.get(header.nodeid).fd)
 
 
-def symlink(session: Session, header: Header, body: memoryview) -> bytes:
+def symlink(session: ServerSession, header: Header, body: memoryview) -> bytes:
     name, end = checked_name(body, 0)
     target, _ = name_at(body, end)
     parent = session.nodes.get(header.nodeid)
@@ -85,7 +85,7 @@ def symlink(session: Session, header: Header, body: memoryview) -> bytes:
     return session.entry(*session.nodes.lookup(parent, name))
 
 
-def mknod(session: Session, header: Header, body: memoryview) -> bytes:
+def mknod(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = MKNOD_IN.unpack(body)
     name, _ = checked_name(body, MKNOD_IN.size)
     parent = session.nodes.get(header.nodeid)
@@ -98,7 +98,7 @@ def mknod(session: Session, header: Header, body: memoryview) -> bytes:
     return session.entry(*session.nodes.lookup(parent, name))
 
 
-def mkdir(session: Session, header: Header, body: memoryview) -> bytes:
+def mkdir(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = MKDIR_IN.unpack(body)
     name, _ = checked_name(body, MKDIR_IN.size)
     parent = session.nodes.get(header.nodeid)
@@ -107,7 +107,7 @@ def mkdir(session: Session, header: Header, body: memoryview) -> bytes:
     return session.entry(*session.nodes.lookup(parent, name))
 
 
-def unlink(session: Session, header: Header, body: memoryview) -> bytes:
+def unlink(session: ServerSession, header: Header, body: memoryview) -> bytes:
     name, _ = checked_name(body, 0)
     parent = session.nodes.get(header.nodeid)
     unused = session.nodes.unused(parent, name)
@@ -119,7 +119,7 @@ def unlink(session: Session, header: Header, body: memoryview) -> bytes:
     return b""
 
 
-def rmdir(session: Session, header: Header, body: memoryview) -> bytes:
+def rmdir(session: ServerSession, header: Header, body: memoryview) -> bytes:
     name, _ = checked_name(body, 0)
     parent = session.nodes.get(header.nodeid)
     session.nodes.name_changes(parent, name)
@@ -127,16 +127,16 @@ def rmdir(session: Session, header: Header, body: memoryview) -> bytes:
     return b""
 
 
-def rename(session: Session, header: Header, body: memoryview) -> bytes:
+def rename(session: ServerSession, header: Header, body: memoryview) -> bytes:
     return _rename(session, header.nodeid, RENAME_IN.unpack(body).value, 0, body[RENAME_IN.size :])
 
 
-def rename2(session: Session, header: Header, body: memoryview) -> bytes:
+def rename2(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = RENAME2_IN.unpack(body)
     return _rename(session, header.nodeid, args.newdir, args.flags, body[RENAME2_IN.size :])
 
 
-def _rename(session: Session, source: int, target: int, flags: int, names: memoryview) -> bytes:
+def _rename(session: ServerSession, source: int, target: int, flags: int, names: memoryview) -> bytes:
     old, end = checked_name(names, 0)
     new, _ = checked_name(names, end)
     nodes = session.nodes
@@ -152,7 +152,7 @@ def _rename(session: Session, source: int, target: int, flags: int, names: memor
     return b""
 
 
-def link(session: Session, header: Header, body: memoryview) -> bytes:
+def link(session: ServerSession, header: Header, body: memoryview) -> bytes:
     old = LINK_IN.unpack(body).value
     name, _ = checked_name(body, LINK_IN.size)
     nodes = session.nodes

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import Slot, is_settled
 from migrated.mfs.server.inode_table import NodeTable
 
@@ -24,7 +24,7 @@ _TRUST_INOTIFY_S: Final = 0.1
 """Short, because changes that inotify misses, such as writes through a mapping, must still show within a second."""
 
 
-class Listing(NamedTuple):
+class DirectoryListing(NamedTuple):
     """The `body` of a READDIRPLUS reply, with the ids, nodes and stat results of the entries that have attributes.
 
     Each of those entries counts as one lookup of its node.
@@ -32,7 +32,7 @@ class Listing(NamedTuple):
 
     body: bytes
     ids: dict[Slot, int]
-    nodes: list[Node]
+    nodes: list[Inode]
     statuses: list[os.stat_result]
 
 
@@ -43,10 +43,10 @@ class PrefetchedListing(NamedTuple):
     says that no entries follow. `is_quiet()` is true if inotify has certainly reported no change since.
     """
 
-    directory: Node
+    directory: Inode
     status: os.stat_result
     may_promise: bool
-    listing: Listing
+    listing: DirectoryListing
     position: int
     is_end: bool
     is_quiet: Callable[[], bool]
@@ -67,7 +67,7 @@ class TreeWalk:
         self.read_bytes = 0
         """The size of the kernel's directory reads."""
 
-    def enters(self, directory: Node, read_bytes: int, now: float, *, may_promise: bool) -> PrefetchedListing | None:
+    def enters(self, directory: Inode, read_bytes: int, now: float, *, may_promise: bool) -> PrefetchedListing | None:
         """Record that the guest starts to read a directory. Returns its prefetched listing if that is still valid.
 
         The caller takes over the listing's lookup counts.
@@ -85,7 +85,7 @@ class TreeWalk:
         self._drop()
         return None
 
-    def leaves(self, directory: Node, inner: list[Node]) -> None:
+    def leaves(self, directory: Inode, inner: list[Inode]) -> None:
         """Record that a directory has been listed to its end, and predict the next from its subdirectories `inner`."""
         # Walks usually skip hidden directories, and another file system might hang.
         shown = [node for node in inner if node.key[0] == directory.key[0] and not node.name.startswith(b".")]

@@ -10,17 +10,19 @@ import time
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import dirent_plus, pack_entry_and_dirent, split_seconds
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S
-from migrated.mfs.server.readdir_prefetch import Listing
-from migrated.mfs.server.session import Entry, Session
+from migrated.mfs.server.readdir_prefetch import DirectoryListing
+from migrated.mfs.server.session import Entry, ServerSession
 
 _DOTS: Final = (b".", b"..")
 _LEASED: Final = ATTR_LEASE_S, ATTR_LEASE_S, 0, 0
 _PADDING: Final = [bytes(-size % 8) for size in range(8)]
 
 
-def look_up_all(session: Session, directory: Node, entries: list[Entry], *, may_promise: bool) -> Listing:
+def look_up_all(
+    session: ServerSession, directory: Inode, entries: list[Entry], *, may_promise: bool
+) -> DirectoryListing:
     """Look up the entries in the open node `directory`. Those that fail are listed without attributes."""
     table, now = session.nodes, time.monotonic()
     lookup, lease, attributes = table.lookup, session.attr_leases.record, session.attributes
@@ -54,4 +56,4 @@ def look_up_all(session: Session, directory: Node, entries: list[Entry], *, may_
         ids[slot] = node.id
         nodes.append(node)
         statuses.append(status)
-    return Listing(b"".join(parts), ids, nodes, statuses)
+    return DirectoryListing(b"".join(parts), ids, nodes, statuses)

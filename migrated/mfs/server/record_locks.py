@@ -12,7 +12,7 @@ import os
 from migrated.core.file_locks import NONE, OFD_GETLK, OFD_SETLK, from_kernel, to_kernel
 from migrated.core.lock_ranges import Ranges, with_range, without_range
 from migrated.mfs.protocol.fuse_structs import LOCK_OUT, LockIn
-from migrated.mfs.server.open_file import OpenFile
+from migrated.mfs.server.open_file import ServedFile
 
 OwnerAndFile = tuple[int, tuple[int, int]]
 """A lock owner id from the host's kernel, and a file's device and inode."""
@@ -25,7 +25,7 @@ class _Record:
         self.fd = fd
         self.pid = pid
         self.ranges: Ranges = []
-        self.files: set[OpenFile] = set()
+        self.files: set[ServedFile] = set()
 
 
 class RecordLocks:
@@ -38,7 +38,7 @@ class RecordLocks:
         """The descriptors that hold locks, and the guest's PID of each owner."""
         return {record.fd: record.pid for record in self._records.values()}
 
-    def adopt(self, place: OwnerAndFile, file: OpenFile, lock: LockIn, fd: int) -> None:
+    def adopt(self, place: OwnerAndFile, file: ServedFile, lock: LockIn, fd: int) -> None:
         """Take over a lock that `fd` already holds, for the owner and file in `place`. Takes ownership of `fd`."""
         record = self._records.get(place)
         if record is None:
@@ -48,7 +48,7 @@ class RecordLocks:
         record.files.add(file)
         record.ranges = with_range(record.ranges, lock.start, lock.end)
 
-    def change(self, place: OwnerAndFile, file: OpenFile, lock: LockIn) -> None:
+    def change(self, place: OwnerAndFile, file: ServedFile, lock: LockIn) -> None:
         """Acquire, convert or release a lock. Raises OSError, EAGAIN on a conflict."""
         record, is_unlock = self._records.get(place), lock.type == NONE
         if record is None:
@@ -66,7 +66,7 @@ class RecordLocks:
             if not record.ranges:
                 self.drop(place)
 
-    def test(self, place: OwnerAndFile, file: OpenFile, lock: LockIn) -> bytes:
+    def test(self, place: OwnerAndFile, file: ServedFile, lock: LockIn) -> bytes:
         """The body of a GETLK reply, which describes the conflicting lock if there is one. Raises OSError."""
         record = self._records.get(place)
         fd = file.fd if record is None else record.fd
@@ -79,7 +79,7 @@ class RecordLocks:
         if record is not None:
             os.close(record.fd)
 
-    def released(self, file: OpenFile) -> None:
+    def released(self, file: ServedFile) -> None:
         """Release the locks taken through an open file after its last close."""
         for place in [place for place, record in self._records.items() if file in record.files]:
             self.drop(place)

@@ -25,14 +25,14 @@ from migrated.mfs.protocol.fuse_structs import WireError
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, message_length
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import ops_directories
-from migrated.mfs.server.dispatch import REQUESTS_AHEAD, Connection
+from migrated.mfs.server.dispatch import REQUESTS_AHEAD, ServedConnection
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
 from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.open_fd_access import Grants
-from migrated.mfs.server.session import ServerOptions, Session
+from migrated.mfs.server.session import ServerOptions, ServerSession
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 
@@ -57,7 +57,7 @@ def serve(
     before_change: Callable[[], None] | None = None,
     grants: Grants | None = None,
     locks: Locks | None = None,
-    doors: socket.socket | None = None,
+    socket_files: socket.socket | None = None,
     news: InvalidationOrder | None = None,
     common: Sequence[SharedDescription] = (),
     old_events: InotifyBacklog | None = None,
@@ -72,7 +72,7 @@ def serve(
     * `grants` are files that the user may open despite their permissions.
     * `locks` holds the guest's locks; None leaves locking to the host's kernel.
     * `kernel_files` are open files of sysfs or a cgroup, to be served in KERNEL_DIRECTORY.
-    * For `doors`, `news`, `common` and `old_events`, see the modules socket_files, invalidation_order,
+    * For `socket_files`, `news`, `common` and `old_events`, see the modules socket_files, invalidation_order,
       shared_descriptions and inotify_backlog.
     """
     options = options or ServerOptions()
@@ -94,25 +94,25 @@ def serve(
     if stream.family in (socket.AF_INET, socket.AF_INET6):
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     flush = flush_matters if options.flush is None else options.flush
-    session = Session(root_fd, options, flush=flush, asker=asker, locks=locks)
+    session = ServerSession(root_fd, options, flush=flush, asker=asker, locks=locks)
     session.common = {file.key: file for file in common}
     session.add_kernel_files(kernel_files)
     if grants is not None:
         session.nodes.grants = grants
     if old_events is not None:
         session.inotify_log.old = old_events
-    if doors is not None:
-        session.socket_files = SocketFiles(doors, session.nodes)
+    if socket_files is not None:
+        session.socket_files = SocketFiles(socket_files, session.nodes)
     if news is not None and session.watch is not None:
         session.watch.keep(news)
     try:
         with Heartbeat(stream, options.heartbeat_s) as heartbeat:
-            return _loop(stream, Connection(session, before_change), heartbeat)
+            return _loop(stream, ServedConnection(session, before_change), heartbeat)
     finally:
         session.close()
 
 
-def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> ServeEnd:
+def _loop(stream: Stream, connection: ServedConnection, heartbeat: Heartbeat) -> ServeEnd:
     lock = heartbeat.stream_lock
     window = buffer(REQUESTS_AHEAD * connection.max_message)
     filled = 0
@@ -167,8 +167,8 @@ def _loop(stream: Stream, connection: Connection, heartbeat: Heartbeat) -> Serve
         return ServeEnd.GUEST_GONE
 
 
-def _poller(stream: Stream, session: Session) -> select.poll:
-    watch, locks, doors = session.watch, session.locks, session.socket_files
+def _poller(stream: Stream, session: ServerSession) -> select.poll:
+    watch, locks, socket_files = session.watch, session.locks, session.socket_files
     poller = select.poll()
     poller.register(stream, select.POLLIN | select.POLLRDHUP)
     if watch is not None:
@@ -179,19 +179,19 @@ def _poller(stream: Stream, session: Session) -> select.poll:
         poller.register(session.dir_leases.table.fd, select.POLLIN)
     if locks is not None and locks.desk is not None:
         poller.register(locks.desk, select.POLLIN)
-    if doors is not None:
-        poller.register(doors.channel, select.POLLIN)
+    if socket_files is not None:
+        poller.register(socket_files.channel, select.POLLIN)
     return poller
 
 
-def _receive_request(stream: Stream, connection: Connection, poller: select.poll, room: memoryview) -> int:
+def _receive_request(stream: Stream, connection: ServedConnection, poller: select.poll, room: memoryview) -> int:
     """Receive the next bytes; 0 at the end. Meanwhile, send invalidations, deferred replies and heartbeats."""
-    watch, locks, doors = connection.session.watch, connection.session.locks, connection.session.socket_files
+    watch, locks, socket_files = connection.session.watch, connection.session.locks, connection.session.socket_files
     interval_s, rosters = connection.session.options.heartbeat_s, connection.session.dir_leases
     sent_at, stream_fd = time.monotonic(), stream.fileno()
     while not pending(stream):
-        if watch is not None and doors is not None:
-            doors.tell_renamed(watch.take_renamed())
+        if watch is not None and socket_files is not None:
+            socket_files.tell_renamed(watch.take_renamed())
         waits_s = [] if locks is None or not locks.waiting else [interval_s, locks.wait_s()]
         timeout_s = connection.session.attr_leases.wait_s(time.monotonic())
         if waits_s:
@@ -206,8 +206,8 @@ def _receive_request(stream: Stream, connection: Connection, poller: select.poll
             watch.poll()
         elif rosters is not None and rosters.table.fd in ready:
             rosters.table.poll()
-        if doors is not None and doors.channel.fileno() in ready:
-            doors.poll()
+        if socket_files is not None and socket_files.channel.fileno() in ready:
+            socket_files.poll()
         late = connection.late()
         if not late and waits_s and time.monotonic() - sent_at >= interval_s:
             late = ALIVE  # otherwise the host would take the outstanding reply for a hang

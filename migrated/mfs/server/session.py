@@ -21,7 +21,7 @@ from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, Slot
 from migrated.mfs.server.dir_lease_grant import DirLeaseGranter
 from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
@@ -29,7 +29,7 @@ from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.inotify_log import InotifyLog
 from migrated.mfs.server.invalidation import watch
-from migrated.mfs.server.open_file import OpenFile
+from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.readdir_prefetch import TreeWalk
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
@@ -93,16 +93,16 @@ class OpenDirectory:
 
     __slots__ = ("entries", "fd", "index", "inner", "node", "position")
 
-    def __init__(self, fd: int, node: Node) -> None:
+    def __init__(self, fd: int, node: Inode) -> None:
         self.fd = fd
         self.node = node
         self.position = 0
         self.index = 0
         self.entries: list[Entry] = []
-        self.inner: list[Node] = []
+        self.inner: list[Inode] = []
 
 
-class Session:
+class ServerSession:
     """The state of one connection. Takes ownership of `root_fd`, the exported root.
 
     `asker` is given for a multi-user server. If `locks` is None, the host's kernel handles locking.
@@ -144,9 +144,9 @@ class Session:
         self.inotify_log = InotifyLog(self.nodes)
         self.socket_files: SocketFiles | None = None
         self.common: dict[tuple[int, int], SharedDescription] = {}
-        self.kernel_directory: Node | None = None
-        self.kernel_files: list[Node] = []
-        self.files: dict[int, OpenFile] = {}
+        self.kernel_directory: Inode | None = None
+        self.kernel_files: list[Inode] = []
+        self.files: dict[int, ServedFile] = {}
         self.directories: dict[int, OpenDirectory] = {}
         self._next_handle = 1
         os.umask(0)
@@ -202,7 +202,7 @@ class Session:
         """The user with whose permissions the current request runs."""
         return self.uid if self.impersonator is None else self.impersonator.uid
 
-    def file(self, handle: int) -> OpenFile:
+    def file(self, handle: int) -> ServedFile:
         """Return the open file with this handle. Raises OSError EBADF if there is none."""
         file = self.files.get(handle)
         if file is None:
@@ -280,11 +280,11 @@ class Session:
             0,
         )
 
-    def may_lease(self, directory: Node) -> bool:
+    def may_lease(self, directory: Inode) -> bool:
         """Whether names in the directory may get attribute leases. Home cannot check each access to a leased name."""
         return self.attr_leases.are_enabled and (self.impersonator is None or is_searched_by_mode(directory))
 
-    def entry(self, node: Node, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
+    def entry(self, node: Inode, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
         """Build the reply to LOOKUP or to a request that creates a name: the node's id, attributes and cache timeouts.
 
         Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
@@ -301,7 +301,7 @@ class Session:
         self.track(node, with_lacking=is_checked)
         return pack_entry(node.id, 0, entry[0], attr[0], entry[1], attr[1], *self.attributes(st))
 
-    def remembers_missing(self, directory: Node) -> bool:
+    def remembers_missing(self, directory: Inode) -> bool:
         """Whether the kernel may cache missing names in this directory.
 
         It may in system directories, where compilers, loaders and shells keep searching for the same names. Elsewhere
@@ -318,14 +318,14 @@ class Session:
         """Build the LOOKUP reply that makes the kernel cache a name as missing."""
         return pack_entry(0, 0, self._entry[0], 0, self._entry[1], *(0,) * 17)
 
-    def track(self, node: Node, *, with_lacking: bool = True) -> None:
+    def track(self, node: Inode, *, with_lacking: bool = True) -> None:
         """Track `node` for invalidation because it is in the current reply, and report which xattrs it lacks."""
         if self.watch is not None:
             self.watch.record(node)
         if with_lacking and self.options.posix_acl:
             self.after_reply += lacking([(node, self.cache_s(node))], has_labels=self.has_labels)
 
-    def expect_xattr_requests(self, directory: Node | None) -> None:
+    def expect_xattr_requests(self, directory: Inode | None) -> None:
         """Queue the recently listed nodes of this directory for a report of their missing xattrs."""
         listed = list(self.listed)
         self.listed.clear()
@@ -346,11 +346,11 @@ class Session:
         if self.options.posix_acl:
             self.after_reply += lacking(files, has_labels=self.has_labels)
 
-    def cache_s(self, node: Node) -> float:
+    def cache_s(self, node: Inode) -> float:
         """How long the kernel may cache what it is sent about `node` now."""
         return max(self.options.attr_timeout_s, self.attr_leases.left_s(node, time.monotonic()))
 
-    def attr_out(self, st: os.stat_result, node: Node | None = None) -> bytes:
+    def attr_out(self, st: os.stat_result, node: Inode | None = None) -> bytes:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
         is_leased = node is not None and self.attr_leases.record_attributes(node, st, time.monotonic())
         return pack_attr_out(*((ATTR_LEASE_S, 0) if is_leased else self._attr), *self.attributes(st))
@@ -360,7 +360,7 @@ class AnsweredLater(Exception):
     """Raised by an operation whose reply is deferred, or was already given by the proxy."""
 
 
-Operation = Callable[[Session, Header, memoryview], bytes]
+Operation = Callable[[ServerSession, Header, memoryview], bytes]
 
 
 def checked_name(body: memoryview, offset: int) -> tuple[bytes, int]:

@@ -23,7 +23,7 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from migrated.mfs.protocol.inode import Node
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.inode_table import NodeTable
 
 SOCKET: Final = 0o140000
@@ -62,7 +62,7 @@ class SocketFiles:
         self._waiting: dict[int, list[tuple[int, bytes]]] = {}
         self._due: list[tuple[int, bytes]] = []
 
-    def is_ready(self, unique: int, node: Node, entry: bytes) -> bool:
+    def is_ready(self, unique: int, node: Inode, entry: bytes) -> bool:
         """Whether the LOOKUP reply `entry` for a socket can be sent now. If not, `take` returns it later."""
         kind = _bound_kind(self._nodes.path(node.id))
         if node.id not in self._waiting:
@@ -73,14 +73,14 @@ class SocketFiles:
         self._waiting[node.id].append((unique, entry))
         return False
 
-    def has(self, directory: Node) -> bool:
+    def has(self, directory: Inode) -> bool:
         """Whether MKNOD in `directory` binds to an existing socket file: true in the special directory and the shadows.
 
         The module docstring explains both.
         """
         return directory.id in self._shadows
 
-    def lookup(self, directory: Node, name: bytes) -> tuple[Node, os.stat_result]:
+    def lookup(self, directory: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         """Look up a name in a shadow directory, and count the lookup. Raises OSError.
 
         A shadow shows only the subdirectories and symbolic links of the directory at home.
@@ -97,18 +97,18 @@ class SocketFiles:
         self._shadows.add(node.id)
         return self._nodes.again(node)
 
-    def made(self, directory: Node, name: bytes) -> tuple[Node, os.stat_result]:
+    def made(self, directory: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         """Answer MKNOD in a shadow with the existing socket's node, and count a lookup. Raises OSError."""
         if directory is self.directory and name.isdigit() and int(name) in self._waiting:
             return self._nodes.again(self._nodes.get(int(name)))
         node, status = self._nodes.lookup(directory, name)
         if node.kind != SOCKET or node.id in self._kinds:
             self._nodes.forget(node.id, 1)
-            raise OSError(errno.EACCES, "no door was asked for")
+            raise OSError(errno.EACCES, "no socket file was asked for")
         self._kinds[node.id] = socket.SOCK_STREAM
         return node, status
 
-    def bind(self, parent: Node, name: bytes, mode: int) -> tuple[Node, os.stat_result]:
+    def bind(self, parent: Inode, name: bytes, mode: int) -> tuple[Inode, os.stat_result]:
         """Create a socket file by binding a socket at home, and count a lookup. Raises OSError."""
         kind = socket.SOCK_DGRAM if mode & FOR_DATAGRAMS else socket.SOCK_STREAM
         with socket.socket(socket.AF_UNIX, kind) as bound:

@@ -8,7 +8,7 @@ from typing import Final
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_wire import notification
 from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, CREDIT_LIFETIME_S
-from migrated.mfs.server.open_file import OpenFile
+from migrated.mfs.server.open_file import ServedFile
 
 CREDIT_BYTES: Final = 16 << 20
 ROOM_BYTES: Final = 1 << 30
@@ -21,7 +21,7 @@ class Credits:
     def __init__(self) -> None:
         self._disks: dict[int, tuple[float, bool]] = {}
 
-    def of(self, handle: int, file: OpenFile, now: float) -> bytes:
+    def of(self, handle: int, file: ServedFile, now: float) -> bytes:
         """Build the credit message for `file`. Empty if its disk is nearly full or its user may have a quota."""
         device = file.node.key[0]
         looked_s, has_room = self._disks.get(device, (-CREDIT_LIFETIME_S, False))

@@ -16,17 +16,17 @@ _MOVABLE = frozenset({_EVENTFD, "[eventpoll]", "[timerfd]", "[signalfd]", "inoti
 _ENDED = -1
 
 
-def anonymous_reasons(pid: int, fd: int, target: str, family: set[int]) -> list[str]:
+def anonymous_reasons(pid: int, fd: int, target: str, pids: set[int]) -> list[str]:
     """Why descriptor `fd` of `pid`, whose /proc link reads `target`, cannot be recreated on another node.
 
-    `family` holds the PIDs of the moving process tree.
+    `pids` holds the PIDs of the moving process tree.
     """
     name = target.removeprefix("anon_inode:")
     if name == _PIDFD:
         other = int(_fields(pid, fd).get("Pid", _ENDED))
-        outside = other != _ENDED and other not in family and not _is_ended_child(other, family)
+        outside = other != _ENDED and other not in pids and not _is_ended_child(other, pids)
         return [f"descriptor {fd} is the pidfd of process {other}, which stays"] if outside else []
-    if name == _EVENTFD and (other := _other_holder(pid, _fields(pid, fd), family)):
+    if name == _EVENTFD and (other := _other_holder(pid, _fields(pid, fd), pids)):
         return [f"descriptor {fd} is an eventfd that process {other}, which stays, has as well"]
     return [] if name in _MOVABLE else [_unsupported(fd, name)]
 
@@ -50,23 +50,23 @@ def _unsupported(fd: int, name: str) -> str:
     return f"descriptor {fd} is {name.strip('[]')}"
 
 
-def _is_ended_child(pid: int, family: set[int]) -> bool:
+def _is_ended_child(pid: int, pids: set[int]) -> bool:
     """Whether `pid` is gone, or is a zombie that a process of the tree has yet to reap."""
     try:
         facts = read_facts(pid)
     except ProcessVanished:
         return True
-    return facts.state == "Z" and facts.ppid in family
+    return facts.state == "Z" and facts.ppid in pids
 
 
-def _other_holder(pid: int, counter: dict[str, str], family: set[int]) -> int:
+def _other_holder(pid: int, counter: dict[str, str], pids: set[int]) -> int:
     """The PID of a parent or sibling outside the tree that holds the same eventfd, or 0.
 
     Related processes often wake each other through one.  After a move, each would have a separate counter.
     """
     with contextlib.suppress(ProcessVanished):
         parent = parent_of(pid)
-        for other in {parent, *children(parent)} - family - {0}:
+        for other in {parent, *children(parent)} - pids - {0}:
             with contextlib.suppress(OSError):  # it has ended
                 for fd in map(int, os.listdir(f"/proc/{other}/fd")):
                     with contextlib.suppress(OSError):

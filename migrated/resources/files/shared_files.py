@@ -61,8 +61,8 @@ class SharedFiles(SharedDescriptions):
         """Find the shared files of a frozen tree.  Raises MosixError if there are too many."""
         files = [(one.facts.pid, entry) for one in found.all_processes for entry in one.descriptors]
         wanted = [(pid, entry) for pid, entry in files if _may_change(pid, entry, found.facts.uid)]
-        family = {one.facts.pid for one in found.all_processes}
-        others = _other_holders(family, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
+        pids = {one.facts.pid for one in found.all_processes}
+        others = _other_holders(pids, {entry.target for _, entry in wanted} | {entry.target for entry in found.files})
 
         def is_shared(pid: int, entry: Descriptor) -> bool:
             return any(is_same_open_file((pid, entry.fd), other) for other in others.get(entry.target, ()))
@@ -75,9 +75,7 @@ class SharedFiles(SharedDescriptions):
         if len(shared_by_key) > FILES_MAX:
             raise self._refusal(f"more than {FILES_MAX} files")
         deleted = {(one.device, one.inode): _link(one.fd, pid) for pid, one in wanted if one.kind == "deleted"}
-        locks = (
-            {(pid, lock.fd) for pid in family for lock in read_file_locks(pid)} if shared_by_key or deleted else set()
-        )
+        locks = {(pid, lock.fd) for pid in pids for lock in read_file_locks(pid)} if shared_by_key or deleted else set()
         for pid, entry in shared_by_key.values():
             if _is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
                 file = self.add(copy_descriptor(pid, entry.fd))
@@ -217,10 +215,10 @@ class SharedFiles(SharedDescriptions):
         return MosixError("unmovable", f"Process #{self._pid} is unmovable: it has {what} in common with others.", 255)
 
 
-def _other_holders(family: set[int], paths: set[str]) -> dict[str, list[tuple[int, int]]]:
+def _other_holders(pids: set[int], paths: set[str]) -> dict[str, list[tuple[int, int]]]:
     """Path -> PID and descriptor number, for every process outside the tree that has one of these files open."""
     found: dict[str, list[tuple[int, int]]] = {}
-    for path, descriptor in descriptors_elsewhere(family, paths) if paths else ():
+    for path, descriptor in descriptors_elsewhere(pids, paths) if paths else ():
         found.setdefault(path, []).append(descriptor)
     return found
 

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from migrated.core.devices import Identities, Identity, Row
+from migrated.core.devices import DeviceRow, Identities, Identity
 from migrated.jail.jail import Jail
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
@@ -45,11 +45,13 @@ def pair_with_home(home: HomeNumbers, jail: Jail, run_dir: Path) -> Identities:
     pairs = {path: (found, home.places[path]) for path, found in here.items() if path in home.places}
     # A tree with home's inode numbers needs only another device number, if it is the same for all trees on its device.
     wanted = {(here[path][0], pairs[path][1][0] if path in cloned and path in pairs else 0) for path in copies}
-    trees = [Row(ours, 0, homes, 0) for ours, homes in wanted if homes and sum(one == ours for one, _ in wanted) == 1]
-    systems = [Row(ours[0], 0, homes[0], 0) for path, (ours, homes) in pairs.items() if path in mounts]
-    files = [Row(*ours, *homes) for path, (ours, homes) in pairs.items() if path in _FILES]
+    trees = [
+        DeviceRow(ours, 0, homes, 0) for ours, homes in wanted if homes and sum(one == ours for one, _ in wanted) == 1
+    ]
+    systems = [DeviceRow(ours[0], 0, homes[0], 0) for path, (ours, homes) in pairs.items() if path in mounts]
+    files = [DeviceRow(*ours, *homes) for path, (ours, homes) in pairs.items() if path in _FILES]
     asks = len(trees) < len(wanted)
-    nameless = [Row(device, 0, device, 0) for device in _nameless_devices()] if asks else []
+    nameless = [DeviceRow(device, 0, device, 0) for device in _nameless_devices()] if asks else []
     return Identities(here["/"][0], (*systems[:1], *trees, *nameless, *systems[1:], *files), asks)
 
 

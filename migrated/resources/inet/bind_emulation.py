@@ -42,11 +42,11 @@ class BindEmulator(PendingSyscalls):
         super().__init__()
         self._network = network
 
-    def take(self, listener: int, call: InterceptedCall, family: Collection[int]) -> bool:
+    def take(self, listener: int, call: InterceptedCall, pids: Collection[int]) -> bool:
         """Take over an intercepted bind(2) of a TCP or UDP port; False for any other.  Raises ProcessGone."""
         status = read_status(call.tid)
         pid = int(status["Tgid"])
-        if pid not in family:
+        if pid not in pids:
             return False  # the caller is CRIU, during the restore
         try:
             wanted = _address(call)
@@ -71,9 +71,9 @@ class BindEmulator(PendingSyscalls):
         self._begin(listener, lambda own: _answer_with(own, call, sock, outcome), "port")
         return True
 
-    def take_listen(self, listener: int, call: InterceptedCall, family: Collection[int]) -> bool:
+    def take_listen(self, listener: int, call: InterceptedCall, pids: Collection[int]) -> bool:
         """Take over an intercepted listen(2) of a TCP socket; False for any other.  Raises ProcessGone."""
-        if (found := socket_of_call(call, family)) is None:
+        if (found := socket_of_call(call, pids)) is None:
             return False
         sock = found[1]
         if not is_tcp_or_udp(sock):

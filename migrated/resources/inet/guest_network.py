@@ -157,14 +157,14 @@ class GuestNetwork:
         while self._read_one():
             pass
 
-    def take_datagrams(self, family: Iterable[int]) -> list[bytes]:
+    def take_datagrams(self, pids: Iterable[int]) -> list[bytes]:
         """Remove the stopped body's unread datagrams and return them as frames.  The next `start` puts them back."""
-        self._unread += take_datagrams(family)
+        self._unread += take_datagrams(pids)
         return self._unread
 
-    def return_unaccepted(self, family: Iterable[int]) -> None:
+    def return_unaccepted(self, pids: Iterable[int]) -> None:
         """Hand the connections that the stopped body has not accepted back to home, which opens them again later."""
-        for call in take_unaccepted(family):
+        for call in take_unaccepted(pids):
             self._link.post(NotAccepted(call=call))
 
     @property
@@ -181,10 +181,10 @@ class GuestNetwork:
         inner = _internal(self._sockets(connections=True))
         return any(not one.inode and (one.state in _OPEN or _has_unacknowledged(one)) for one in inner)
 
-    def is_unsettled(self, family: Collection[int]) -> bool:
+    def is_unsettled(self, pids: Collection[int]) -> bool:
         """Whether these stopped processes have a socket that is connecting, or a unix socket in a transient state."""
         is_connecting = any(one.inode and one.state == CONNECTING for one in self._sockets(connections=True))
-        return is_connecting or has_transient_socket(family, self.diag_socket)
+        return is_connecting or has_transient_socket(pids, self.diag_socket)
 
     @property
     def diag_socket(self) -> socket.socket | None:

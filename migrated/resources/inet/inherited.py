@@ -57,8 +57,8 @@ def take_sockets(found: Survey) -> list[InheritedSocket]:
                 taken[entry.inode] = InheritedSocket(what, sock, options=read_options(sock))
             taken[entry.inode].numbers.setdefault(one.facts.pid, []).append(entry.fd)
     if taken:
-        family = {one.facts.pid for one in found.all_processes} | {os.getpid()}
-        shared = held_elsewhere(family, {f"socket:[{inode}]" for inode in taken})
+        pids = {one.facts.pid for one in found.all_processes} | {os.getpid()}
+        shared = held_elsewhere(pids, {f"socket:[{inode}]" for inode in taken})
         for inode, kept in taken.items():
             kept.is_shared = f"socket:[{inode}]" in shared
     return list(taken.values())

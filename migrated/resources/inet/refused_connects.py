@@ -17,11 +17,11 @@ _REFUSING_ADDRESS = {socket.AF_INET: (OWN_KERNEL, 0), socket.AF_INET6: ("::1", 0
 """Addresses that always refuse: nothing can listen on port 0.  For IPv6 the refusal comes from home, a moment later."""
 
 
-def refused_sockets(family: Iterable[int]) -> set[int]:
+def refused_sockets(pids: Iterable[int]) -> set[int]:
     """The inodes of these processes' sockets that have a pending connection error.  Raises OSError."""
     return {
         int(link.removeprefix("socket:[").rstrip("]"))
-        for pid in family
+        for pid in pids
         for link, fd in socket_links(pid).items()
         if _is_refused(pid, fd)
     }

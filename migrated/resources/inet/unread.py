@@ -25,20 +25,20 @@ _ANCILLARY_BYTES = 256
 _CHUNK_BYTES = 1 << 20
 
 
-def take_datagrams(family: Iterable[int]) -> list[bytes]:
+def take_datagrams(pids: Iterable[int]) -> list[bytes]:
     """Remove the unread datagrams of these processes, and return them as frames that can be delivered again."""
     frames: list[bytes] = []
-    for sock in sockets_of(family, UDP):
+    for sock in sockets_of(pids, UDP):
         was_enabled = set_pktinfo(sock, wanted=True)
         frames += _datagrams_in(sock)
         set_pktinfo(sock, wanted=was_enabled)
     return frames
 
 
-def take_unaccepted(family: Iterable[int]) -> list[UnacceptedConnection]:
+def take_unaccepted(pids: Iterable[int]) -> list[UnacceptedConnection]:
     """Remove and return the connections that these processes have not accepted.  No packet is sent to the peers."""
     taken = []
-    for listener in sockets_of(family, TCP):
+    for listener in sockets_of(pids, TCP):
         while listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and readable([listener], 0):
             end, remote = listener.accept()
             with end:
@@ -51,10 +51,10 @@ def take_unaccepted(family: Iterable[int]) -> list[UnacceptedConnection]:
     return taken
 
 
-def unread_after_close(family: Iterable[int]) -> dict[int, bytes]:
+def unread_after_close(pids: Iterable[int]) -> dict[int, bytes]:
     """The unread data of TCP sockets whose connections were closed in order, by inode.  It is not consumed."""
     found = {}
-    for sock in sockets_of(family, TCP):
+    for sock in sockets_of(pids, TCP):
         if _has_ended_in_order(sock):
             with contextlib.suppress(OSError):
                 data = sock.recv(unread_bytes(sock) + 1, socket.MSG_PEEK | socket.MSG_DONTWAIT)

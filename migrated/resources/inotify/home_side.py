@@ -116,11 +116,11 @@ class _Returning(ReturnSide):
                 queue_overflow(fd)
 
 
-def _other_holder(family: Collection[int]) -> int:
-    """A process outside `family` that holds one of its inotify instances, or 0."""
-    if not (own := _instances(family)):
+def _other_holder(pids: Collection[int]) -> int:
+    """A process outside `pids` that holds one of its inotify instances, or 0."""
+    if not (own := _instances(pids)):
         return 0
-    others = {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*family, os.getpid()}
+    others = {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*pids, os.getpid()}
     return next((other[0] for other in _instances(others) if any(is_same_open_file(other, one) for one in own)), 0)
 
 

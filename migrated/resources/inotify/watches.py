@@ -36,12 +36,12 @@ class GuestWatches:
         self._ours, self._replayer_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         self._replayer: Child | None = None
 
-    async def run(self, root_of: int, family: TreePids) -> None:
+    async def run(self, root_of: int, pids: TreePids) -> None:
         """Wait until the guest uses inotify, then start the replayer.  `root_of` is a process with the guest's root."""
-        while not _watchers(family):  # a process with its own seccomp filter can create one without a recall
+        while not _watchers(pids):  # a process with its own seccomp filter can create one without a recall
             await asyncio.sleep(_SEARCH_S)
         end = self._replayer_end
-        self._replayer = fork_child("teller", {end.fileno()}, lambda: _replayer_main(root_of, family, end))
+        self._replayer = fork_child("teller", {end.fileno()}, lambda: _replayer_main(root_of, pids, end))
 
     async def catch_up(self) -> None:
         """Tell home how many events the stopped guest has read, before it leaves."""
@@ -65,12 +65,12 @@ class GuestWatches:
             readable([asking], _REPLY_TIMEOUT_S)
 
 
-def _replayer_main(root_of: int, family: TreePids, requests: socket.socket) -> int:
+def _replayer_main(root_of: int, pids: TreePids, requests: socket.socket) -> int:
     try:
         os.chdir(f"/proc/{root_of}/root")
         replayer = EventReplayer()
         while True:
-            watchers = _watchers(family)
+            watchers = _watchers(pids)
             replayer.follow({mark for pid, number in watchers for mark in read_marks(pid, number)})
             search_again_s = time.monotonic() + _SEARCH_S
             while time.monotonic() < search_again_s:
@@ -104,5 +104,5 @@ def _unread_bytes(watchers: list[tuple[int, int]]) -> int:
     return most
 
 
-def _watchers(family: TreePids) -> list[tuple[int, int]]:
-    return [(pid, number) for pid in family() for number in inotify_descriptors(pid)]
+def _watchers(pids: TreePids) -> list[tuple[int, int]]:
+    return [(pid, number) for pid in pids() for number in inotify_descriptors(pid)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from migrated.probe.fds import Descriptor
-from migrated.probe.status import ProcessFacts
+from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey
 
 Tables = dict[int, list[Descriptor]]
@@ -24,7 +24,7 @@ class Check:
         """Reasons to refuse this descriptor; None leaves it to the kinds that follow."""
         return None
 
-    def process_reasons(self, facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[str]:
         """Reasons to refuse one process."""
         return []
 

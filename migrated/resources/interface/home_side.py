@@ -40,7 +40,7 @@ class FileServerArguments(TypedDict, total=False):
     """The arguments of `mfs.server.server.serve` that the kinds provide, each by one kind."""
 
     common: Sequence[SharedDescription]
-    doors: socket.socket
+    socket_files: socket.socket
     kernel_files: Sequence[int]
     locks: Locks
     old_events: InotifyBacklog

@@ -23,7 +23,7 @@ from migrated.deputy.fanotify import OpenEvent
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
 from migrated.probe.file_users import FileKey
-from migrated.resources.mappings.openers import Opener, identify, opens_for_reading
+from migrated.resources.mappings.openers import WaitingOpener, identify, opens_for_reading
 from migrated.resources.mappings.wait_cycles import WaitCycles, waits_for
 
 _log = logging.getLogger(__name__)
@@ -45,7 +45,7 @@ class WatchedFile:
     is_away: bool = False
     is_checked: bool = False
     is_wanted: bool = False
-    waiting: dict[OpenEvent, Opener] = field(default_factory=dict)
+    waiting: dict[OpenEvent, WaitingOpener] = field(default_factory=dict)
 
 
 class OpenWatch:
@@ -61,7 +61,7 @@ class OpenWatch:
         self.own: Collection[int] = ()
         self.is_flushed = False
         self.freezing_until = 0.0
-        self._group = fanotify.Group()
+        self._group = fanotify.FanotifyGroup()
         self._cycles = WaitCycles(work_dir)
         self._next_check_at = 0.0
         self._loop, self._on_wanted = asyncio.get_running_loop(), on_wanted

@@ -20,20 +20,20 @@ _EXECS: Final = (59, 322)
 _TRIES, _PAUSE_S = 200, 0.0005
 
 
-class Opener(NamedTuple):
+class WaitingOpener(NamedTuple):
     """`shims`: itself, its parent and its tracer; if it works for another tree, that tree's home shim is among them."""
 
     shims: frozenset[int] = frozenset()
     is_file_server: bool = False
 
 
-def identify(tid: int, own: Collection[int]) -> Opener | None:
+def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
     """Describe the thread; None if it has ended, or is of a process in `own` or of a descendant.
 
     `tid` is 0 for a thread outside our PID namespace.
     """
     if not tid:
-        return Opener()
+        return WaitingOpener()
     try:
         status = read_status(tid)
     except ProcessGone:
@@ -41,7 +41,7 @@ def identify(tid: int, own: Collection[int]) -> Opener | None:
     if descends_from(int(status["Tgid"]), own):
         return None
     shims = frozenset(int(status[name]) for name in ("Tgid", "PPid", "TracerPid"))
-    return Opener(shims, status["Name"] == f"{PREFIX}files")
+    return WaitingOpener(shims, status["Name"] == f"{PREFIX}files")
 
 
 def opens_for_reading(tid: int) -> bool:

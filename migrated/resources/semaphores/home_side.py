@@ -157,7 +157,7 @@ class HomeSemaphores(HomeSide):
                 freezer.refreeze()
                 release_all(threads)
                 freezer.freeze(_FREEZE_TIMEOUT_S)
-        until_asleep(freezer.family)
+        until_asleep(freezer.tree)
 
     def _guarded(self) -> list[HomeRelay]:
         lent = [relay for relay in self.home.relays.of("pipe") if relay.inward and relay.is_lent]

@@ -8,7 +8,7 @@ from migrated.core.errors import ProcessGone
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import Descriptor
 from migrated.probe.maps import MapsLine, read_layout
-from migrated.probe.status import ProcessFacts
+from migrated.probe.status import ProcessStatus
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.semaphores.guest_side import GuestSemaphores
@@ -19,7 +19,7 @@ from migrated.resources.semaphores.mappings import SEMAPHORE_BYTES, file_id, map
 
 
 class SemaphoresCheck(Check):
-    def process_reasons(self, facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[str]:
         """Refuse a process that shares a semaphore and might reach it otherwise than through the hooks."""
         lines = semaphores_of(facts.pid)
         with contextlib.suppress(ProcessGone, FileNotFoundError, ProcessLookupError):  # it has ended, or closed one

@@ -26,13 +26,13 @@ def semaphores_of(pid: int) -> list[MapsLine]:
     return []
 
 
-def mapped_elsewhere(family: Collection[int], wanted: set[FileId], likely: int) -> set[FileId]:
-    """Those of `wanted` that a process outside `family` maps.  The process `likely` is looked at first."""
+def mapped_elsewhere(pids: Collection[int], wanted: set[FileId], likely: int) -> set[FileId]:
+    """Those of `wanted` that a process outside `pids` maps.  The process `likely` is looked at first."""
     found: set[FileId] = set()
     for pid in (likely, *(int(name) for name in os.listdir("/proc") if name.isdigit())):
         if found == wanted:
             break
-        if pid not in family:
+        if pid not in pids:
             with contextlib.suppress(OSError):  # the process has exited
                 found |= wanted.intersection(map(file_id, maps_lines(pid, SEMAPHORE_PREFIX)))
     return found

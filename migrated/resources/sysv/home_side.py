@@ -31,7 +31,7 @@ class HomeSystemV(HomeSide):
         self._undo = SemaphoreUndo(read_undo(self.home.pids, freezer, self._objects.semaphores.all))
         if self._objects.semaphores.all:
             freezer.freeze(_FREEZE_TIMEOUT_S)
-            until_asleep(freezer.family)
+            until_asleep(freezer.tree)
 
     def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
         if self._objects:

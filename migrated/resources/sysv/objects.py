@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from migrated.linux.libc import libc
-from migrated.probe.status import ProcessFacts
+from migrated.probe.status import ProcessStatus
 from migrated.probe.sysv_ipc import IpcIds, attached_segments, own_queues, own_semaphores
 
 _IPC_RMID = 0
@@ -24,9 +24,9 @@ class PrivateObjects:
     semaphores: IpcIds = field(default_factory=IpcIds)
 
     @classmethod
-    def of(cls, family: Collection[ProcessFacts]) -> PrivateObjects:
+    def of(cls, tree: Collection[ProcessStatus]) -> PrivateObjects:
         """Find the objects of a frozen tree that has passed the survey.  The root comes first."""
-        return cls(list(attached_segments(one.pid for one in family)), own_queues(family), own_semaphores(family))
+        return cls(list(attached_segments(one.pid for one in tree)), own_queues(tree), own_semaphores(tree))
 
     def __bool__(self) -> bool:
         return bool(self.segments or self.queues.all or self.semaphores.all)

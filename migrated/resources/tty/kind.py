@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from migrated.probe.fds import Descriptor, kernel_device
 from migrated.probe.other_holders import identity, is_held_elsewhere
-from migrated.probe.status import ProcessFacts
+from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey, internal_terminals
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
@@ -13,7 +13,7 @@ from migrated.resources.tty.home_side import HomeTerminal
 
 
 class TerminalsCheck(Check):
-    def process_reasons(self, facts: ProcessFacts, descriptors: list[Descriptor]) -> list[str]:
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[str]:
         """Refuse a session leader on a console: its controlling terminal on the host can only be a pseudo terminal."""
         leads = facts.sid == facts.pid and facts.tty_device != 0
         has_console = any(entry.kind == "tty" and not entry.target.startswith("/dev/pts/") for entry in descriptors)

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.spawn import SHIM_NAMES
 from migrated.probe.blocked_reads import OWN_TERMINAL, wanted_bytes
-from migrated.probe.status import ProcessFacts, ProcessVanished, children, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, children, read_facts
 from migrated.probe.tree import Survey
 
 
@@ -55,6 +55,6 @@ def _group_of(pid: int) -> int | None:
     return None
 
 
-def _is_outside(facts: ProcessFacts, sessions: set[int]) -> bool:
+def _is_outside(facts: ProcessStatus, sessions: set[int]) -> bool:
     """Whether the process is outside `sessions`.  A home shim does not count: it reads for a job that is away."""
     return facts.sid not in sessions and (facts.uid, facts.comm) != (0, SHIM_NAMES["home"])

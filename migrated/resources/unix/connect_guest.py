@@ -64,7 +64,7 @@ class GuestProxies:
 
     def make(self, request: CreateProxy) -> None:
         """Start creating or removing a proxy, as home requests."""
-        self._begin(self._make(request), f"door {request.number}")
+        self._begin(self._make(request), f"proxy {request.number}")
 
     def find(self, path: bytes) -> None:
         """Look up a renamed directory by its new path, which makes the kernel drop the cached old name."""
@@ -196,7 +196,7 @@ class GuestProxies:
         if isinstance(key, bytes):
             self._post(AbstractNameConnected(name=key, relay=relay, with_sender=with_sender))
         else:
-            self._post(ProxyConnected(door=key, relay=relay, with_sender=with_sender))
+            self._post(ProxyConnected(proxy=key, relay=relay, with_sender=with_sender))
 
     def _accept(self, key: Key, proxy: socket.socket) -> bool:
         try:

@@ -90,7 +90,7 @@ class HomeProxies:
                 self._post(Broken(relay=message.relay))
         elif isinstance(message, BindRequest):
             self._claim(message.name)
-        elif message.door in self._files:
+        elif message.proxy in self._files:
             self._connect(message)
 
     def close(self) -> None:
@@ -192,10 +192,10 @@ class HomeProxies:
             self._channel.send(ANSWER.pack(number, kind))
 
     def _connect(self, message: ProxyConnected) -> None:
-        file, relay = self._files.get(message.door, -1), message.relay
+        file, relay = self._files.get(message.proxy, -1), message.relay
         if file < 0:
             return
-        kind = self._kinds[message.door]
+        kind = self._kinds[message.proxy]
         try:
             with acting_as(self._user):
                 if self._sockets.connect(relay, f"/proc/self/fd/{file}"):

@@ -37,7 +37,7 @@ from migrated.resources.unix.messages import (
     ConnectionAccepted,
     CreateProxy,
     DirectoryRenamed,
-    IncomingConnection,
+    IncomingUnixConnection,
     InternalSockets,
     PeerReply,
     SocketDetails,
@@ -131,7 +131,7 @@ class _Namespace:
 class GuestUnix(GuestSide):
     handles = (
         ConnectionAccepted,
-        IncomingConnection,
+        IncomingUnixConnection,
         CreateProxy,
         DirectoryRenamed,
         BindReply,
@@ -191,7 +191,7 @@ class GuestUnix(GuestSide):
                     self._passed.received(fds)
             case PeerReply():
                 self._peers.replied(message)
-            case IncomingConnection():
+            case IncomingUnixConnection():
                 self._namespace.listeners.call(message, self._namespace.datagrams.hidden)
             case CreateProxy():
                 self._namespace.proxies.make(message)

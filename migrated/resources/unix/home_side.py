@@ -82,7 +82,7 @@ class HomeUnix(HomeSide):
         return [self._server_ends[session]] if ours is not None else []
 
     def file_server_arguments(self, session: Session) -> FileServerArguments:
-        return {"doors": self._server_ends[session]}
+        return {"socket_files": self._server_ends[session]}
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.dumped is None:

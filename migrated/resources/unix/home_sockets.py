@@ -16,7 +16,7 @@ from migrated.relay.messages import Closed
 from migrated.relay.read_on_demand import SharedSocketSource
 from migrated.relay.socket_ends import SocketSink, SocketSource
 from migrated.resources.unix.listen_home import HomeListener, SharedListener
-from migrated.resources.unix.messages import AbstractNameConnected, ConnectionAccepted, IncomingConnection
+from migrated.resources.unix.messages import AbstractNameConnected, ConnectionAccepted, IncomingUnixConnection
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW
 
 
@@ -103,7 +103,7 @@ class HomeSockets:
     def _announce(self, relay: HomeRelay) -> None:
         with socket_of(relay.fd) as sock:
             name = os.fsencode(sock.getpeername())
-        self._table.post(IncomingConnection(relay.number, relay.listener, peer_of(relay.fd), name))
+        self._table.post(IncomingUnixConnection(relay.number, relay.listener, peer_of(relay.fd), name))
 
     def keep(self, number: int, sock: socket.socket) -> HomeRelay:
         """Take over `sock`, to be relayed from the next `attach` on.  It is dropped if the body resumes before that."""

@@ -23,7 +23,7 @@ from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Closed
 from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.unix.messages import ConnectionAccepted, IncomingConnection, Listening
+from migrated.resources.unix.messages import ConnectionAccepted, IncomingUnixConnection, Listening
 from migrated.resources.unix.unreachable_names import UnreachableNames
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.timeouts import scaled
@@ -46,7 +46,7 @@ class GuestListeners:
         self._files: list[int] = []
         self._names: dict[int, str | bytes] = {}
         self._connections: dict[int, asyncio.Task[None]] = {}
-        self._waiting: dict[int, tuple[IncomingConnection, socket.socket]] = {}
+        self._waiting: dict[int, tuple[IncomingUnixConnection, socket.socket]] = {}
 
     async def make(self, spec: RelaySpec, backlog: int, hidden: UnreachableNames) -> socket.socket:
         """Create the body's listening socket, at the same path as at home if possible.  Raises OSError."""
@@ -85,7 +85,7 @@ class GuestListeners:
         self._relays[number] = GuestRelay(spec, -1, link)
         self._post(Listening(relay=number, file=inode, backlog=backlog, directory=directory, name=name))
 
-    def call(self, incoming: IncomingConnection, hidden: UnreachableNames) -> None:
+    def call(self, incoming: IncomingUnixConnection, hidden: UnreachableNames) -> None:
         """Connect to the body's listener for a client at home.  A repeated announcement is ignored."""
         if incoming.relay not in self._connections:
             self._connections[incoming.relay] = asyncio.create_task(
@@ -123,7 +123,7 @@ class GuestListeners:
         while self._files:
             os.close(self._files.pop())
 
-    async def _connect(self, incoming: IncomingConnection, hidden: UnreachableNames) -> None:
+    async def _connect(self, incoming: IncomingUnixConnection, hidden: UnreachableNames) -> None:
         pause_s = _FIRST_PAUSE_S
         while incoming.relay not in self._waiting:
             try:
@@ -138,7 +138,7 @@ class GuestListeners:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
-    def _connected(self, incoming: IncomingConnection, hidden: UnreachableNames) -> socket.socket:
+    def _connected(self, incoming: IncomingUnixConnection, hidden: UnreachableNames) -> socket.socket:
         def bind(sock: socket.socket) -> None:
             with contextlib.suppress(OSError):  # a socket on the host has the same abstract name
                 hidden.give(sock, incoming.name)

@@ -34,12 +34,12 @@ class ProxyCreated(Message, tag="DoorMade"):
 
 
 class ProxyConnected(Message, tag="Called"):
-    """From the host: the body has connected to proxy number `door`.  The new relay waits for ConnectionAccepted.
+    """From the host: the body has connected to proxy number `proxy`.  The new relay waits for ConnectionAccepted.
 
     `with_sender`: the relay carries all datagrams sent to that proxy, each with its sender's name.
     """
 
-    door: int
+    proxy: int = msgspec.field(name="door")  # its key in release 0.2.0
     relay: int
     with_sender: bool = False
 
@@ -72,7 +72,7 @@ class LocalSocketFound(Message, tag="Found"):
     place: tuple[str, bytes] = ("", b"")
 
 
-class IncomingConnection(Message, tag="Incoming"):
+class IncomingUnixConnection(Message, tag="Incoming"):
     """From home: a client with the user and group `peer`, bound to `name`, has connected to the body's listener.
 
     The host answers ConnectionAccepted once the body has accepted it, which starts the relay, or refuses with Closed.

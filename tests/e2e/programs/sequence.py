@@ -1,7 +1,7 @@
 """Appends 1, 2, 3 ... to the file argv[1], one per line, so that a second running copy would show in the file.
 
 It appends when asked on its standard input, and also every few milliseconds unless the argument "quiet" follows.  With
-"family" a child does the work, and the parent relays input, output and exit status.  With "large" it has enough
+"tree" a child does the work, and the parent relays input, output and exit status.  With "large" it has enough
 memory for pre-copy.
 """
 
@@ -41,7 +41,7 @@ def be_parent() -> None:
             os.write(1 if source == from_child else to_child, part)
 
 
-if "family" in sys.argv:
+if "tree" in sys.argv:
     be_parent()
 os.write(1, b"ready\n")
 pending = b""

@@ -24,7 +24,7 @@ def test_showing_other_names_preserves_the_original_arguments(user: int) -> None
     try:
         own, facts = seen(), pair.tell("facts()")
         state, pages = pair.capture()
-        record = pair.hollow()
+        record = pair.make_deputy()
         show_names(record, Names(b"a name that is too long", b"long\0" + b"x" * 9000))
         assert seen() == [b"a name that is \n", b"long\0".ljust(LINE_BYTES - 1, b"x") + b"\0", own[2]]
         refill = InPlaceRestore(pair.pid, record, state)

@@ -51,7 +51,7 @@ class Original:
         assert self.process.stdout.readline() == b"ready\n"
         self.pid = self.process.pid
 
-    def hollow(self, once_frozen: Callable[[], None] = lambda: None) -> tuple[Deputy, DeputyChannel]:
+    def make_deputy(self, once_frozen: Callable[[], None] = lambda: None) -> tuple[Deputy, DeputyChannel]:
         freezer = Freezer.create(self.pid, f"{run_name()}-{self.pid}")
         freezer.freeze(20.0)
         once_frozen()
@@ -118,7 +118,7 @@ def test_a_deputy_is_small_quiet_and_looks_like_the_original(
     before = {name: Path(f"/proc/{original.pid}/{name}").read_bytes() for name in ("cmdline", "environ", "comm")}
     executable = os.readlink(f"/proc/{original.pid}/exe")
     tids = sorted(os.listdir(f"/proc/{original.pid}/task"))
-    _, channel = original.hollow()
+    _, channel = original.make_deputy()
     assert channel.ping(20.0)
     assert int(original.status("VmRSS").split()[0]) < 100
     assert original.status("TracerPid") == "0"
@@ -141,7 +141,7 @@ def test_a_deputy_is_made_even_if_no_thread_can_be_started(
     groups = Path(f"/proc/{original.pid}/cgroup")
     before = groups.read_text()
     monkeypatch.setattr("threading.Thread.start", refuse)
-    _, channel = original.hollow()
+    _, channel = original.make_deputy()
     assert channel.ping(20.0)
     assert groups.read_text() == before
     channel.close()
@@ -150,7 +150,7 @@ def test_a_deputy_is_made_even_if_no_thread_can_be_started(
 def test_signals_are_forwarded_with_their_sender(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
-    _, channel = original.hollow()
+    _, channel = original.make_deputy()
     for signo in (signal.SIGUSR1, signal.SIGTERM, signal.SIGINT, signal.SIGRTMIN + 3):
         os.kill(original.pid, signo)
         (forwarded,) = _signals(channel, 1)
@@ -170,7 +170,7 @@ def test_a_pending_signal_does_not_absorb_the_next_one(originals: list[Original]
         os.sched_setaffinity(pid, {min(allowed)})
     os.sched_setscheduler(original.pid, os.SCHED_IDLE, os.sched_param(0))  # it runs only while the test waits
     try:
-        made, channel = original.hollow(lambda: os.kill(original.pid, signal.SIGUSR1))
+        made, channel = original.make_deputy(lambda: os.kill(original.pid, signal.SIGUSR1))
         os.kill(original.pid, signal.SIGUSR1)
         assert made.pending == [signal.SIGUSR1]
         assert [entry.signo for entry in _signals(channel, 2)] == 2 * [signal.SIGUSR1]
@@ -182,7 +182,7 @@ def test_a_pending_signal_does_not_absorb_the_next_one(originals: list[Original]
 def test_the_channel_can_be_opened_again_and_again(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
-    made, channel = original.hollow()
+    made, channel = original.make_deputy()
     channel.close()
     os.kill(original.pid, signal.SIGHUP)
     again = DeputyChannel.open(original.pid, Deputy.from_json(made.to_json()))
@@ -194,7 +194,7 @@ def test_the_channel_can_be_opened_again_and_again(originals: list[Original]) ->
 def test_a_deputy_exits_as_commanded(originals: list[Original], threads: int, order: str, status: int) -> None:
     original = Original(threads)
     originals.append(original)
-    _, channel = original.hollow()
+    _, channel = original.make_deputy()
     if order == "exit":
         channel.exit(status)
     else:
@@ -206,7 +206,7 @@ def test_a_deputy_exits_as_commanded(originals: list[Original], threads: int, or
 def test_a_deputy_stops_and_continues(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
-    _, channel = original.hollow()
+    _, channel = original.make_deputy()
     channel.stop(signal.SIGTSTP)
     change = os.waitid(os.P_PID, original.pid, os.WSTOPPED)
     assert change is not None
@@ -291,7 +291,7 @@ def test_the_v1_freezer_is_used_without_cgroup_v2(originals: list[Original], mon
     _wait_until(lambda: freezer.frozen)
     freezer.release()
     assert original.echoes()
-    _, channel = original.hollow()
+    _, channel = original.make_deputy()
     assert channel.ping(20.0)
     channel.exit(3)
     assert original.process.wait(20) == 3
@@ -318,7 +318,7 @@ def test_a_process_killed_meanwhile_is_reported_as_gone(originals: list[Original
 def test_a_deputy_can_be_killed(originals: list[Original]) -> None:
     original = Original(2)
     originals.append(original)
-    made, channel = original.hollow()
+    made, channel = original.make_deputy()
     original.process.kill()
     assert original.process.wait(20) == -signal.SIGKILL
     channel.close()
@@ -329,7 +329,7 @@ def test_a_deputy_can_be_killed(originals: list[Original]) -> None:
 def test_malformed_messages_are_dropped(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
-    made, channel = original.hollow()
+    made, channel = original.make_deputy()
     pidfd = os.pidfd_open(original.pid)
     forger = socket.socket(fileno=raw_syscall(438, pidfd, made.deputy_fd, 0))
     os.close(pidfd)

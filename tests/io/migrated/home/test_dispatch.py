@@ -11,13 +11,13 @@ import pytest
 
 from migrated.core.commit_states import State
 from migrated.deputy.process_lock import ProcessLock
-from migrated.home.dispatch import Dispatcher
+from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState
 from migrated.resources.interface.home import Session
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
-from migrated.wire.messages import Hello, LeaseAsked, LeaseGranted, Pages, Resume, Resumed
+from migrated.wire.messages import Hello, LeaseGranted, LeaseRequest, Pages, Resume, Resumed
 from omprotocol.certificates import Identity
 
 PID = os.getpid()
@@ -37,13 +37,13 @@ def shim(tmp_path: Path) -> Iterator[HomeState]:
 
 async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim: HomeState) -> None:
     ours, theirs = [Link(end, HELLO) for end in await connected_pair(shim.identity, 1)]
-    dispatcher = Dispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
+    dispatcher = HomeDispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
     reading = asyncio.create_task(dispatcher.run())
     for address in range(100):
         await theirs.send(Pages(address=address, data=b""))
     assert (await dispatcher.answer(Pages, TIMEOUT_S)).address == 0
     await dispatcher.resume_guest()
-    await theirs.send(LeaseAsked(number=1))
+    await theirs.send(LeaseRequest(number=1))
     async with asyncio.timeout(TIMEOUT_S):
         assert await theirs.receive() == Resume()
         assert await theirs.receive() == LeaseGranted(number=1)
@@ -57,7 +57,7 @@ async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim:
 
 async def test_a_new_silence_timeout_applies_to_the_receive_in_progress(shim: HomeState) -> None:
     ours, theirs = [Link(end, HELLO) for end in await connected_pair(shim.identity, 1)]
-    dispatcher = Dispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
+    dispatcher = HomeDispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
     dispatcher.silence_timeout_s = 0.1
     reading = asyncio.create_task(dispatcher.run())
     await asyncio.sleep(0)

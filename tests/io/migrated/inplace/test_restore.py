@@ -95,7 +95,7 @@ class Pair:
         self.record = make_deputy(self.pid, freezer, thaw_on_failure=True)
         return state, pages
 
-    def hollow(self) -> Deputy:
+    def make_deputy(self) -> Deputy:
         freezer = Freezer.create(self.pid, f"{os.environ['OPENMOSIX_TEST_RUN']}-{self.pid}")
         freezer.freeze(20.0)
         return make_deputy(self.pid, freezer, thaw_on_failure=True)
@@ -156,7 +156,7 @@ def test_everything_that_changed_while_away_comes_home(pairs: list[Pair], tmp_pa
     directory.chmod(0o777)
     for parent in directory.parents[:3]:
         parent.chmod(0o755)
-    record = pair.hollow()
+    record = pair.make_deputy()
     pair.tell("facts()")
     pair.tell(f"mutate({str(directory)!r})")
     pair.tell("facts()")
@@ -187,7 +187,7 @@ def test_repeated_round_trips(pairs: list[Pair], threads: int, user: int) -> Non
     tids = sorted(os.listdir(f"/proc/{pair.pid}/task"))
     for _ in range(3):
         state, pages = pair.capture()
-        pair.refill(pair.hollow(), state, pages)
+        pair.refill(pair.make_deputy(), state, pages)
         assert pair.tell("facts()") == before
         assert sorted(os.listdir(f"/proc/{pair.pid}/task")) == tids
     assert pair.tell("join_threads()") == "1"
@@ -215,7 +215,7 @@ def test_locked_memory_is_dropped_and_restored(pairs: list[Pair]) -> None:
     pair.tell("facts()")
     before = pair.tell("facts()")
     state, pages = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     assert resident_kb(pair.pid) < 100
     pair.refill(record, state, pages)
     assert pair.tell("facts()") == before
@@ -231,7 +231,7 @@ def test_threads_created_while_away_are_created_at_home() -> None:
 def _born_while_away() -> None:
     pair = Pair(alone=False)
     try:
-        record = pair.hollow()
+        record = pair.make_deputy()
         pair.tell("start_threads(3)")
         pair.tell("facts()")
         before = pair.tell("facts()")
@@ -253,7 +253,7 @@ def test_threads_that_ended_while_away_end_at_home(pairs: list[Pair]) -> None:
     pairs.append(pair)
     pair.tell("start_threads(4)")
     state, pages = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     state.threads = [thread for thread in state.threads if thread.tid == pair.pid]
     pair.refill(record, state, pages)
     assert os.listdir(f"/proc/{pair.pid}/task") == [str(pair.pid)]
@@ -266,7 +266,7 @@ def test_an_aborted_restore_leaves_a_deputy(pairs: list[Pair]) -> None:
     pair.tell("start_threads(2)")
     before = pair.tell("facts()")
     state, pages = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     refill = InPlaceRestore(pair.pid, record, state)
     assert refill.plan() == []
     refill.begin()
@@ -287,7 +287,7 @@ def test_a_restore_that_fails_late_leaves_a_deputy(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
     state, pages = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     nowhere = OpenFile(200, "/nowhere/at/all", "file", os.O_RDONLY, 0, 200, [])
     state.files.append(nowhere)
     with pytest.raises(InPlaceRestoreFailed):
@@ -305,7 +305,7 @@ def test_unread_forwarded_signals_are_queued_again(pairs: list[Pair]) -> None:
     pairs.append(pair)
     pair.tell("signal.signal(signal.SIGUSR1, lambda signo, frame: caught.append(signo))")
     state, pages = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     os.kill(pair.pid, signal.SIGUSR1)
     pair.refill(record, state, pages)
     assert pair.tell("caught") == "[10]"
@@ -315,7 +315,7 @@ def test_unread_input_is_put_before_the_original_pipe(pairs: list[Pair]) -> None
     pair = Pair(alone=True)
     pairs.append(pair)
     state, pages = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     refill = InPlaceRestore(pair.pid, record, state)
     assert refill.plan() == []
     refill.begin()
@@ -337,7 +337,7 @@ def test_a_stopped_process_comes_home_stopped(pairs: list[Pair]) -> None:
     pairs.append(pair)
     pair.tell("start_threads(2)")
     state, pages = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     channel = DeputyChannel.open(pair.pid, record)
     channel.stop(signal.SIGSTOP)
     assert os.waitid(os.P_PID, pair.pid, os.WSTOPPED | os.WNOWAIT) is not None
@@ -355,7 +355,7 @@ def test_a_half_restored_process_dies_with_the_shim(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
     state, _ = pair.capture()
-    record = pair.hollow()
+    record = pair.make_deputy()
     shim = os.fork()
     if shim == 0:
         try:
@@ -371,7 +371,7 @@ def test_a_half_restored_process_dies_with_the_shim(pairs: list[Pair]) -> None:
 def test_the_plan_reports_why_a_restore_is_impossible(pairs: list[Pair]) -> None:
     pair = Pair(alone=False)
     pairs.append(pair)
-    record = pair.hollow()
+    record = pair.make_deputy()
     pair.tell("os.pipe()")
     state, _ = pair.capture()
     state.vdso_digest = b"another kernel"
@@ -385,7 +385,7 @@ def test_the_plan_reports_why_a_restore_is_impossible(pairs: list[Pair]) -> None
 def test_registers_of_a_richer_processor_come_home(pairs: list[Pair]) -> None:
     pair = Pair(alone=False)
     pairs.append(pair)
-    record = pair.hollow()
+    record = pair.make_deputy()
     state, pages = pair.capture()
     richer = bytearray(state.threads[0].xstate + b"\xff" * 1024)
     for at in (464, 512):  # add an unknown XSAVE component to the supported and in-use masks

@@ -197,7 +197,7 @@ def test_a_queued_signal_keeps_its_value(guest: Guest, scratch: Path, jails: lis
 
 
 def test_a_process_tree_moves_together(guest: Guest, scratch: Path, jails: list[Jail]) -> None:
-    guest.descendants = guest.ask("family()")
+    guest.descendants = guest.ask("fork_tree()")
     child, grandchild = guest.descendants
     jail = started(guest, scratch, jails)
     restore(jail, guest)

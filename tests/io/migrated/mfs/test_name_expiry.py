@@ -8,8 +8,8 @@ import pytest
 
 from migrated.mfs.protocol.fuse_constants import InitFlag, Opcode
 from migrated.mfs.protocol.fuse_wire import invalidate_name, request
-from migrated.mfs.server.dispatch import Connection
-from migrated.mfs.server.session import ServerOptions, Session
+from migrated.mfs.server.dispatch import ServedConnection
+from migrated.mfs.server.session import ServerOptions, ServerSession
 from tests.support.mfs_lab import in_child
 
 
@@ -18,8 +18,8 @@ def test_a_directory_that_was_renamed_and_renamed_back(tmp_path: Path, has_expir
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        session = Session(root_fd, ServerOptions(600.0, 600.0, watch=True), flush=False)
-        connection = Connection(session)
+        session = ServerSession(root_fd, ServerOptions(600.0, 600.0, watch=True), flush=False)
+        connection = ServedConnection(session)
         high_flags = (InitFlag.HAS_EXPIRE_ONLY >> 32) * has_expire_only
         connection.answer(
             memoryview(request(Opcode.INIT, 1, 0, struct.pack("=5I44x", 7, 37, 0, InitFlag.INIT_EXT, high_flags)))

@@ -13,8 +13,8 @@ from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode, OpenReply
 from migrated.mfs.protocol.fuse_structs import OPEN_OUT
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, notification, request
-from migrated.mfs.server.dispatch import Connection
-from migrated.mfs.server.session import ServerOptions, Session
+from migrated.mfs.server.dispatch import ServedConnection
+from migrated.mfs.server.session import ServerOptions, ServerSession
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_child, in_lab, mounted, wait_for
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -130,14 +130,14 @@ def test_an_xattr_request_prefetches_only_for_the_same_directory(tmp_path: Path)
         (tmp_path / path).touch()
 
     def work() -> None:
-        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(), flush=False)
         os.chdir("/proc/self/fd")
         nodes = session.nodes
         here, there = (nodes.lookup(nodes.root, name)[0] for name in (b"here", b"there"))
         asked, beside = (nodes.lookup(here, name)[0].id for name in (b"asked", b"beside"))
         other = nodes.lookup(there, b"other")[0].id
         session.listed += other, asked, beside
-        connection, plain = Connection(session), XattrCache()
+        connection, plain = ServedConnection(session), XattrCache()
         question = memoryview(request(Opcode.LISTXATTR, 1, asked, bytes(8)))
         connection.answer(question)
         replies = connection.take()
@@ -200,8 +200,8 @@ def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        session = Session(root_fd, ServerOptions(watch=True, posix_acl=False), flush=False)
-        connection = Connection(session)
+        session = ServerSession(root_fd, ServerOptions(watch=True, posix_acl=False), flush=False)
+        connection = ServedConnection(session)
 
         def told(opcode: int, node: int, body: bytes) -> bytes:
             connection.answer(memoryview(request(opcode, 1, node, body)))
@@ -226,9 +226,9 @@ def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -
 @pytest.mark.parametrize(("believed_s", "is_kept"), [(600.0, True), (0.0, False)])
 def test_a_listing_is_kept_no_longer_than_its_attributes(tmp_path: Path, believed_s: float, is_kept: bool) -> None:
     def work() -> None:
-        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(believed_s, believed_s), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(believed_s, believed_s), flush=False)
         os.chdir("/proc/self/fd")
-        connection = Connection(session)
+        connection = ServedConnection(session)
         for expected in (False, is_kept):
             connection.answer(memoryview(request(Opcode.OPENDIR, 1, 1, bytes(8))))
             _, flags, _ = OPEN_OUT.unpack(connection.take(), REPLY_HEADER_BYTES)
@@ -257,9 +257,9 @@ def test_a_change_at_home_invalidates_when_the_guest_changes_a_name_with_the_sam
         (tmp_path / name).touch()
 
     def work() -> None:
-        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(watch=True), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(watch=True), flush=False)
         os.chdir("/proc/self/fd")
-        connection = Connection(session)
+        connection = ServedConnection(session)
         connection.answer(memoryview(request(Opcode.LOOKUP, 1, 1, b"file\0")))
         (tmp_path / "file").unlink()
         connection.answer(memoryview(request(Opcode.UNLINK, 2, 1, b"makefile\0")))

@@ -11,9 +11,9 @@ from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, DIRENT_HEAD, ENTRY_HEAD, REPLY_HEADER, Attr
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent_bytes, request
 from migrated.mfs.server import attr_leases
-from migrated.mfs.server.dispatch import Connection
+from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.ops_directories import prefetch_listing
-from migrated.mfs.server.session import ServerOptions, Session
+from migrated.mfs.server.session import ServerOptions, ServerSession
 from tests.support.mfs_lab import eventually, in_child
 
 NAMES = (b"f0", b"f1", b"f2")
@@ -23,9 +23,9 @@ class Guest:
     """A simulated guest that has listed the root, and so knows the directories a to d."""
 
     def __init__(self, root: Path, read_bytes: int, *, watch: bool) -> None:
-        self.session = Session(os.open(root, os.O_PATH), ServerOptions(19.0, 19.0, watch=watch), flush=False)
+        self.session = ServerSession(os.open(root, os.O_PATH), ServerOptions(19.0, 19.0, watch=watch), flush=False)
         os.chdir("/proc/self/fd")
-        self._connection = Connection(self.session)
+        self._connection = ServedConnection(self.session)
         self._read_bytes = read_bytes
         self.ids = {b"/": 1}
         self.read(b"/")

@@ -21,10 +21,10 @@ from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import NO_ANSWER, error_reply, invalidate_pages, notification, reply, request
 from migrated.mfs.protocol.mount import detach, detach_stale, mount_fuse, open_device
 from migrated.mfs.server import ops_files, server
-from migrated.mfs.server.dispatch import _OPERATIONS, Connection
+from migrated.mfs.server.dispatch import _OPERATIONS, ServedConnection
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import AnsweredLater, ServerOptions, Session
+from migrated.mfs.server.session import AnsweredLater, ServerOptions, ServerSession
 from migrated.probe.status import state_of
 from tests.support.mfs_lab import AWAY, HOME, Lab, eventually, in_child, in_lab, mounted, wait_for
 from tests.support.mfs_processes import pump_reason
@@ -106,7 +106,7 @@ def test_killing_the_proxy_releases_processes_waiting_for_a_hung_home(tmp_path: 
 
 
 def test_the_proxy_releases_a_reader_whose_page_is_being_invalidated(tmp_path: Path) -> None:
-    def never(session: Session, body: memoryview, room: memoryview) -> int:
+    def never(session: ServerSession, body: memoryview, room: memoryview) -> int:
         (file,) = session.files.values()
         session.after_reply += invalidate_pages(file.node.id)
         raise AnsweredLater
@@ -277,8 +277,8 @@ def test_nonsense_from_the_guest_never_breaks_the_server(tmp_path: Path) -> None
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        session = Session(root_fd, ServerOptions(max_write=4096), flush=True, locks=Locks())
-        connection = Connection(session)
+        session = ServerSession(root_fd, ServerOptions(max_write=4096), flush=True, locks=Locks())
+        connection = ServedConnection(session)
         rng = random.Random(7)
         for number in range(20_000):
             body = rng.randbytes(rng.choice([0, 4, 8, 16, 40, 88, 200]))
@@ -302,7 +302,7 @@ def test_nonsense_from_the_guest_never_breaks_the_server(tmp_path: Path) -> None
 
 
 def test_slow_request_does_not_look_like_a_hung_home(tmp_path: Path) -> None:
-    def slow(session: Session, header: Header, body: memoryview) -> bytes:
+    def slow(session: ServerSession, header: Header, body: memoryview) -> bytes:
         eventually(lambda: (HOME / "go").exists(), "no word to go on")
         return b""
 

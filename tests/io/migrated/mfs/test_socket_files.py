@@ -24,7 +24,7 @@ class Keeper(threading.Thread):
         super().__init__(daemon=True)
         self.channel, self.far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.wanted: list[int] = []
-        self.doors: dict[int, socket.socket] = {}
+        self.proxies: dict[int, socket.socket] = {}
 
     def run(self) -> None:
         while True:
@@ -34,14 +34,14 @@ class Keeper(threading.Thread):
             os.close(fds[0])
             number, kind = REQUEST.unpack(request)
             self.wanted.append(kind)
-            if number in self.doors:
-                self.doors.pop(number).close()
+            if number in self.proxies:
+                self.proxies.pop(number).close()
             if kind:
-                self.doors[number] = door = socket.socket(socket.AF_UNIX, kind)
-                door.settimeout(TIMEOUT_S)
-                door.bind(f"{AWAY}/{DIRECTORY.decode()}/{number}")
+                self.proxies[number] = proxy = socket.socket(socket.AF_UNIX, kind)
+                proxy.settimeout(TIMEOUT_S)
+                proxy.bind(f"{AWAY}/{DIRECTORY.decode()}/{number}")
                 if kind == socket.SOCK_STREAM:
-                    door.listen()
+                    proxy.listen()
             self.channel.send(ANSWER.pack(number, kind))
 
 
@@ -58,7 +58,7 @@ def bound(kind: int, path: Path) -> socket.socket:
 def test_a_proxy_socket_is_found_by_the_path_of_the_socket(tmp_path: Path, user: int) -> None:
     def work() -> None:
         keeper = Keeper()
-        with mounted(user=user, doors=keeper.far, options=ServerOptions(watch=True)):
+        with mounted(user=user, socket_files=keeper.far, options=ServerOptions(watch=True)):
             keeper.far.close()
             keeper.start()
             (HOME / "below").mkdir()
@@ -77,19 +77,19 @@ def test_a_proxy_socket_is_found_by_the_path_of_the_socket(tmp_path: Path, user:
 
             as_user(user, client) if user else client()
             assert keeper.wanted == [socket.SOCK_STREAM, socket.SOCK_STREAM, socket.SOCK_DGRAM]
-            for door in (*keeper.doors.values(),):
-                if door.type == socket.SOCK_DGRAM:
-                    assert door.recv(10) == b"logged"
+            for proxy in (*keeper.proxies.values(),):
+                if proxy.type == socket.SOCK_DGRAM:
+                    assert proxy.recv(10) == b"logged"
                 else:
-                    assert [door.accept()[0].recv(10) for _ in range(2)] == [b"called"] * 2
+                    assert [proxy.accept()[0].recv(10) for _ in range(2)] == [b"called"] * 2
             for server in (*servers, log):
                 server.close()
             for path in ("stream", "log"):
                 with socket.socket(socket.AF_UNIX) as calling, pytest.raises(ConnectionRefusedError):
                     calling.connect(str(AWAY / path))
             assert keeper.wanted[3:] == [0, 0]
-            for door in keeper.doors.values():
-                door.close()
+            for proxy in keeper.proxies.values():
+                proxy.close()
             assert sorted(os.listdir(AWAY)) == ["below", "log", "stream"]
 
     in_lab(tmp_path, work)
@@ -99,7 +99,7 @@ def test_a_working_directory_follows_a_rename_at_home(tmp_path: Path) -> None:
     def work() -> None:
         ours, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.settimeout(TIMEOUT_S)
-        with mounted(doors=far, options=ServerOptions(watch=True)):
+        with mounted(socket_files=far, options=ServerOptions(watch=True)):
             far.close()
             (HOME / "one").mkdir()
             (HOME / "unknown").mkdir()
@@ -121,7 +121,7 @@ def test_a_working_directory_follows_a_rename_at_home(tmp_path: Path) -> None:
 def test_a_socket_is_bound_where_another_is_at_home(tmp_path: Path) -> None:
     def work() -> None:
         keeper = Keeper()
-        with mounted(doors=keeper.far, options=ServerOptions(watch=True)):
+        with mounted(socket_files=keeper.far, options=ServerOptions(watch=True)):
             keeper.far.close()
             (HOME / "below").mkdir()
             (HOME / "link").symlink_to("below")

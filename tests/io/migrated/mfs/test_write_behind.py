@@ -15,8 +15,8 @@ from migrated.mfs.protocol.fuse_structs import WRITE_IN
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import ANSWERED, CREDIT, SMALL_BYTES, WriteBehind, done
-from migrated.mfs.server.dispatch import Connection
-from migrated.mfs.server.session import ServerOptions, Session
+from migrated.mfs.server.dispatch import ServedConnection
+from migrated.mfs.server.session import ServerOptions, ServerSession
 from migrated.wire.write_barrier import WriteBarrier
 from tests.support.mfs_lab import AWAY, HOME, Lab, in_child, in_lab, mounted
 
@@ -110,9 +110,9 @@ def test_a_failure_is_reported_later(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("text")
 
     def work() -> None:
-        session = Session(os.open(tmp_path, os.O_PATH), ServerOptions(ahead=True, posix_acl=False), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(ahead=True, posix_acl=False), flush=False)
         os.chdir("/proc/self/fd")
-        connection = Connection(session)
+        connection = ServedConnection(session)
 
         def ask(opcode: int, node: int, body: bytes) -> tuple[int, bytes]:
             connection.answer(memoryview(request(opcode, 2, node, body)))

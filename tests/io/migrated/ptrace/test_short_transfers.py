@@ -101,17 +101,17 @@ def test_a_parent_blocked_in_vfork_continues() -> None:
     with subprocess.Popen([sys.executable, "-c", VFORKS], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
-        while len(family := [process.pid, *map(int, children.read_text().split())]) < 3:
+        while len(tree := [process.pid, *map(int, children.read_text().split())]) < 3:
             time.sleep(0.001)
-        freezer = Freezer.create(family, f"cut-{process.pid}")
+        freezer = Freezer.create(tree, f"cut-{process.pid}")
         try:
             freezer.freeze()
-            thaw_and_resume(family, freezer)
+            thaw_and_resume(tree, freezer)
             assert select.select([process.stdout], [], [], 15.0)[0]
             assert process.stdout.readline() == b"went on\n"
         finally:
             freezer.release()
-            os.kill(family[1], signal.SIGKILL)
+            os.kill(tree[1], signal.SIGKILL)
 
 
 def _until_blocked(pid: int) -> None:

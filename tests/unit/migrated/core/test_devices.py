@@ -6,7 +6,7 @@ import stat
 from hypothesis import given
 from hypothesis import strategies as st
 
-from migrated.core.devices import Identities, Row, mix_in_device, split_atime, tag_atime
+from migrated.core.devices import DeviceRow, Identities, mix_in_device, split_atime, tag_atime
 
 LIMIT_S = 1 << 34
 devices = st.builds(os.makedev, st.integers(0, 511), st.integers(0, (1 << 20) - 1))
@@ -20,7 +20,7 @@ def test_a_tagged_time_fits_the_kernels_type_and_gives_both_back(atime_s, device
 
 
 def test_a_file_gets_the_numbers_of_home():
-    identities = Identities(50, (Row(50, 0, 0x801, 0), Row(60, 7, 5, 3)))
+    identities = Identities(50, (DeviceRow(50, 0, 0x801, 0), DeviceRow(60, 7, 5, 3)))
     assert identities.at_home(50, 9, 100, stat.S_IFREG) == (0x801, 9, 100)
     assert identities.at_home(50, 9, tag_atime(100, 0x802), stat.S_IFREG) == (0x802, 9, 100)
     assert identities.at_home(50, mix_in_device(9, 0x802), tag_atime(100, 0x802), stat.S_IFDIR) == (0x802, 9, 100)

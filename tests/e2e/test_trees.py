@@ -21,13 +21,13 @@ from tests.support.fault_lab import held
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
-class Family:
+class Tree:
     """A parent, its child and its grandchild, which all answer each word."""
 
     def __init__(self, home: Node, name: str) -> None:
         self.home = home
-        self.log = home.path_of(f"/tmp/family-{name}")
-        self.process: NodeProcess = start(home, PYTHON, "/tmp/family.py", f"/tmp/family-{name}", user="om")
+        self.log = home.path_of(f"/tmp/tree-{name}")
+        self.process: NodeProcess = start(home, PYTHON, "/tmp/process_tree.py", f"/tmp/tree-{name}", user="om")
         self.said = 0
         self.ids = self.ask()
         self.pids = [int(word.split("<")[0]) for word in self.ids.split()]
@@ -48,40 +48,40 @@ class Family:
 
 
 @pytest.fixture
-def family(home: Node, request: pytest.FixtureRequest) -> Iterator[Family]:
-    made = Family(home, request.node.name)
+def tree(home: Node, request: pytest.FixtureRequest) -> Iterator[Tree]:
+    made = Tree(home, request.node.name)
     yield made
     made.process.kill()
     made.process.close()
 
 
-def test_a_tree_moves_as_a_unit_and_each_process_has_a_deputy(family: Family, home: Node) -> None:
+def test_a_tree_moves_as_a_unit_and_each_process_has_a_deputy(tree: Tree, home: Node) -> None:
     for turn, to in enumerate((2, 3, "home")):
-        migrate(home, family.process, to, "om")
-        assert family.ask() == family.ids
-        for pid in family.pids:
+        migrate(home, tree.process, to, "om")
+        assert tree.ask() == tree.ids
+        for pid in tree.pids:
             home.run(["kill", "-USR1", str(pid)])
         caught = [f"{depth} caught" for depth in (0, 1, 2)] * (turn + 1)
-        home.wait_for(lambda caught=caught: sorted(family.log.read_text().splitlines()) == sorted(caught), "signals")
-    assert family.process.stdin is not None
-    family.process.stdin.close()
-    assert family.process.wait() == 5
-    assert family.log.read_text().splitlines()[-2:] == ["1 waited 11", "2 waited 12"]
-    assert [family.state(pid) for pid in family.pids] == ["", "", ""]
+        home.wait_for(lambda caught=caught: sorted(tree.log.read_text().splitlines()) == sorted(caught), "signals")
+    assert tree.process.stdin is not None
+    tree.process.stdin.close()
+    assert tree.process.wait() == 5
+    assert tree.log.read_text().splitlines()[-2:] == ["1 waited 11", "2 waited 12"]
+    assert [tree.state(pid) for pid in tree.pids] == ["", "", ""]
 
 
-def test_a_tree_is_restored_in_place(family: Family, home: Node) -> None:
+def test_a_tree_is_restored_in_place(tree: Tree, home: Node) -> None:
     for to in (2, 3):
-        migrate(home, family.process, to, "om")
-        assert family.ask() == family.ids
-        done = home.run(["migrate", str(family.pids[1]), "home", "--json"], user="om")
+        migrate(home, tree.process, to, "om")
+        assert tree.ask() == tree.ids
+        done = home.run(["migrate", str(tree.pids[1]), "home", "--json"], user="om")
         assert json.loads(done.stdout)["data"]["in_place"], done.stdout
-        assert family.ask() == family.ids
+        assert tree.ask() == tree.ids
     home.wait_for(lambda: not list(home.path_of("/run/openmosix/away").iterdir()), "the end of the shim")
-    assert family.process.stdin is not None
-    family.process.stdin.close()
-    assert family.process.wait() == 5
-    assert family.log.read_text() == "1 waited 11\n2 waited 12\n"
+    assert tree.process.stdin is not None
+    tree.process.stdin.close()
+    assert tree.process.wait() == 5
+    assert tree.log.read_text() == "1 waited 11\n2 waited 12\n"
 
 
 def test_a_child_that_is_away_by_itself_joins_the_move(home: Node, cluster: Cluster) -> None:
@@ -151,16 +151,16 @@ def test_migrating_the_proxy_child_moves_its_tree(home: Node) -> None:
         assert shell.wait() == 0
 
 
-def test_a_descendant_killed_at_home_is_dead_for_its_parent_away(family: Family, home: Node, cluster: Cluster) -> None:
+def test_a_descendant_killed_at_home_is_dead_for_its_parent_away(tree: Tree, home: Node, cluster: Cluster) -> None:
     host = cluster.nodes[2]
-    migrate(home, family.process, 2, "om")
+    migrate(home, tree.process, 2, "om")
     assert _bodies(host) == 3
-    home.run(["kill", "-KILL", str(family.pids[2])])
+    home.run(["kill", "-KILL", str(tree.pids[2])])
     host.wait_for(lambda: _bodies(host) == 2, "the end of one body")
-    assert family.process.stdin is not None
-    family.process.stdin.close()
-    assert family.process.wait() == 5
-    assert family.log.read_text() == f"1 waited {-signal.SIGKILL}\n2 waited 12\n"
+    assert tree.process.stdin is not None
+    tree.process.stdin.close()
+    assert tree.process.wait() == 5
+    assert tree.log.read_text() == f"1 waited {-signal.SIGKILL}\n2 waited 12\n"
 
 
 def test_a_shim_that_serves_only_orphans_is_idle(home: Node) -> None:
@@ -189,7 +189,7 @@ def _ticks_of_shims(node: Node) -> int:
 def _bodies(host: Node) -> int:
     """How many processes of the tree run there."""
     commands = [host.path_of(f"/proc/{pid}/cmdline") for pid in host.processes()]
-    return sum(b"family.py" in command.read_bytes() for command in commands if command.exists())
+    return sum(b"process_tree.py" in command.read_bytes() for command in commands if command.exists())
 
 
 def test_a_parent_leaves_a_child_frozen_that_is_on_its_way(home: Node) -> None:
