@@ -18,14 +18,15 @@ from typing import Any
 
 from migrated.core.compatibility import Profile, encode_profile
 from migrated.daemon.own_profile import read_own_profile
-from omdiscd import __version__, logs
+from omdiscd import __version__
 from omdiscd.accounting.service import Accounting
-from omdiscd.admin.plugin import Administration
 from omdiscd.balancing.plugin import Balancing
-from omdiscd.balancing.settings import BalancingForm
-from omdiscd.cluster_files import ClusterFiles, FilesForm
-from omdiscd.cluster_verbs import ClusterVerbs
-from omdiscd.config import Config, section
+from omdiscd.cluster.membership import Membership
+from omdiscd.cluster.node import Node, view_of
+from omdiscd.cluster.service import Service
+from omdiscd.configuration.config import Config, section
+from omdiscd.configuration.sections import BalancingForm, FilesForm
+from omdiscd.configuration.settings import Settings
 from omdiscd.control.credentials import admin_group_id
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.control.server import ControlServer
@@ -33,20 +34,20 @@ from omdiscd.core.discovery import Discovery
 from omdiscd.core.member import Member, MemberState, Timings
 from omdiscd.doctor.ports import PortTests
 from omdiscd.doctor.service import Doctor
+from omdiscd.io import logs
 from omdiscd.io.datagrams import DatagramSockets
 from omdiscd.io.interfaces import Interface, present_interfaces
 from omdiscd.io.peer_server import PeerRegistry, PeerServer
 from omdiscd.io.sd_notify import notify, notify_leaving, watchdog_period_s
 from omdiscd.joining.inviting import Inviting
 from omdiscd.joining.joining import Joining, Restart
-from omdiscd.membership import Membership
-from omdiscd.migration import Migration
-from omdiscd.move_log import MoveLog
-from omdiscd.node import Node, view_of
-from omdiscd.node_directory import NodeDirectory
-from omdiscd.service import Service
-from omdiscd.settings import Settings
-from omdiscd.users_elsewhere import UsersElsewhere
+from omdiscd.migration.log import MoveLog
+from omdiscd.migration.service import Migration
+from omdiscd.services.administration import Administration
+from omdiscd.services.cluster_files import ClusterFiles
+from omdiscd.services.cluster_verbs import ClusterVerbs
+from omdiscd.services.node_directory import NodeDirectory
+from omdiscd.services.users_elsewhere import UsersElsewhere
 from omdiscd.wire.header import BOOT_ID_BYTES
 from omdiscd.wire.messages import Announce
 from omdiscd.wire.seal import Opener, Sealer

@@ -10,9 +10,11 @@ import sys
 from collections.abc import Sequence
 from typing import NoReturn
 
-from omdiscd import __version__, config, logs
+from omdiscd import __version__
+from omdiscd.configuration import config
+from omdiscd.io import logs
 from omdiscd.io.sd_notify import notify_starting
-from omdiscd.shutdown import evacuate
+from omdiscd.lifecycle.shutdown import evacuate
 from omprotocol.errors import EXIT_FAILED
 from omprotocol.paths import Paths
 
@@ -41,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _evacuate()
     notify_starting()
     # Most of the start-up time.  It must not count against systemd's unscaled time-outs, here or in an evacuation.
-    from omdiscd.startup import start
+    from omdiscd.lifecycle.startup import start
 
     _set_limits()
     return start(given.interface, given.multicast_ttl, finds_map=given.find_map, detaches=not given.nodaemon)

@@ -12,11 +12,11 @@ import msgspec
 from omdiscd.accounting import store
 from omdiscd.accounting.counters import Counters, Key, Row
 from omdiscd.balancing.guest_groups import guest_cpu_s
+from omdiscd.cluster.node import MemberView, Node
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.migration import Migration
-from omdiscd.move_attempt import Attempt
-from omdiscd.node import MemberView, Node
+from omdiscd.migration.attempt import Attempt
+from omdiscd.migration.service import Migration
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.rhythm import next_beat
 from omprotocol.timeouts import scaled
@@ -37,7 +37,7 @@ class NodeCounts(msgspec.Struct):
 
 
 class Accounting:
-    """The accounting service (see `omdiscd.service.Service`)."""
+    """The accounting service (see `omdiscd.cluster.service.Service`)."""
 
     def __init__(self, node: Node, migration: Migration) -> None:
         self._node = node

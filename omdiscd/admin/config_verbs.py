@@ -13,13 +13,11 @@ from typing import Any
 import msgspec
 
 from omdiscd.admin.service import AdminService
-from omdiscd.balancing.settings import BalancingForm
-from omdiscd.cluster_files import FilesForm
-from omdiscd.config import Config, Hpc, read_toml
+from omdiscd.configuration.config import Config, Hpc, read_toml
+from omdiscd.configuration.openmosix_config import FILE_NAME, read_openmosix_config
+from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
 from omdiscd.control.registry import Caller
 from omdiscd.core.admin import to_plain
-from omdiscd.migration import MigrationForm
-from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
-from omdiscd.node import MemberView
+from omdiscd.cluster.node import MemberView
 from omprotocol.errors import MosixError, PeerUnreachable
 from omprotocol.static_map import StaticMap
 
 
 class HeardCluster(Protocol):
-    """The live membership, as provided by `omdiscd.node.Node`."""
+    """The live membership, as provided by `omdiscd.cluster.node.Node`."""
 
     @property
     def own_node(self) -> int:

@@ -19,8 +19,8 @@ from omdiscd.admin.nodes import NodeQueries, no_response, not_configured
 from omdiscd.admin.placement import Placement
 from omdiscd.admin.processes import ProcessSettings
 from omdiscd.admin.store import load_settings, save_settings
+from omdiscd.configuration.openmosix_config import OpenmosixConfig, apply_to
 from omdiscd.core import admin
-from omdiscd.openmosix_config import OpenmosixConfig, apply_to
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError
 from omprotocol.rhythm import next_beat
 

@@ -17,7 +17,7 @@ from omdiscd.admin.service import AdminService
 from omdiscd.balancing.arrivals import came_home
 from omdiscd.balancing.sampler import cpu_used_s, resident_bytes
 from omdiscd.core.admin_process import DEFAULT_RULES, ProcessRules
-from omdiscd.migration import Placed
+from omdiscd.migration.service import Placed
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -26,7 +26,7 @@ PLACE_S = scaled(15.0)
 
 
 class Advice:
-    """Implements `omdiscd.migration.Advisor` with a `BalancerCore`.
+    """Implements `omdiscd.migration.service.Advisor` with a `BalancerCore`.
 
     `feed` gives the core an event and carries out its commands. `notice_ends` reports the processes that have exited
     since the last tick.

@@ -14,10 +14,10 @@ import msgspec
 from balancer.node import BalancerCore
 from omdiscd.admin import process_facts
 from omdiscd.balancing.facts import ProcessFactsOfHere
+from omdiscd.cluster.node import Node
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.migration import Migration
-from omdiscd.node import Node
+from omdiscd.migration.service import Migration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.timeouts import scaled
 

@@ -34,7 +34,7 @@ from omdiscd.balancing.programs import (
 )
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.core.admin_process import ProcessRules
-from omdiscd.recalls import Recalls
+from omdiscd.migration.recalls import Recalls
 from omprotocol.errors import MosixError
 
 REASONS_FOR_S = 5.0

@@ -14,7 +14,7 @@ from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
 from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.idle_priority import IdlePriority
-from omdiscd.balancing.settings import BalancingForm
+from omdiscd.configuration.sections import BalancingForm
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import next_beat
 

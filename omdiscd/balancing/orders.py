@@ -33,8 +33,8 @@ from migrated.probe.status import read_facts
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.shim_time import ShimTime
-from omdiscd.migration import Migration
-from omdiscd.node import Node
+from omdiscd.cluster.node import Node
+from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 

@@ -36,7 +36,6 @@ from balancer.leases import LeaseAsk
 from balancer.load import local_load
 from balancer.node import BalancerCore
 from balancer.settings import Settings
-from omdiscd.admin.plugin import Administration
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.arrivals import guest_arrived
 from omdiscd.balancing.away import AwayWatch
@@ -52,13 +51,14 @@ from omdiscd.balancing.heard import Heard, added_flags, heard_of
 from omdiscd.balancing.lending import Lending
 from omdiscd.balancing.orders import Orders
 from omdiscd.balancing.programs import selection_of
-from omdiscd.balancing.settings import BalancingForm
 from omdiscd.balancing.speed import estimate, kept_speed, measure
+from omdiscd.cluster.node import MemberView, Node
+from omdiscd.configuration.sections import BalancingForm
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin import AdminSettings
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.migration import Migration
-from omdiscd.node import MemberView, Node
+from omdiscd.migration.service import Migration
+from omdiscd.services.administration import Administration
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import next_beat
 from omprotocol.timeouts import scaled
@@ -76,7 +76,7 @@ PLACE_LEASE_S = scaled(10.0)
 
 
 class Balancing:
-    """The balancing service (see `omdiscd.service.Service`)."""
+    """The balancing service (see `omdiscd.cluster.service.Service`)."""
 
     def __init__(self, node: Node, administration: Administration, migration: Migration, form: BalancingForm) -> None:
         self._node = node

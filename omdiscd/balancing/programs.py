@@ -15,7 +15,7 @@ from migrated.probe.status import ProcessVanished, read_facts, stat_fields
 from migrated.probe.unix_diag import unix_sockets
 from omdiscd.balancing.automatic import Selection
 from omdiscd.balancing.cgroups import read_file
-from omdiscd.balancing.settings import BalancingForm
+from omdiscd.configuration.sections import BalancingForm
 
 _SERVERS = (
     ("display", re.compile(rb"/\.X11-unix/X\d+$|/wayland-\d+$")),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omdiscd.balancing.sampler import cpu_used_s
-from omdiscd.migration import Migration
+from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omdiscd.config import Network
+from omdiscd.cluster.node import Node
+from omdiscd.configuration.config import Network
 from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.ports import CONNECT_S
-from omdiscd.node import Node
 from omprotocol import peer
 from omprotocol.errors import MosixError
 

@@ -16,8 +16,8 @@ from migrated.core.compatibility import dotted
 from migrated.criu.locate import MINIMUM_VERSION, find_criu
 from migrated.linux import kernel_features
 from migrated.ptrace.freezer import hierarchies
+from omdiscd.configuration.settings import Options, Settings, load_settings
 from omdiscd.doctor.finding import Finding, judged
-from omdiscd.settings import Options, Settings, load_settings
 from omprotocol import cluster_key
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths

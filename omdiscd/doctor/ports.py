@@ -16,10 +16,10 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from omdiscd.config import Port
+from omdiscd.cluster.node import PEER_TIMEOUT_S, Node
+from omdiscd.configuration.config import Port
 from omdiscd.io.peer_server import PeerCaller
 from omdiscd.io.spare_ports import listen_on_first_free
-from omdiscd.node import PEER_TIMEOUT_S, Node
 from omprotocol.certificates import client_context, node_name
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled

@@ -17,6 +17,9 @@ import msgspec
 
 from omdiscd import __version__
 from omdiscd.admin.verbs import whole
+from omdiscd.cluster.membership import Membership
+from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, Node
+from omdiscd.configuration.settings import Settings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.doctor import verdicts
 from omdiscd.doctor.absent import check_absent, check_strangers
@@ -24,10 +27,7 @@ from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.machine import check_machine
 from omdiscd.doctor.ports import CONNECT_VERB, PortTests, Tried, checked
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.membership import Membership
-from omdiscd.migration import Migration
-from omdiscd.node import PEER_TIMEOUT_S, MemberView, Node
-from omdiscd.settings import Settings
+from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError, PeerUnreachable, unknown_node
 from omprotocol.process_rows import FIRST_ORDINARY_UID
 from omprotocol.timeouts import scaled
@@ -55,7 +55,7 @@ class Probed(msgspec.Struct):
 
 
 class Doctor:
-    """The `doctor` service (see `omdiscd.service.Service`). `reread` returns the settings on disk, and blocks."""
+    """The `doctor` service. `reread` returns the settings on disk, and blocks."""
 
     def __init__(
         self,

@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from migrated.core.compatibility import Profile, dotted
-from omdiscd.config import Network
+from omdiscd.configuration.config import Network
 from omdiscd.doctor.finding import Finding, judged
 
 USERS_MAX = 5000

@@ -17,12 +17,12 @@ from typing import Any
 
 import msgspec
 
+from omdiscd.cluster.node import MemberView, Node
+from omdiscd.configuration.settings import Settings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry, PeerServer
 from omdiscd.io.spare_ports import listen_on_first_free
 from omdiscd.joining.protocol import INVITER, KEY_VERB, TERMS_VERB, Terms, require_root
-from omdiscd.node import MemberView, Node
-from omdiscd.settings import Settings
 from omprotocol.certificates import Identity, server_context
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.join_token import SECRET_BYTES, JoinToken
@@ -94,7 +94,7 @@ class Invitation:
 
 
 class Inviting:
-    """The service behind `mosctl invite` (see `omdiscd.service.Service`). `ports` is the range for guests."""
+    """The service behind `mosctl invite` (see `omdiscd.cluster.service.Service`). `ports` is the range for guests."""
 
     def __init__(self, node: Node, settings: Settings, ports: range) -> None:
         self._node = node

@@ -18,7 +18,9 @@ import msgspec
 
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import known_guests
-from omdiscd.config import SEEDS_MAX, Network
+from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, Node
+from omdiscd.configuration.config import SEEDS_MAX, Network
+from omdiscd.configuration.settings import Settings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.interfaces import present_interfaces
 from omdiscd.io.peer_server import PeerRegistry
@@ -35,8 +37,6 @@ from omdiscd.joining.protocol import (
     Terms,
     require_root,
 )
-from omdiscd.node import PEER_TIMEOUT_S, MemberView, Node
-from omdiscd.settings import Settings
 from omprotocol import cluster_key, peer
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError, PeerRefused, PeerUnreachable
@@ -57,7 +57,7 @@ class Restart:
 
 
 class Joining:
-    """The service behind `mosctl join` (see `omdiscd.service.Service`). No process may move while `is_under_way`."""
+    """The service behind `mosctl join`. No process may move while `is_under_way`."""
 
     def __init__(self, node: Node, settings: Settings, restart: Restart) -> None:
         self.is_under_way = False

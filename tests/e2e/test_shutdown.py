@@ -16,7 +16,8 @@ from tests.e2e.conftest import PYTHON, ask, migrate, start
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 UNDO = "/var/lib/openmosix/undo-at-start"
 IMPATIENT = """
-from omdiscd import logs, shutdown
+from omdiscd.io import logs
+from omdiscd.lifecycle import shutdown
 from omprotocol.paths import Paths
 logs.start_logging(is_background=False)
 raise SystemExit(shutdown.evacuate(Paths.from_environment(), patience_s=0.2))

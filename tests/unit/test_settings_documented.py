@@ -9,10 +9,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from omdiscd.balancing.settings import BalancingForm
-from omdiscd.cluster_files import FilesForm
-from omdiscd.config import Config, Hpc
-from omdiscd.migration import MigrationForm
+from omdiscd.configuration.config import Config, Hpc
+from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/admin/configuration.md").read_text()
 # Config keeps these sections as plain dictionaries.

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from omdiscd.admin.config_verbs import ConfigVerbs
 from omdiscd.admin.service import AdminService
-from omdiscd.config import Config, load_config
+from omdiscd.configuration.config import Config, load_config
 from omdiscd.control.registry import Caller
 from omprotocol.paths import Paths
 from tests.support.fake_cluster import FakeCluster, FakeMigration

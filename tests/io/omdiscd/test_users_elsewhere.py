@@ -14,11 +14,11 @@ import pytest
 from omdiscd.admin import process_verbs
 from omdiscd.admin.interfaces import Destination, GuestHere
 from omdiscd.admin.processes import ProcessSettings
-from omdiscd.config import Config, Steering
+from omdiscd.cluster.node import Node
+from omdiscd.configuration.config import Config, Steering
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.node import Node
-from omdiscd.users_elsewhere import NOBODY, UsersElsewhere
+from omdiscd.services.users_elsewhere import NOBODY, UsersElsewhere
 from omprotocol.errors import MosixError
 from omprotocol.process_rows import command_line, user_name
 from tests.support.fake_cluster import FakeMigration
@@ -135,7 +135,7 @@ async def test_the_same_uid_under_another_name_is_another_user(
 ) -> None:
     nodes = TwoNodes()
     names = iter(["eva", "om"])  # at the node that asks, and at the one that is asked
-    monkeypatch.setattr("omdiscd.users_elsewhere.user_name", lambda _uid: next(names))
+    monkeypatch.setattr("omdiscd.services.users_elsewhere.user_name", lambda _uid: next(names))
     with pytest.raises(MosixError, match="another user"):
         await nodes.ask(OWNER, "process.signal", name="SIGKILL", pid=sleeper.pid, start=sleeper.start)
 

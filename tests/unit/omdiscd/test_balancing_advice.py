@@ -17,7 +17,7 @@ from omdiscd.admin.interfaces import NoMigration
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing.advice import Advice
 from omdiscd.core.admin_process import ProcessRules
-from omdiscd.migration import Placed
+from omdiscd.migration.service import Placed
 
 GB = 1e9
 US = os.getpid()

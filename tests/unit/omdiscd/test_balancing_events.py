@@ -12,7 +12,7 @@ from omdiscd.balancing.budget import SAVED_S, SHARE, Budget
 from omdiscd.balancing.exits import Exits
 from omdiscd.balancing.programs import arguments_key, arguments_of, is_worker_without_semaphores, program_key
 from omdiscd.balancing.traffic import Traffic, traffic_of, uncounted_s
-from omdiscd.recalls import REST_S, Recalls
+from omdiscd.migration.recalls import REST_S, Recalls
 
 DEADLINE_S = 60.0
 

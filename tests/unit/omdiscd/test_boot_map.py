@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omdiscd import boot_map, settings
-from omdiscd.boot_map import choose_map
-from omdiscd.numbering import load_numbering
-from omdiscd.settings import Options, load_settings
+from omdiscd.configuration import boot_map, settings
+from omdiscd.configuration.boot_map import choose_map
+from omdiscd.configuration.numbering import load_numbering
+from omdiscd.configuration.settings import Options, load_settings
 from omprotocol import cluster_key, this_machine
 from omprotocol.paths import Paths
 

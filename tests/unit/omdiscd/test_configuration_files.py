@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omdiscd import settings
-from omdiscd.config import load_config
-from omdiscd.openmosix_config import parse_openmosix_config, read_openmosix_config
-from omdiscd.settings import Options, load_config_and_interfaces, load_settings
+from omdiscd.configuration import settings
+from omdiscd.configuration.config import load_config
+from omdiscd.configuration.openmosix_config import parse_openmosix_config, read_openmosix_config
+from omdiscd.configuration.settings import Options, load_config_and_interfaces, load_settings
 from omprotocol import cluster_key
 from omprotocol.errors import MosixError
 from omprotocol.map_files import read_map

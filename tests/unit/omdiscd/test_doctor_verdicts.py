@@ -1,7 +1,7 @@
 """The verdicts that the doctor derives from its observations."""
 
 from migrated.core.compatibility import PROTOCOL, Profile
-from omdiscd.config import Network
+from omdiscd.configuration.config import Network
 from omdiscd.doctor import verdicts
 from omdiscd.doctor.absent import check_strangers
 from omdiscd.doctor.finding import Finding

@@ -13,7 +13,7 @@ import pytest
 
 from omdiscd.balancing.automatic import Selection, exempt_reason, is_part_of_openmosix
 from omdiscd.balancing.programs import DesktopClients, program_names, selection_of
-from omdiscd.balancing.settings import BalancingForm
+from omdiscd.configuration.sections import BalancingForm
 from tests.support.paths import CHECKOUT
 from tests.unit.omdiscd.test_balancing_rules import JOB
 

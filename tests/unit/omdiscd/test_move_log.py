@@ -10,11 +10,11 @@ import pytest
 
 from balancer.vector import BLOCK, LoadEntry
 from omdiscd.balancing.heard import added_flags, heard_of
+from omdiscd.cluster.node import Node
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin import AdminSettings
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.move_log import Cursor, MoveLog
-from omdiscd.node import Node
+from omdiscd.migration.log import Cursor, MoveLog
 from omprotocol.errors import MosixError
 
 ANYBODY = Caller(1000, 1000, 1)

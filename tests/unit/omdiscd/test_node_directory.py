@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from omdiscd.admin.interfaces import NoMigration
-from omdiscd.node_directory import NodeDirectory
+from omdiscd.services.node_directory import NodeDirectory
 from omprotocol.errors import MosixError
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from omdiscd.configuration.openmosix_config import apply_to, parse_openmosix_config
+from omdiscd.configuration.settings import Options, load_config_and_interfaces
 from omdiscd.core.admin import AdminSettings
-from omdiscd.openmosix_config import apply_to, parse_openmosix_config
-from omdiscd.settings import Options, load_config_and_interfaces
 from omprotocol.paths import Paths
 
 EXAMPLE = """

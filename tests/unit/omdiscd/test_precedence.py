@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from omdiscd.precedence import Rank, Turns
+from omdiscd.migration.precedence import Rank, Turns
 from omprotocol.errors import MosixError
 
 

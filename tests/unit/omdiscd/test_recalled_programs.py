@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from omdiscd.balancing.programs import program_key, program_of
-from omdiscd.recalls import LONGEST_REST_S, REST_S, Recalls
+from omdiscd.migration.recalls import LONGEST_REST_S, REST_S, Recalls
 
 WHY = "it was about to map /data/db-shm, which another process uses"
 

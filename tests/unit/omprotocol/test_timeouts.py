@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from omdiscd.config import load_config
+from omdiscd.configuration.config import load_config
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scale_in
 
@@ -22,7 +22,7 @@ def test_an_invalid_scale_counts_as_one_and_is_reported_by_the_daemon(value, tmp
 def test_the_scale_multiplies_time_outs_and_the_default_lease(tmp_path):
     (tmp_path / "openmosix.toml").write_text("[timeouts]\nscale = 3\n")
     program = (
-        "from migrated.linux.spawn import START_TIMEOUT_S; from omdiscd.migration import MigrationForm;"
+        "from migrated.linux.spawn import START_TIMEOUT_S; from omdiscd.configuration.sections import MigrationForm;"
         "print(START_TIMEOUT_S, MigrationForm().lease_s)"
     )
     printed = subprocess.check_output([sys.executable, "-c", program], env={"OPENMOSIX_ETC_DIR": str(tmp_path)})

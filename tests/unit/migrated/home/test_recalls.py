@@ -6,7 +6,7 @@ from migrated.core.x86 import ERESTARTNOINTR, ERESTARTSYS, WORD, Registers
 from migrated.linux.seccomp_notify import EXECVE, MMAP
 from migrated.ptrace.process_state import ThreadState
 from migrated.ptrace.restart_registers import resumable
-from omdiscd.recalls import Recalls
+from omdiscd.migration.recalls import Recalls
 
 READ = 0
 

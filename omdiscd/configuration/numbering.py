@@ -13,7 +13,7 @@ from ipaddress import IPv4Address
 from itertools import islice
 from pathlib import Path
 
-from omdiscd.config import SEEDS_MAX
+from omdiscd.configuration.config import SEEDS_MAX
 from omdiscd.io.interfaces import Interface
 from omprotocol.errors import EXIT_FAILED, MosixError
 from omprotocol.map_files import is_boot_link, read_map

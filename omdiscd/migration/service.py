@@ -11,44 +11,42 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Annotated, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
 from migrated.core.compatibility import Profile, obstacle
 from migrated.core.hints import NO_HINTS, Hints
-from migrated.core.lease import GRACE_S, LEASE_S, LeaseTerms
+from migrated.core.lease import LeaseTerms
 from migrated.daemon.admission import offered_uids
 from migrated.daemon.arguments import find_node, find_process, find_process_or_deputy
 from migrated.daemon.refusal import refusal
-from migrated.daemon.service import GUEST_PORTS, MigrationService
+from migrated.daemon.service import MigrationService
 from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import GuestRecord
 from migrated.probe.status import ProcessStatus, ProcessVanished, read_facts
 from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
 from omdiscd.balancing.programs import program_of
-from omdiscd.config import Seconds, section
+from omdiscd.cluster.node import MemberView, Node
+from omdiscd.configuration.config import section
+from omdiscd.configuration.sections import MigrationForm
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.move_attempt import Attempt
-from omdiscd.node import MemberView, Node
-from omdiscd.precedence import Rank, Turns
-from omdiscd.recalls import RecallOrder, Recalls
+from omdiscd.migration.attempt import Attempt
+from omdiscd.migration.precedence import Rank, Turns
+from omdiscd.migration.recalls import RecallOrder, Recalls
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError, unknown_node
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
-GRACE_MAX_S = 20 * GRACE_S
-"""The limit of poll(2)'s timeout."""
 HOMEWARD_S = scaled(120.0)
 _CANCEL_TIMEOUT_S, _CANCEL_POLL_S = scaled(20.0), 0.02
 Balance = Callable[[int], int | None]
 Moved = Callable[[int, Mapping[str, Any]], None]
 Homecoming = Callable[[int, int, Hints], None]
-Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
 class Placed(NamedTuple):
@@ -74,26 +72,8 @@ class Advisor(Protocol):
         """Report that `host` has sent one of our processes home, where it was restored in place."""
 
 
-class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Section [migration]; see openmosix.toml(5).
-
-    `lease_s`: how long our processes may run on a host without contact with this node. `grace_s`: how long they stay
-    frozen after that before they are killed. `first_port`, `last_port`: the TCP ports for incoming guests.
-    `accept_root`: whether root's processes are accepted as guests. `carry_cpu_time`: whether our processes see the CPU
-    time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
-    """
-
-    lease_s: Seconds = scaled(LEASE_S)
-    grace_s: Annotated[float, msgspec.Meta(gt=0, le=GRACE_MAX_S)] = GRACE_S
-    first_port: Port = GUEST_PORTS[0]
-    last_port: Port = GUEST_PORTS[1]
-    accept_root: bool = True
-    carry_cpu_time: bool = True
-    waive_cpu_features: tuple[str, ...] = ()
-
-
 class Migration:
-    """The migration service (see `omdiscd.service.Service`). Implements `MigrationControl`."""
+    """The migration service (see `omdiscd.cluster.service.Service`). Implements `MigrationControl`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from migrated.core.compatibility import Profile, decode_profile
-from omdiscd.config import Config
+from omdiscd.configuration.config import Config
 from omdiscd.core.claim import ClaimState
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.gossip_payload import GossipPayload

@@ -14,9 +14,9 @@ from typing import Any
 import msgspec
 
 from omdiscd.admin import process_facts
+from omdiscd.cluster.node import MemberView, Node
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.node import MemberView, Node
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
 

@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omdiscd.config import INTERFACES_MAX
+from omdiscd.configuration.config import INTERFACES_MAX
 from omdiscd.core.admin import AdminSettings, change
 from omprotocol.errors import EXIT_FAILED, MosixError
 from omprotocol.static_map import MAX_NODE

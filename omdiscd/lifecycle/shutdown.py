@@ -16,8 +16,8 @@ import time
 
 from migrated.jail.guest_records import GuestRecord, known_guests
 from migrated.probe.status import ProcessVanished, read_facts
-from omdiscd import after_stop
 from omdiscd.io.sd_notify import extend_timeout
+from omdiscd.lifecycle import after_stop
 from omprotocol import control
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.paths import Paths

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerRegistry
-from omdiscd.node import MemberView
 
 
 class Service(Protocol):

@@ -14,9 +14,9 @@ import msgspec
 
 from omdiscd.admin.process_verbs import check_steering
 from omdiscd.admin.verbs import whole
+from omdiscd.cluster.node import MemberView, Node
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
-from omdiscd.node import MemberView, Node
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
 from omprotocol.process_rows import FIRST_ORDINARY_UID, user_name
 from omprotocol.timeouts import scaled
@@ -40,7 +40,7 @@ class AskedUser(msgspec.Struct, frozen=True):
 
 
 class UsersElsewhere:
-    """The service behind `node.ask` (see `omdiscd.service.Service`)."""
+    """The service behind `node.ask` (see `omdiscd.cluster.service.Service`)."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

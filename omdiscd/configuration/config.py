@@ -17,7 +17,7 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 from msgspec import Meta
 
-from omdiscd.toml_mistakes import line_of, syntax_mistake, value_mistake
+from omdiscd.configuration.toml_mistakes import line_of, syntax_mistake, value_mistake
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.text_files import UNDECODABLE, place, read_text
 from omprotocol.timeouts import SCALE_MAX, scaled

@@ -11,16 +11,16 @@ from omdiscd.admin.mapped_cluster import MappedCluster
 from omdiscd.admin.process_verbs import ProcessVerbs
 from omdiscd.admin.service import AdminService
 from omdiscd.admin.verbs import AdminVerbs
+from omdiscd.cluster.node import MemberView, Node
+from omdiscd.configuration.numbering import load_numbering
+from omdiscd.configuration.openmosix_config import FILE_NAME, read_openmosix_config
 from omdiscd.control.registry import Registry
 from omdiscd.hpc.mounted import serve_hpc
 from omdiscd.io.peer_server import PeerRegistry
-from omdiscd.node import MemberView, Node
-from omdiscd.numbering import load_numbering
-from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
 
 
 class Administration:
-    """The administration service (see `omdiscd.service.Service`). Without `migration`, nothing can move."""
+    """The administration service (see `omdiscd.cluster.service.Service`). Without `migration`, nothing can move."""
 
     def __init__(self, node: Node, migration: MigrationControl | None = None, load: LoadSource | None = None) -> None:
         self._node = node

@@ -11,14 +11,14 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from omdiscd import logs
-from omdiscd.after_stop import undo_stop
-from omdiscd.boot_map import choose_map, unused_maps
+from omdiscd.configuration.boot_map import choose_map, unused_maps
+from omdiscd.configuration.openmosix_config import FILE_NAME, read_openmosix_config
+from omdiscd.configuration.settings import Options, Settings, load_config_and_interfaces, load_settings
+from omdiscd.io import logs
 from omdiscd.io.background import to_background
 from omdiscd.io.run_directory import PidFile, make_directory
-from omdiscd.openmosix_config import FILE_NAME, read_openmosix_config
-from omdiscd.serve import serve
-from omdiscd.settings import Options, Settings, load_config_and_interfaces, load_settings
+from omdiscd.lifecycle.after_stop import undo_stop
+from omdiscd.lifecycle.serve import serve
 from omprotocol import cluster_key
 from omprotocol.errors import EXIT_FAILED, MosixError
 from omprotocol.paths import Paths

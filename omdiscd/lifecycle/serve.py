@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import uvloop
 
+from omdiscd.cluster.membership import AddressChanged
+from omdiscd.configuration.settings import Settings
 from omdiscd.daemon import Daemon
 from omdiscd.io.sd_notify import notify_ready
-from omdiscd.membership import AddressChanged
-from omdiscd.settings import Settings
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.paths import Paths
 

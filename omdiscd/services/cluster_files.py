@@ -13,7 +13,7 @@ import os
 import signal
 import time
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 
@@ -24,10 +24,11 @@ from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.service import AdminService
-from omdiscd.config import section
+from omdiscd.cluster.node import MemberView, Node
+from omdiscd.configuration.config import section
+from omdiscd.configuration.sections import FilesForm
 from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerRegistry
-from omdiscd.node import MemberView, Node
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import next_beat
 
@@ -37,17 +38,6 @@ LOOK_S = 1.0
 SHOWN_S = 10.0
 """The node list is refreshed this often, because an address can change without a membership event."""
 CLIENT, SERVER, IDENTICAL = "mfs-client", "mfs-server", "mfs-digests"
-
-
-class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Section [mfs]: whether and where the files of all nodes are mounted.
-
-    `identical` lists the directories that a guest reads from its host if they match those on its home node.
-    """
-
-    enabled: bool = True
-    mount_point: Annotated[str, msgspec.Meta(pattern="^/[^/]")] = "/mfs"
-    identical: tuple[Annotated[str, msgspec.Meta(pattern="^/[^/]")], ...] = ("/usr",)
 
 
 class _Record(msgspec.Struct):
@@ -65,7 +55,7 @@ class _Record(msgspec.Struct):
 
 
 class ClusterFiles:
-    """The /mfs service (see `omdiscd.service.Service`)."""
+    """The /mfs service (see `omdiscd.cluster.service.Service`)."""
 
     def __init__(self, node: Node, admin: AdminService, shims: Shims) -> None:
         self._node = node

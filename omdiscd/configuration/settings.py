@@ -15,13 +15,11 @@ import msgspec
 
 from migrated.core.processor import WAIVABLE
 from omdiscd.balancing.programs import uid_of
-from omdiscd.balancing.settings import BalancingForm
-from omdiscd.cluster_files import FilesForm
-from omdiscd.config import Config, Hpc, Network, bad_config, load_config, place_of, section
+from omdiscd.configuration.config import Config, Hpc, Network, bad_config, load_config, place_of, section
+from omdiscd.configuration.numbering import Numbering, load_numbering
+from omdiscd.configuration.openmosix_config import FILE_NAME, OpenmosixConfig, read_openmosix_config
+from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
 from omdiscd.io.interfaces import default_interface
-from omdiscd.migration import MigrationForm
-from omdiscd.numbering import Numbering, load_numbering
-from omdiscd.openmosix_config import FILE_NAME, OpenmosixConfig, read_openmosix_config
 from omprotocol import cluster_key
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths

@@ -12,17 +12,17 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from omdiscd import __version__
+from omdiscd.cluster.membership import Membership
+from omdiscd.cluster.node import MemberView, Node
+from omdiscd.configuration.settings import Settings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.control.server import ControlServer
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry, PeerServer
-from omdiscd.membership import Membership
-from omdiscd.node import MemberView, Node
-from omdiscd.settings import Settings
 from omprotocol.cluster_key import fingerprint
 
 
 class ClusterVerbs:
-    """A service that only answers requests (see `omdiscd.service.Service`)."""
+    """A service that only answers requests (see `omdiscd.cluster.service.Service`)."""
 
     def __init__(
         self,

@@ -1,0 +1,1 @@
+"""The configuration files of a node, and the settings that the daemon is started with."""

@@ -1,0 +1,61 @@
+"""The sections [balancing], [migration] and [mfs] of openmosix.toml."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from migrated.core.lease import GRACE_S, LEASE_S
+from migrated.daemon.service import GUEST_PORTS
+from omdiscd.configuration.config import Seconds
+from omprotocol.timeouts import scaled
+
+GRACE_MAX_S = 20 * GRACE_S
+"""The limit of poll(2)'s timeout."""
+Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
+Users = Annotated[tuple[str | int, ...], msgspec.Meta(max_length=1024)]
+Programs = Annotated[tuple[str, ...], msgspec.Meta(max_length=1024)]
+
+
+class BalancingForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """See openmosix.toml(5) for the meaning of each key."""
+
+    automatic: bool = True
+    policy: Literal["ours", "mosix", "opportunity", "two-choices", "none"] = "ours"
+    include_users: Users = ()
+    exclude_users: Users = ()
+    include_programs: Programs = ()
+    exclude_programs: Programs = ()
+    lend: bool = False
+    owner_load: Annotated[float, msgspec.Meta(gt=0, le=4096)] = 0.3
+    owner_quiet_s: Annotated[float, msgspec.Meta(ge=1, le=86400)] = 60.0
+
+
+class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Section [migration]; see openmosix.toml(5).
+
+    `lease_s`: how long our processes may run on a host without contact with this node. `grace_s`: how long they stay
+    frozen after that before they are killed. `first_port`, `last_port`: the TCP ports for incoming guests.
+    `accept_root`: whether root's processes are accepted as guests. `carry_cpu_time`: whether our processes see the CPU
+    time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
+    """
+
+    lease_s: Seconds = scaled(LEASE_S)
+    grace_s: Annotated[float, msgspec.Meta(gt=0, le=GRACE_MAX_S)] = GRACE_S
+    first_port: Port = GUEST_PORTS[0]
+    last_port: Port = GUEST_PORTS[1]
+    accept_root: bool = True
+    carry_cpu_time: bool = True
+    waive_cpu_features: tuple[str, ...] = ()
+
+
+class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Section [mfs]: whether and where the files of all nodes are mounted.
+
+    `identical` lists the directories that a guest reads from its host if they match those on its home node.
+    """
+
+    enabled: bool = True
+    mount_point: Annotated[str, msgspec.Meta(pattern="^/[^/]")] = "/mfs"
+    identical: tuple[Annotated[str, msgspec.Meta(pattern="^/[^/]")], ...] = ("/usr",)

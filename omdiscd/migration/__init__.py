@@ -1,0 +1,1 @@
+"""The migration service: verbs, precedence and records of moves."""
