@@ -69,8 +69,11 @@ _SHIM_EXIT_S = scaled(1.0)
 """How long to wait for the lock of a descendant: the shim of one that has just come home may still be exiting."""
 
 
-class _NotNow(Exception):
-    """The frozen tree needs another attempt: it is in vfork(2), or can no longer use the page stream."""
+class NotNow(CannotMove):
+    """The frozen tree needs another attempt: it is in vfork(2), or can no longer use the page stream.  It runs on."""
+
+    def __init__(self, pid: int) -> None:
+        super().__init__(pid, [IN_VFORK])
 
 
 class ProcessLost(MosixError):
@@ -81,18 +84,24 @@ class ProcessLost(MosixError):
 
 
 async def migrate_out(home: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress) -> MoveReport:
-    """Move the process from home to `destination`.
+    """Repeat `migrate_out_once` while it raises NotNow."""
+    for _ in range(_TRIES - 1):
+        with contextlib.suppress(NotNow):
+            return await migrate_out_once(home, destination, dispatch, progress)
+        await asyncio.sleep(_PAUSE_S)
+    return await migrate_out_once(home, destination, dispatch, progress)
+
+
+async def migrate_out_once(
+    home: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress
+) -> MoveReport:
+    """Make one attempt to move the process from home to `destination`.
 
     On success the state is AWAY, and `home.deputy`, `.channel`, `.relays` and `.session` are set.  Raises ProcessLost
-    if the process is gone; after CannotMove or any other MosixError it runs at home.
+    if the process is gone; after NotNow, CannotMove or any other MosixError it runs at home.
     """
-    for _ in range(_TRIES):
-        try:
-            with contextlib.closing(home.tree_locks), contextlib.closing(Precopy()) as precopy:
-                return await _attempt_move(home, destination, precopy, dispatch, progress)
-        except _NotNow:
-            await asyncio.sleep(_PAUSE_S)
-    raise CannotMove(home.pid, [IN_VFORK])
+    with contextlib.closing(home.tree_locks), contextlib.closing(Precopy()) as precopy:
+        return await _attempt_move(home, destination, precopy, dispatch, progress)
 
 
 async def _attempt_move(
@@ -235,7 +244,7 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
     until_asleep(freezer.tree)
     found = survey(home.pid)
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
-        raise _NotNow
+        raise NotNow(home.pid)
     home.survey = _movable(home.pid, found)
     if reasons := flag_reasons((one.facts.pid for one in found.all_processes), precopy.areas):
         raise CannotMove(home.pid, reasons)

@@ -292,6 +292,24 @@ class HomeState:
         self.relays.close()
         self.remote_children.close()
 
+    async def flush(self) -> None:
+        """The process has ended: wait, with a timeout, until its last output is delivered."""
+        for kind in self.kinds:
+            await kind.flush()
+
+    async def serve_lingering(self) -> None:
+        """After `close_resources`: go on serving a process that has returned, as long as it needs that."""
+        await asyncio.gather(*(kind.linger() for kind in self.kinds))
+
+    async def may_stay_away(self, wanted: RecallWanted) -> bool:
+        """Whether the process can stay on its host in spite of this request for a recall."""
+        return any([await kind.allows(wanted) for kind in self.kinds])
+
+    def recall_failed(self, wanted: RecallWanted) -> None:
+        """The process could not be brought home, and stays on its host."""
+        for kind in self.kinds:
+            kind.recall_failed(wanted)
+
     def descendant_gone(self, pid: int) -> None:
         """Forget a descendant whose body has been reaped on the host."""
         self.descendants.body_gone(pid, self.deputies)
