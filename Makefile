@@ -7,7 +7,9 @@ BIN := .venv/bin
 PREFIX ?= /usr/local
 DESTDIR ?=
 PYTEST_ARGS ?=
-FAST_TESTS := $(wildcard tests/test_architecture.py tests/unit tests/sim tests/model)
+FAST_TESTS := tests/test_architecture.py tests/unit
+# Without cached bytecode, pytest and each command that a test starts compile their modules again.
+unexport PYTHONDONTWRITEBYTECODE
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 22
