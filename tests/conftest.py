@@ -2,12 +2,13 @@
 
 A test marked root, fuse, criu, lab, browser or history is skipped with the reason when the machine cannot do it; with
 OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a browser or the git history is missing. At
-the end the run is searched for leaks.
+the end the run is searched for leaks. Each worker of pytest-xdist has its own label and searches for its own.
 """
 
 import os
 import shutil
 import signal
+from typing import Any
 
 import hypothesis
 import pytest
@@ -28,7 +29,7 @@ hypothesis.settings.load_profile("untimed")
 _label = RunLabel()
 _leaks: list[str] = []
 _skipped: list[str] = []
-_excused: set[str] = set()
+_EXCUSED = ("may_be_missing", True)
 
 
 @pytest.fixture(scope="session")
@@ -37,16 +38,22 @@ def run_label() -> str:
     return _label.name
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    if hasattr(config, "workerinput"):
+        config.option.basetemp = None  # below the worker's own directory, so that the paths carry its label
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     for name, missing in MARKERS.items():
         if item.get_closest_marker(name) and (reason := missing()):
             if name in MAY_BE_MISSING:
-                _excused.add(item.nodeid)
+                item.user_properties.append(_EXCUSED)
             pytest.skip(reason)
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    if report.skipped and not hasattr(report, "wasxfail") and report.nodeid not in _excused:
+    if report.skipped and not hasattr(report, "wasxfail") and _EXCUSED not in report.user_properties:
         reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
         _skipped.append(f"{report.nodeid}: {reason}")
 
@@ -56,9 +63,17 @@ def pytest_collectreport(report: pytest.CollectReport) -> None:
         _skipped.append(f"{report.nodeid}: skipped as a whole")
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    _leaks.extend(getattr(node, "workeroutput", {}).get("leaks", []))  # a worker that crashed has no output
+
+
+@pytest.hookimpl(trylast=True)  # after the workers have ended
 def pytest_sessionfinish(session: pytest.Session) -> None:
     _leaks.extend(_label.leaks())
-    if _leaks or (_skipped and os.environ.get("OPENMOSIX_CI") == "1"):
+    if hasattr(session.config, "workeroutput"):
+        session.config.workeroutput["leaks"] = _leaks
+    elif _leaks or (_skipped and os.environ.get("OPENMOSIX_CI") == "1"):
         session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
 
 

@@ -20,7 +20,7 @@ class RunLabel:
     """One test run: its label, and its directory for temporary files."""
 
     def __init__(self) -> None:
-        self.name = f"omtest{os.getpid()}"
+        self.name = f"omtest{os.getpid():07}"  # of fixed length, so that no label is part of another
         self.directory = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir="/tmp"))
         self.directory.chmod(0o755)
         os.environ[LABEL_VARIABLE] = self.name
