@@ -29,6 +29,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
 from cryptography.exceptions import InvalidTag
@@ -47,6 +48,8 @@ RECORD_BYTES: Final = 512 << 10
 """The memory per record: small enough to stay in the CPU cache while it is read, encrypted and sent."""
 STALL_S: Final = scaled(60)
 """The default for how long a connection may carry nothing."""
+_CALL_TIMEOUT_S: Final = 1
+"""For one system call.  One that has carried a part of a record returns only then, and hides when the stall began."""
 _BUFFERED_RECORDS: Final = 24
 """The records buffered per connection until their target exists.
 
@@ -66,6 +69,8 @@ _PLAIN_LIMIT_BYTES: Final = RECORD_BYTES + RUNS_LIMIT * _RUN.size + _TRAILER.siz
 _BUFFER_BYTES: Final = RECORD_BYTES + (32 << 10)
 """The buffer size for one record, encrypted or not, in whole pages."""
 _ZERO_PAGE: Final = bytes(PAGE_BYTES)
+_NOT_TAKEN: Final = "the other node takes no more of its memory"
+_NOT_ARRIVING: Final = "its memory has stopped arriving"
 _Result = TypeVar("_Result")
 
 
@@ -175,7 +180,7 @@ class PageStream:
         for connection in self._connections:
             connection.write(_END, [])
         for connection in self._connections:
-            connection.socket.recv(1)
+            connection.wait_for_end()
 
     def receive(self, sink: PageSink) -> None:
         """Receive until the sender has finished, and then end the stream, for which the sender waits."""
@@ -185,7 +190,7 @@ class PageStream:
                 while connection.receive_round(sink):
                     self._round_over.wait(self._stall_s)
             except threading.BrokenBarrierError:
-                raise StreamBroken("its memory has stopped arriving") from None
+                raise StreamBroken(_NOT_ARRIVING) from None
 
         self._on_all(receive_share)
         self.end()
@@ -237,12 +242,13 @@ class _Connection:
     def __init__(self, opened: socket.socket, key: bytes, stall_s: int) -> None:
         self.socket = opened
         self.carried_bytes = self.read_bytes = 0
+        self._stall_s = stall_s
         self._cipher = AESOCB3(key)
         self._nonces = (number.to_bytes(12, "big") for number in itertools.count())
         self._plain, self._encrypted = buffer(_BUFFER_BYTES), buffer(_BUFFER_BYTES)
         opened.settimeout(None)  # the kernel's timeouts instead, which let MSG_WAITALL take a record in one call
         for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
-            opened.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", stall_s, 0))
+            opened.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", _CALL_TIMEOUT_S, 0))
         opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def send_pages(self, part: Part, batch: list[Run], *, is_running: bool) -> tuple[list[Run], list[Run]]:
@@ -270,11 +276,14 @@ class _Connection:
         end = _LENGTH.size + at + _TAG_BYTES
         _LENGTH.pack_into(self._encrypted, 0, at + _TAG_BYTES)
         self._cipher.encrypt_into(next(self._nonces), self._plain[:at], None, self._encrypted[_LENGTH.size : end])
-        try:
-            self.socket.sendall(self._encrypted[:end])
-        except BlockingIOError:
-            raise StreamBroken("the other node takes no more of its memory") from None
+        left = self._encrypted[:end]
+        while left:
+            left = left[self._unless_stalled(partial(self.socket.send, left), _NOT_TAKEN) :]
         self.carried_bytes += end
+
+    def wait_for_end(self) -> None:
+        """Wait until the receiver has closed the connection."""
+        self._unless_stalled(partial(self.socket.recv, 1), _NOT_TAKEN)
 
     def receive_round(self, sink: PageSink) -> bool:
         """Pass the records of one round to `sink`.  Returns False at the end of the stream."""
@@ -294,12 +303,12 @@ class _Connection:
 
     def _read(self, slot: memoryview) -> tuple[int, list[Run], memoryview]:
         head = self._encrypted[: _LENGTH.size]
-        _receive_exactly(self.socket, head)
+        self._receive_exactly(head)
         (size,) = _LENGTH.unpack(head)
         if not _TRAILER.size + _TAG_BYTES <= size <= _PLAIN_LIMIT_BYTES + _TAG_BYTES:
             raise StreamBroken("a record of its memory has an impossible length")
         encrypted, plain = self._encrypted[:size], slot[: size - _TAG_BYTES]
-        _receive_exactly(self.socket, encrypted)
+        self._receive_exactly(encrypted)
         self.carried_bytes += _LENGTH.size + size
         try:
             self._cipher.decrypt_into(next(self._nonces), encrypted, None, plain)
@@ -313,23 +322,28 @@ class _Connection:
             raise StreamBroken("a record of its memory is cut short")
         return pid, runs, plain[:table]
 
+    def _receive_exactly(self, slot: memoryview) -> None:
+        while slot:
+            count = self._unless_stalled(partial(self.socket.recv_into, slot, 0, socket.MSG_WAITALL), _NOT_ARRIVING)
+            if not count:
+                raise StreamBroken("its memory did not arrive")
+            slot = slot[count:]
+
+    def _unless_stalled(self, call: Callable[[], _Result], why_stalled: str) -> _Result:
+        end_s = time.monotonic() + self._stall_s
+        while True:
+            try:
+                return call()
+            except BlockingIOError:
+                if time.monotonic() >= end_s:
+                    raise StreamBroken(why_stalled) from None
+
 
 def _spare_buffers() -> Iterator[memoryview]:
     """The buffers for records that arrive early.  Nothing is allocated before the first is needed."""
     area = buffer(_BUFFERED_RECORDS * _BUFFER_BYTES, huge_pages=True)
     for at in range(0, len(area), _BUFFER_BYTES):
         yield area[at : at + _BUFFER_BYTES]
-
-
-def _receive_exactly(stream: socket.socket, slot: memoryview) -> None:
-    while slot:
-        try:
-            count = stream.recv_into(slot, 0, socket.MSG_WAITALL)
-        except BlockingIOError:
-            raise StreamBroken("its memory has stopped arriving") from None
-        if not count:
-            raise StreamBroken("its memory did not arrive")
-        slot = slot[count:]
 
 
 def _squeeze_out_zeros(batch: list[Run], data: memoryview) -> tuple[list[Run], list[Run]]:

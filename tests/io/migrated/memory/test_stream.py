@@ -7,6 +7,7 @@ import ctypes
 import mmap
 import os
 import socket
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,6 +18,7 @@ from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.stream import RECORD_BYTES, STREAMS, PageStream, Part, StreamBroken, batches
 
 PAGE = mmap.PAGESIZE
+STALL_S = 5
 
 
 class Memory:
@@ -115,6 +117,19 @@ def test_an_altered_stream_is_refused(change: Callable[[bytes], bytes]) -> None:
     first, *others = recorded([(memory.address, PAGE)])
     with pytest.raises(StreamBroken):
         played([change(first), *others])
+
+
+def test_a_stall_within_a_record_counts_from_its_last_byte() -> None:
+    with contextlib.ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        for recording in recorded([]):
+            stack.enter_context(socket.create_connection(listener.getsockname())).sendall(recording[:-1])
+        stream = stack.enter_context(PageStream("secret", "test", STALL_S))
+        stream.accept(listener)
+        began_s = time.monotonic()
+        with pytest.raises(StreamBroken, match="stopped arriving"):
+            stream.receive(OwnMemory())
+    assert STALL_S <= time.monotonic() - began_s < 2 * STALL_S
 
 
 def test_one_stream_cannot_be_replayed_as_another() -> None:
