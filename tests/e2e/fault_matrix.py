@@ -130,7 +130,8 @@ def run(lab: FaultLab, case: Case, *, tree: bool = False) -> str:
             assert moved.returncode == 0, moved.stderr
         with held(node, case.step) as reached:
             mover = program.move("home" if returns else 2)
-            at = reached()
+            at = reached(mover.has_ended)
+            assert at, f"the move ended before this step: {mover.result().stderr.strip()}"
             if not tree:
                 lab.wait_for_both_shims(case.step)
             mend = make(lab, case, program, at)

@@ -46,7 +46,11 @@ def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
     hook_file.touch()
 
     def wait(should_give_up: Callable[[], bool] = bool) -> int:
-        return int(node.wait_for(lambda: "0" if should_give_up() else reached.read_text(), f"step {step}"))
+        def arrived() -> str:
+            gives_up = should_give_up()  # first, so that an arrival just before it is not missed
+            return "0" if gives_up and not reached.exists() else reached.read_text()
+
+        return int(node.wait_for(arrived, f"step {step}"))
 
     try:
         yield wait
@@ -326,6 +330,9 @@ class Mover:
             self._done = self._node.run(self._argv, check=False, timeout_s=100.0)
         except BaseException as error:
             self._failed = error
+
+    def has_ended(self) -> bool:
+        return not self._thread.is_alive()
 
     def join(self) -> None:
         self._thread.join(110.0)
