@@ -18,7 +18,6 @@ import functools
 import mmap
 import os
 import re
-import shutil
 import socket
 import struct
 from collections.abc import Callable
@@ -43,7 +42,6 @@ _FAN_CLOEXEC, _FAN_CLASS_CONTENT, _FAN_MARK_REMOVE, _FAN_OPEN_PERM = 0x1, 0x4, 0
 _RESTORE_IDS_GET: Final = 2
 _SYS_USERFAULTFD: Final = 323
 _PAGE_IS_SOFT_DIRTY: Final = 1 << 55
-_SHIM_PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 _BUILD_OPTIONS: Final = {
     "sys/kernel/ns_last_pid": ("checkpoint/restore support", "CONFIG_CHECKPOINT_RESTORE"),
     "sys/kernel/seccomp/actions_avail": ("seccomp filters", "CONFIG_SECCOMP_FILTER"),
@@ -105,11 +103,14 @@ def problems() -> list[str]:
 
     Takes well under a millisecond and is not cached, so a module that was loaded since counts at once.
     """
-    return problems_of(os.uname().release, Path("/proc"), Path("/dev"), _SHIM_PATH)
+    return problems_of(os.uname().release, Path("/proc"), Path("/dev"))
 
 
-def problems_of(release: str, proc: Path, dev: Path, search_path: str) -> list[str]:
-    """Like `problems`, for a machine with this `uname -r`, these directories for /proc and /dev, and this PATH."""
+def problems_of(release: str, proc: Path, dev: Path, search_path: str = "") -> list[str]:
+    """Like `problems`, for a machine with this `uname -r` and these directories for /proc and /dev.
+
+    `search_path` has no effect: migration needs no program from the PATH.
+    """
     found = []
     if tuple(map(int, re.findall(r"\d+", release)[:2])) < OLDEST_KERNEL:
         oldest = ".".join(map(str, OLDEST_KERNEL))
@@ -120,9 +121,6 @@ def problems_of(release: str, proc: Path, dev: Path, search_path: str) -> list[s
     for name, module in _DEVICES.items():
         if not (dev / name).is_char_device():
             found.append(f"{dev / name} is missing; run `modprobe {module}`, or pass the device into the container")
-    for program in ("ip", "tc"):
-        if shutil.which(program, path=search_path) is None:
-            found.append(f"the program `{program}` is missing; install iproute2")
     yama = proc / "sys/kernel/yama/ptrace_scope"
     if yama.exists() and yama.read_text().strip() == "3":
         found.append("kernel.yama.ptrace_scope is 3, which forbids ptrace even to root; set it to 2 or less and reboot")

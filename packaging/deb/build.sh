@@ -44,8 +44,8 @@ Version: $version
 Architecture: $architecture
 Maintainer: openMosix maintainers <maintainers@openmosix.invalid>
 Installed-Size: $size
-Depends: $python, procps, iproute2, passwd, init-system-helpers (>= 1.54~)${shared:+, $shared}
-Recommends: python3-venv
+Depends: $python, procps, passwd, init-system-helpers (>= 1.54~)${shared:+, $shared}
+Recommends: python3-venv, iproute2
 Section: admin
 Priority: optional
 Homepage: https://openmosix.invalid/

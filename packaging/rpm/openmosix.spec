@@ -6,7 +6,8 @@ Summary:        Cluster of Linux machines that share processors and memory
 License:        GPL-2.0-or-later
 Group:          System Environment/Daemons
 AutoReqProv:    no
-Requires:       %{om_python}, procps-ng, iproute, shadow-utils
+Requires:       %{om_python}, procps-ng, shadow-utils
+Recommends:     iproute
 
 %define _build_id_links none
 %define debug_package %{nil}

@@ -24,10 +24,9 @@ PROC_FILES = (
 @pytest.fixture
 def machine(tmp_path: Path) -> Path:
     """The files of a machine that lacks nothing."""
-    for name in (*(f"proc/{name}" for name in PROC_FILES), "bin/ip", "bin/tc"):
+    for name in (f"proc/{name}" for name in PROC_FILES):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text("2\n")
-        (tmp_path / name).chmod(0o755)
     (tmp_path / "dev/net").mkdir(parents=True)
     for name in ("fuse", "net/tun"):
         (tmp_path / "dev" / name).symlink_to(os.devnull)
@@ -35,7 +34,7 @@ def machine(tmp_path: Path) -> Path:
 
 
 def problems(machine: Path, release: str = "6.1.0-41-amd64") -> list[str]:
-    return problems_of(release, machine / "proc", machine / "dev", str(machine / "bin"))
+    return problems_of(release, machine / "proc", machine / "dev")
 
 
 @pytest.mark.parametrize("release", ["6.1.0-41-amd64", "6.12.48+deb13-amd64", "7.0-rc1", "10.0.1"])
@@ -56,13 +55,16 @@ def test_an_old_kernel_is_named_with_the_oldest_supported(machine: Path, release
         ("proc/self/ns/time", "CONFIG_TIME_NS"),
         ("dev/fuse", "modprobe fuse"),
         ("dev/net/tun", "modprobe tun"),
-        ("bin/tc", "`tc` is missing; install iproute2"),
     ],
 )
 def test_each_missing_requirement_is_one_line(machine: Path, missing: str, advice: str) -> None:
     (machine / missing).unlink()
     (line,) = problems(machine)
     assert advice in line
+
+
+def test_no_program_is_required(machine: Path) -> None:
+    assert problems_of("6.1.0", machine / "proc", machine / "dev", str(machine / "empty")) == []
 
 
 def test_only_the_strictest_yama_scope_is_a_problem(machine: Path) -> None:
