@@ -15,16 +15,17 @@ from collections import Counter
 from collections.abc import Container
 from typing import Final
 
+from migrated.core.syscall_table import TABLE
 from omdiscd.balancing.call_sites import CallSites
 
 log = logging.getLogger(__name__)
-LOCAL_CALLS: Final = {
-    10: "mprotect", 11: "munmap", 12: "brk", 13: "rt_sigaction", 14: "rt_sigprocmask", 24: "sched_yield", 25: "mremap",
-    28: "madvise", 35: "nanosleep", 39: "getpid", 63: "uname", 96: "gettimeofday", 98: "getrusage", 99: "sysinfo",
-    100: "times", 102: "getuid", 104: "getgid", 107: "geteuid", 108: "getegid", 110: "getppid", 186: "gettid",
-    201: "time", 202: "futex", 204: "sched_getaffinity", 228: "clock_gettime", 229: "clock_getres",
-    230: "clock_nanosleep", 309: "getcpu", 318: "getrandom",
+_LOCAL_NAMES: Final = {
+    "mprotect", "munmap", "brk", "rt_sigaction", "rt_sigprocmask", "sched_yield", "mremap", "madvise", "nanosleep",
+    "getpid", "uname", "gettimeofday", "getrusage", "sysinfo", "times", "getuid", "getgid", "geteuid", "getegid",
+    "getppid", "gettid", "time", "futex", "sched_getaffinity", "clock_gettime", "clock_getres", "clock_nanosleep",
+    "getcpu", "getrandom",
 }  # fmt: skip
+LOCAL_CALLS: Final = {number: name for number, (name, _) in TABLE.items() if name in _LOCAL_NAMES}
 """Frequent calls that involve no file or socket, whatever their arguments, by their number on x86-64."""
 MAX_SAMPLED: Final = 64
 MAX_PROGRAMS: Final = 1024
