@@ -28,7 +28,11 @@ _ARGUMENTS: Final = slice(45, 47)
 
 
 class _Title:
-    """This process's title, which a fork inherits.  Its address is read once: a jail's /proc omits some helpers."""
+    """This process's title, which a fork inherits.
+
+    Its address is read from /proc/self at import.  Later that can fail: a helper that enters a jail's mount namespace,
+    but not its PID namespace, has no entry in the jail's /proc.
+    """
 
     start, end = map(int, read_stat_line("self")[1][_ARGUMENTS])
     subject = ""

@@ -1,4 +1,7 @@
-"""Blocking TLS streams between shims: for the page stream and the file server, each in a process of its own.
+"""Blocking TLS streams between shims, each used by a helper process of its own.
+
+They carry a body's MFS requests and the traffic of CRIU's page server.  The page stream (migrated/memory/stream.py)
+does not use them.
 
 Both ends are authenticated by the cluster's certificates; the first message is a hello with the offer's token.
 Everything here blocks, with a deadline, and must never run in an event loop.
@@ -37,7 +40,7 @@ _Socket = TypeVar("_Socket", bound=socket.socket)
 _CHUNK_BYTES = 256 << 10
 _TLS_HANDSHAKE = b"\x16\x03"
 STALL_S = scaled(20.0)
-"""How long a page stream may stall.  Its process is frozen meanwhile."""
+"""How long the traffic of CRIU's page server may stall.  Its process is frozen meanwhile."""
 
 
 def dial(address: str, port: int, identity: Identity, node: int, hello: Hello) -> ssl.SSLSocket:
@@ -111,7 +114,7 @@ def pauses(first_s: float = _FIRST_PAUSE_S) -> Iterator[float]:
 def join(local: socket.socket, remote: ssl.SSLSocket) -> int:
     """Copy data both ways between a local socket and a TLS stream, and return the number of bytes copied.
 
-    Returns when either side closes, which ends CRIU's page stream, or after a stall of STALL_S once data has flowed.
+    Returns when either side closes, as CRIU does after its last page, or after a stall of STALL_S once data has flowed.
     """
     carried = 0
     chunk = buffer(_CHUNK_BYTES)

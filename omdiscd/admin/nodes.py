@@ -165,7 +165,10 @@ class NodeQueries:
         return rows
 
     async def known_facts(self, may_be_heard: bool = False) -> dict[int, NodeFacts]:
-        """Facts of all nodes that are up and answer."""
+        """The facts of every node that is up, by number. A node that does not answer is left out.
+
+        With `may_be_heard`, a node is not asked if its gossiped facts are at most HEARD_S old.
+        """
         own = self._cluster.own_node
         up = [node for node, _ in self._cluster.nodes() if node == own or self._cluster.is_up(node)]
 

@@ -50,7 +50,11 @@ class MemberView:
 
 
 class Node:
-    """This node. `number` comes from its address or the map; it holds that number only while `state` is active."""
+    """This machine as a member of the cluster.
+
+    `number` is the node number that it claims, derived from its address or taken from the static map. Another machine
+    can claim the same one, so the number is this node's only while `state` is active; `own_node` is 0 otherwise.
+    """
 
     def __init__(self, discovery: Discovery, identity: Identity, address: str, config: Config, paths: Paths) -> None:
         self.number = discovery.node

@@ -46,7 +46,10 @@ Key = int | bytes
 
 
 class GuestProxies:
-    """The proxies of one guest.  `jail_pid`: a process with the body's root.  `relays`: all its relays, by number."""
+    """The sockets on the host that stand for the unix sockets at home to which one guest can connect.
+
+    `jail_pid`: a process whose root directory is that of the body.  `relays`: all relays of the guest, by number.
+    """
 
     def __init__(
         self, jail_pid: int, sockets: JailSockets, relays: dict[int, GuestRelay], post: Post, *, is_at_home: bool
