@@ -36,6 +36,7 @@ class Cluster:
     cores: one CPU list ("0,2-3") per node, or one for all nodes.
     same_key: give all nodes the same cluster key; otherwise each daemon generates its own.
     detached: let the cluster outlive this process, as `omlab up` does.
+    different_usr: give every node but the first a /usr that differs from all others (see own_usr.py).
 
     The constructor blocks until the cluster is up. On failure it cleans up and raises OSError or RuntimeError.
     """
@@ -50,6 +51,7 @@ class Cluster:
         cores: list[str] | None = None,
         same_key: bool = True,
         detached: bool = False,
+        different_usr: bool = False,
     ) -> None:
         if not 1 <= count <= network.NODES_MAX:
             raise ValueError(f"a cluster has 1 to {network.NODES_MAX} nodes, not {count}")
@@ -68,6 +70,7 @@ class Cluster:
             "detached": detached,
             "quota_percent": quota_percent,
             "cores": cores,
+            "different_usr": different_usr,
             "keys": [key] * count if same_key else None,
         }
         self._detached = detached

@@ -12,6 +12,8 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -32,7 +34,7 @@ def main() -> NoReturn:
     """Read the request from standard input, create the cluster, reply, wait until it must end, and remove it.
 
     The request is one JSON line: name, nodes, detached, quota_percent, cores (a list per node, or None), keys (per
-    node). The reply is one JSON line, {"ok": true} or {"error": "…"}.
+    node), different_usr. The reply is one JSON line, {"ok": true} or {"error": "…"}.
     """
     kernel.reset_signals()
     # Watch the owner too: end of file is not enough, because a fork of the owner may keep the pipe open.
@@ -112,7 +114,9 @@ def _build(spec: dict[str, Any], nodes: dict[int, int]) -> None:
                 os.close(other_go)
                 os.close(other_ready)
             key = spec["keys"][number - 1] if spec["keys"] else ""
-            _run_node(number, directory / "root", addresses, key, host_cgroups, listener, go_read, ready_write)
+            root, has_own_usr = directory / "root", spec["different_usr"] and number > 1
+            enter_root = partial(node_root.enter, root, number, addresses, key, host_cgroups, has_own_usr=has_own_usr)
+            _run_node(number, enter_root, listener, go_read, ready_write)
         nodes[number] = pid
         sync_pipes[number] = (go_write, ready_read)
         os.close(go_read)
@@ -165,16 +169,7 @@ def _fork_init(groups: list[Path]) -> int:
     return int(report)
 
 
-def _run_node(
-    number: int,
-    root: Path,
-    addresses: dict[int, str],
-    cluster_key: str,
-    host_cgroups: list[cgroups.Hierarchy],
-    listener: socket.socket,
-    go: int,
-    ready: int,
-) -> NoReturn:
+def _run_node(number: int, enter_root: Callable[[], None], listener: socket.socket, go: int, ready: int) -> NoReturn:
     try:
         # Wait until the intermediate process has exited. Its exit would trigger the parent-death signal set below.
         if os.read(go, 2) != b"go":
@@ -186,7 +181,7 @@ def _run_node(
             signal.signal(number_of_signal, signal.SIG_DFL)
         kernel.set_process_name("omlab-init")
         kernel.set_hostname(f"node{number}")
-        node_root.enter(root, number, addresses, cluster_key, host_cgroups)
+        enter_root()
         network.configure_node(number)
         null = os.open("/dev/null", os.O_RDWR)
         for descriptor in range(3):

@@ -21,6 +21,7 @@ examples:
   omlab shell 2                   a shell on node 2
   omlab link 3 loss 20            node 3's link loses a fifth of all packets
   omlab link 3 rate 1000          ... carries 1 Gbit/s;  "rate 0" ends that limit
+  omlab link 3 delay 0.3          ... holds each packet to node 3 for 0.3 ms
   omlab link 3 down               ... and is cut;  "up" restores it
   omlab down                      nothing is left
 """
@@ -62,6 +63,7 @@ def _parser() -> argparse.ArgumentParser:
     up.add_argument("nodes", type=int, metavar="N", help=f"1 to {network.NODES_MAX}")
     up.add_argument("--quota", type=int, metavar="PERCENT", help="CPU time of each node, in percent of one core")
     up.add_argument("--cores", metavar="LIST[/LIST…]", help='cores of each node, "0/1/0-1", or one list for all')
+    up.add_argument("--different-usr", action="store_true", help="let the nodes' /usr differ, as on real machines")
     up.add_argument("--no-daemon", action="store_true", help="do not start omdiscd")
 
     run = command("exec", _exec, "run a command on node K")
@@ -77,8 +79,9 @@ def _parser() -> argparse.ArgumentParser:
 
     link = command("link", _link, "cut, restore or degrade the link of node K")
     link.add_argument("node", type=int, metavar="K")
-    link.add_argument("state", choices=("down", "up", "loss", "rate"))
-    link.add_argument("percent", type=float, nargs="?", metavar="P", help="loss in percent or rate in Mbit/s, each way")
+    link.add_argument("state", choices=("down", "up", "loss", "rate", "delay"))
+    amount = "loss in percent or rate in Mbit/s, each way; or delay in ms, towards the node"
+    link.add_argument("percent", type=float, nargs="?", metavar="P", help=amount)
 
     down = command("down", _down, "remove the cluster")
     down.add_argument("--all", action="store_true", help="all clusters, also what a crash left of one")
@@ -104,6 +107,7 @@ def _up(arguments: argparse.Namespace) -> int:
         quota_percent=arguments.quota,
         cores=cores,
         detached=True,
+        different_usr=arguments.different_usr,
     )
     last = network.address(arguments.nodes)
     print(f"{arguments.nodes} nodes, {network.address(1)} to {last}: omlab shell 1, omlab exec 1 showmap, omlab down")
@@ -156,6 +160,12 @@ def _link(arguments: argparse.Namespace) -> int:
             print('omlab: "rate" needs 0.01 to 100000 Mbit/s, or 0 for no limit', file=sys.stderr)
             return 2
         _node(arguments).limit_rate(arguments.percent)
+        return 0
+    if arguments.state == "delay":
+        if arguments.percent is None or not 0 <= arguments.percent <= network.DELAY_MAX_MS:
+            print(f'omlab: "delay" needs 0 to {network.DELAY_MAX_MS} ms', file=sys.stderr)
+            return 2
+        _node(arguments).delay(arguments.percent)
         return 0
     if (arguments.state == "loss") != (arguments.percent is not None):
         print('omlab: "loss" needs a percentage, and only "loss" has one', file=sys.stderr)

@@ -6,8 +6,11 @@ side, like a faulty cable or switch.
 """
 
 import subprocess
+import sys
+from pathlib import Path
 
 NODES_MAX = 99
+DELAY_MAX_MS = 500
 _BURST_S, _BURST_MIN_BYTES = 0.001, 70_000  # a veth passes segments of 64 kB
 _NFT_TABLE = "bridge omlab"
 
@@ -90,6 +93,31 @@ def set_rate(keeper_pid: int, init_pid: int, node: int, mbit: float) -> None:
         lines = [f"qdisc replace dev {device} root tbf rate {mbit or 1:f}mbit burst {burst_bytes} latency 20ms"]
         lines += [] if mbit else [f"qdisc delete dev {device} root"]
         _run(["nsenter", f"--net=/proc/{pid}/ns/net", "tc", "-batch", "-"], "\n".join(lines))
+
+
+def set_delay(keeper_pid: int, node: int, delay_ms: float) -> None:
+    """Hold every packet to a node for `delay_ms`, at most DELAY_MAX_MS; 0 ends the delay.
+
+    Raises RuntimeError with the output of ip, tc or the delay line if the change fails.
+    """
+    inside = ["nsenter", f"--net=/proc/{keeper_pid}/ns/net"]
+    port, line = f"v{node}", f"delay{node}"
+    if f"{line}:" in Path(f"/proc/{keeper_pid}/net/dev").read_text().split():
+        _run([*inside, "tc", "-batch", "-"], f"qdisc replace dev {port} clsact\nqdisc delete dev {port} clsact")
+        _run([*inside, "ip", "link", "delete", line], "")
+    if not delay_ms:
+        return
+    _run([*inside, sys.executable, "-m", "omlab.delay_line", line, str(delay_ms), str(keeper_pid)], "")
+    _run([*inside, "ip", "-batch", "-"], f"link set {line} addrgenmode none\nlink set {line} up")
+    everything = "protocol all u32 match u32 0 0"
+    rules = [
+        f"qdisc add dev {line} clsact",
+        f"filter add dev {line} ingress {everything} action mirred egress redirect dev {port}",
+        f"qdisc add dev {port} clsact",
+        f"filter add dev {port} egress prio 1 {everything} indev {line} classid 1:1",  # these have been held
+        f"filter add dev {port} egress prio 2 {everything} action mirred egress redirect dev {line}",
+    ]
+    _run([*inside, "tc", "-batch", "-"], "\n".join(rules))
 
 
 def _ip(lines: list[str]) -> None:

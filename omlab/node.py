@@ -107,6 +107,10 @@ class Node:
         """Set the node's link to "down", "up" or "loss" (drop `loss_percent` of the packets in each direction)."""
         network.set_link(self._keeper_pid, self.number, state_wanted, loss_percent)
 
+    def delay(self, delay_ms: float) -> None:
+        """Let every packet to this node arrive `delay_ms` later; 0 ends the delay."""
+        network.set_delay(self._keeper_pid, self.number, delay_ms)
+
     def limit_rate(self, mbit: float) -> None:
         """Limit the node's link to so many Mbit/s in each direction; 0 ends the limit."""
         network.set_rate(self._keeper_pid, self.init_pid, self.number, mbit)

@@ -13,7 +13,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from omlab import cgroups, kernel
+from omlab import cgroups, kernel, own_usr
 
 ORDINARY_USER = "om"
 ORDINARY_UID = 1000
@@ -71,6 +71,8 @@ def enter(
     addresses: dict[int, str],
     cluster_key: str,
     host_cgroups: list[cgroups.Hierarchy],
+    *,
+    has_own_usr: bool = False,
 ) -> None:
     """Build the node's root file system on the empty directory `root`, and pivot into it.
 
@@ -81,6 +83,8 @@ def enter(
     kernel.mount("none", "/", flags=kernel.MS_REC | kernel.MS_PRIVATE)
     kernel.mount("omlab", root, "tmpfs", options="mode=755")
     _bind_system(root)
+    if has_own_usr:
+        own_usr.make_different(root / "usr", node)
     for name, mode in _DIRECTORIES.items():
         (root / name).mkdir(parents=True, exist_ok=True)
         (root / name).chmod(mode)

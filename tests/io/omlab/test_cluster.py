@@ -26,6 +26,10 @@ while True:
     if data == b"end":
         break
 """
+ROUND_TRIP = """
+import socket, timeit
+print(1e3 * min(timeit.repeat(lambda: socket.socket().connect_ex(("10.77.0.2", 7)), number=1)))
+"""
 SPEAKER = """
 import socket, sys
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -149,6 +153,25 @@ def test_a_link_can_be_limited_to_a_rate(cluster: Cluster) -> None:
     assert "rate 1Gbit" in node.run(["tc", "qdisc", "show", "dev", "eth1"]).stdout
     node.limit_rate(0)
     assert "tbf" not in node.run(["tc", "qdisc", "show", "dev", "eth1"]).stdout
+
+
+def test_a_link_can_delay_packets(cluster: Cluster) -> None:
+    def round_trip_ms() -> float:
+        return float(cluster.nodes[1].run(["python3", "-c", ROUND_TRIP]).stdout)
+
+    for delay_ms in (40, 20, 0):
+        cluster.nodes[2].delay(delay_ms)
+        assert delay_ms <= round_trip_ms() < delay_ms + 15
+
+
+def test_the_nodes_can_have_different_usr_trees() -> None:
+    with Cluster(3, start_daemon=False, different_usr=True) as different:
+        programs = [node.path_of("/usr/bin") for node in different.nodes.values()]
+        shells = [directory / "bash" for directory in programs]
+        assert len({shell.read_bytes() for shell in shells}) == 1
+        assert len({shell.stat().st_ino for shell in shells}) == len({shell.stat().st_mtime for shell in shells}) == 3
+        assert len({sum(file.lstat().st_size for file in directory.iterdir()) for directory in programs}) > 1
+        assert different.nodes[3].run(["sh", "-c", "echo works | cat"]).stdout == "works\n"
 
 
 def test_a_cable_can_be_pulled(cluster: Cluster) -> None:
